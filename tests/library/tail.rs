@@ -222,6 +222,7 @@ async fn without_the_metastore_an_unreadable_entry_is_not_reported_lost() {
     writer.close().await.unwrap();
     let mut config = cluster.config();
     config.deadlines.metastore = Duration::from_secs(1);
+    config.deadlines.quorum = Duration::from_secs(3);
     let reader = Client::connect(config).await.unwrap().open_ledger(ledger).await.unwrap();
     cluster.stop().await;
     let mut read = Box::pin(reader.read(EntryId::FIRST..=EntryId::new(9)));

@@ -73,11 +73,15 @@ fn a_directory_or_port_in_use_is_rejected() {
     let start_error = |args: &[&str], listen: &str| {
         run_server(cluster.home(), args, listen).wait().expect_failure(1)
     };
-    let error = start_error(&["metastore", "--dir", "new-m", "--certs", "certs"], &at_metastore);
-    assert!(error.contains(&at_metastore), "{error}");
-    let new = ["bookie", "--dir", "new-b", "--metastore", &at_metastore, "--certs", "certs"];
-    let error = start_error(&new, &at_bookie);
-    assert!(error.contains(&at_bookie), "{error}");
+    let metastore = ["metastore", "--dir", "new-m", "--certs", "certs"];
+    let bookie = ["bookie", "--dir", "new-b", "--metastore", &at_metastore, "--certs", "certs"];
+    // At the same time, because each waits for its port.
+    let starting = [(&metastore[..], &at_metastore), (&bookie, &at_bookie)]
+        .map(|(args, listen)| (run_server(cluster.home(), args, listen), listen));
+    for (server, listen) in starting {
+        let error = server.wait().expect_failure(1);
+        assert!(error.contains(listen), "{error}");
+    }
 
     start_error(&["metastore", "--dir", "metastore", "--certs", "certs"], "127.0.0.1:0");
     let same = ["bookie", "--dir", "bookie-0", "--metastore", &at_metastore, "--certs", "certs"];

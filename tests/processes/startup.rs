@@ -82,14 +82,17 @@ fn local_errors_are_reported_without_waiting() {
     fs::write(home.path().join("photos/1.jpg"), "").unwrap();
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let silent = silent.local_addr().unwrap().to_string();
-    for (daemon, flag) in [("bookie", "--metastore"), ("metastore", "--join")] {
-        let start_error = |dir: &str, listen: &str| {
+    let starting = [("bookie", "--metastore"), ("metastore", "--join")].map(|(daemon, flag)| {
+        let start = |dir: &str, listen: &str| {
             let args = [daemon, "--dir", dir, "--certs", "certs", flag, &silent];
-            run_server(home.path(), &args, listen).wait().expect_failure(1)
+            run_server(home.path(), &args, listen)
         };
-        let error = start_error("photos", "127.0.0.1:0");
+        let error = start("photos", "127.0.0.1:0").wait().expect_failure(1);
         assert!(error.contains("1.jpg"), "{error}");
-        let error = start_error("new", &silent);
+        start(daemon, &silent)
+    });
+    for server in starting {
+        let error = server.wait().expect_failure(1);
         assert!(error.contains("cannot listen"), "{error}");
     }
 }

@@ -22,6 +22,8 @@ mod resources;
 
 /// The payload of a large entry.
 const LARGE_BYTES: usize = 64 << 10;
+/// A payload repeats after this many bytes. It is a prime, so that no two blocks of an entry are equal.
+const PATTERN_BYTES: usize = 251;
 /// A little less than a segment of the log.
 const SEGMENT_BYTES: u64 = 255 << 20;
 
@@ -35,12 +37,11 @@ fn library(cluster: &Cluster) -> (Library, Client) {
 /// Returns a payload that no other entry has.
 fn payload(ledger: LedgerId, entry: u64, bytes: usize) -> Bytes {
     let mut random = Random::new(ledger.get() << 32 ^ entry);
-    let mut payload = Vec::with_capacity(bytes + 24);
-    payload.extend(ledger.get().to_le_bytes());
-    payload.extend(entry.to_le_bytes());
-    while payload.len() < bytes {
-        payload.extend(random.next().to_le_bytes());
+    let mut pattern = [ledger.get().to_le_bytes(), entry.to_le_bytes()].concat();
+    while pattern.len() < PATTERN_BYTES {
+        pattern.extend_from_slice(&random.next().to_le_bytes());
     }
+    let mut payload = pattern[..PATTERN_BYTES].repeat(bytes.div_ceil(PATTERN_BYTES));
     payload.truncate(bytes);
     payload.into()
 }

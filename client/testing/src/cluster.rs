@@ -205,9 +205,8 @@ impl Cluster {
     /// Stops all servers.
     pub async fn stop(self) {
         // The metastores last: a bookie that stops removes its registration.
-        for server in self.bookies.into_iter().filter_map(|slot| slot.server) {
-            server.stop(|server| server.stop().boxed()).await;
-        }
+        let bookies = self.bookies.into_iter().filter_map(|slot| slot.server);
+        join_all(bookies.map(|server| server.stop(|server| server.stop().boxed()))).await;
         // Together: the last ones would have no majority to finish anything with.
         let metastores = self.metastores.into_iter().filter_map(|slot| slot.server);
         join_all(metastores.map(|server| server.stop(MetastoreServer::stop))).await;

@@ -1,5 +1,6 @@
 //! Client commands, and checks of their output.
 
+use std::fmt::Write;
 use std::fs;
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -180,7 +181,9 @@ pub(crate) fn write_config(
 
 /// Returns the lines `line N` with these numbers, the input of most tests.
 pub(crate) fn lines(numbers: Range<u64>) -> Vec<u8> {
-    numbers.flat_map(|n| format!("line {n}\n").into_bytes()).collect()
+    let mut lines = String::new();
+    numbers.for_each(|n| writeln!(lines, "line {n}").unwrap());
+    lines.into_bytes()
 }
 
 /// Returns the last entry from the JSON output of a recovery.

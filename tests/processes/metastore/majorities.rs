@@ -24,7 +24,8 @@ fn without_a_majority_requests_fail_and_writers_continue() {
     }
     eprintln!("three failures took {:?}", since.elapsed());
     for command in ["remove-member", "transfer-leader"] {
-        cluster.metastore_command(command, dead[0]).expect_failure(1);
+        let address = cluster.members[dead[0]].address.to_string();
+        impatient.run(&["metastore", command, &address]).expect_failure(1);
     }
     load.keep_writing_for(Duration::from_secs(2));
 
