@@ -8,7 +8,7 @@ use std::thread::{self, Thread};
 use futures::FutureExt;
 use inkfast::{BatchWriter, Client, Error, LedgerWriter, LogWriter, blocking};
 use inkfast_testing::Cluster;
-use tokio::runtime::Runtime;
+use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
 use crate::TIMEOUT;
@@ -68,6 +68,18 @@ async fn call_all(client: &Client, writer: &LogWriter, ledger: &LedgerWriter) ->
         ledger.append("late").await.unwrap_err(),
         ledger.close().await.unwrap_err(),
     ]
+}
+
+#[test]
+fn a_writer_ends_with_a_runtime_that_has_never_run_its_tasks() {
+    let (servers, cluster) = start();
+    let own = Builder::new_current_thread().enable_all().build().unwrap();
+    let client = own.block_on(cluster.client()).unwrap();
+    let writer = own.block_on(client.create_ledger(Default::default())).unwrap();
+    drop(own);
+    let error = block_on(writer.append("late")).unwrap_err();
+    assert!(error.has_ended() && !error.may_have_happened(), "{error}");
+    servers.block_on(cluster.stop());
 }
 
 #[test]

@@ -32,7 +32,9 @@ pub(super) fn start(
     lock(&driver).start();
     let registry_changes = bookies.connections().registry().changes();
     let runtime = bookies.connections().runtime();
-    runtime.spawn(run_timers(Arc::downgrade(&driver), woken, registry_changes));
+    // Outside the task, which may be dropped before it has begun.
+    let owned = EndWithRuntime(Arc::downgrade(&driver));
+    runtime.spawn(run_timers(owned, woken, registry_changes));
     runtime.spawn(run_metadata_requests(Arc::downgrade(&driver), catalog, created, requested));
     driver
 }
@@ -63,15 +65,14 @@ impl Drop for EndWithRuntime {
 }
 
 async fn run_timers(
-    driver: Weak<Mutex<WriterDriver>>,
+    driver: EndWithRuntime,
     mut woken: watch::Receiver<()>,
     mut registry_changes: watch::Receiver<()>,
 ) {
-    let _end = EndWithRuntime(driver.clone());
     loop {
         let registry_changed = registry_changes.has_changed().unwrap_or(false);
         registry_changes.mark_unchanged();
-        let Some(driver) = driver.upgrade() else { return };
+        let Some(driver) = driver.0.upgrade() else { return };
         let NextRun { at, needs_bookies } = lock(&driver).on_timer(registry_changed);
         // Or the writer would never be dropped.
         drop(driver);
