@@ -34,6 +34,8 @@ pub(super) struct ForwardRead {
     end: Option<EntryId>,
     /// The entries above `last` that are being read.
     pending: BTreeMap<EntryId, Answers>,
+    /// Whether a read was refused for a temporary reason. Until then, no entry waits for a retry.
+    was_refused: bool,
     /// How many entries were found.
     found_count: usize,
     /// The size of the largest entry so far.
@@ -71,6 +73,7 @@ impl ForwardRead {
             length: fragment.length_before,
             end: None,
             pending: BTreeMap::new(),
+            was_refused: false,
             found_count: 0,
             largest_bytes: 1,
             write_backs: WriteBacks::new(round, replication, fragment.ensemble.clone()),
@@ -94,6 +97,7 @@ impl ForwardRead {
         if let Some(answers) = self.pending.get_mut(&entry) {
             if refusal.is_temporary() {
                 answers.places_to_ask.insert(place);
+                self.was_refused = true;
             }
             answers.refused.insert(place, refusal);
         }
@@ -136,7 +140,7 @@ impl ForwardRead {
 
     /// Returns whether progress depends on a retry.
     pub(super) fn is_unanswered(&self) -> bool {
-        self.write_backs.is_stuck() || self.unread().next().is_some()
+        self.write_backs.is_stuck() || (self.was_refused && self.unread().next().is_some())
     }
 
     /// Asks the bookies again that have not given a definite answer.

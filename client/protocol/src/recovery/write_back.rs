@@ -91,7 +91,9 @@ impl WriteBacks {
         if self.tenures[place] != tenure {
             return;
         }
-        for found in self.found.iter_mut().filter(|found| entries.contains(&found.entry.id())) {
+        let first = self.found.partition_point(|found| found.entry.id() < *entries.start());
+        let from_first = self.found.range_mut(first..);
+        for found in from_first.take_while(|found| found.entry.id() <= *entries.end()) {
             found.written.insert(place);
         }
         self.acknowledged[place] = self.acknowledged[place].max(Some(*entries.end()));
@@ -171,7 +173,10 @@ impl WriteBacks {
 
     /// Returns whether too few bookies accept write-backs and no replacements were found.
     pub(super) fn is_stuck(&self) -> bool {
-        self.choosing_for.is_none() && !self.found.iter().all(|found| self.can_be_written(found))
+        // This is asked after each answer, so the entries are looked at only if some write set lacks bookies.
+        self.choosing_for.is_none()
+            && !self.replication.is_writable_on(self.failed.complement())
+            && !self.found.iter().all(|found| self.can_be_written(found))
     }
 
     /// Allows another choice for the places without a candidate, if too few bookies are left.
