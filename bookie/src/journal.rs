@@ -21,7 +21,8 @@
 //! reader that catches up reads each record once. Scans of whole segments pass it by as well, since
 //! they test the disk. A record that fails its checksum is read again past the page cache before it
 //! counts as corrupt. [`Reader::read_many`] has few accesses in flight, each of a limited size: no
-//! more than these can delay a batch at the disk.
+//! more than these can delay a batch at the disk. While entries are written, long reads also take turns
+//! and pause.
 //!
 //! # Opening
 //! [`open`] replays the journal: it shows the records in order, from the beginning or from a
@@ -87,12 +88,14 @@
 //! Not here: the meaning of records, and an index over them.
 
 mod append;
+mod batch_memory;
 mod buffer;
 mod damage;
 mod error;
 mod limits;
 mod position;
 mod queue;
+mod read_throttle;
 mod reader;
 mod record;
 mod replay;

@@ -77,12 +77,15 @@ impl SpaceGauge {
     /// fill a small disk before the next one, and leave no space for a tombstone.
     pub(super) fn admit(&self, source: &AddSource, bytes: usize) -> Result<(), Refusal> {
         let mut last = self.last();
-        if last.at.is_none_or(|at| at.elapsed() > MEASUREMENT_AGE_MAX) {
+        let watermarks = watermarks(self.min_free, last.space.capacity_bytes);
+        let mut free = last.space.free_bytes.saturating_sub(last.admitted_bytes);
+        if last.level.next(free, watermarks) != SpaceLevel::Plenty
+            && last.at.is_none_or(|at| at.elapsed() > MEASUREMENT_AGE_MAX)
+        {
             // In so long a time, space may have been freed as well.
             last.admitted_bytes = 0;
+            free = last.space.free_bytes;
         }
-        let free = last.space.free_bytes.saturating_sub(last.admitted_bytes);
-        let watermarks = watermarks(self.min_free, last.space.capacity_bytes);
         match (last.level.next(free, watermarks), source) {
             (SpaceLevel::Plenty, _) | (SpaceLevel::Low, AddSource::Recovery) => {
                 last.admitted_bytes += bytes as u64;

@@ -48,12 +48,16 @@ impl<T> Appender<T> {
     /// Once the journal has failed, the append is dropped together with its token. Panics if the
     /// payloads are longer than [`APPEND_BYTES_MAX`].
     pub fn push(&self, append: Append<T>) {
-        assert!(append.stored_bytes() <= APPEND_BYTES_MAX, "the payloads are too long");
+        let bytes = append.stored_bytes();
+        assert!(bytes <= APPEND_BYTES_MAX, "the payloads are too long");
         let mut state = self.0.state();
         if state.failed.is_none() {
-            state.queued_bytes += append.stored_bytes();
+            state.queued_bytes += bytes;
             state.queued.push_back(append);
-            self.0.pushed.notify_one();
+            // The writer sleeps only while the queue is empty.
+            if state.queued.len() == 1 {
+                self.0.pushed.notify_one();
+            }
         }
     }
 }

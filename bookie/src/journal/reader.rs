@@ -5,16 +5,17 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use inkfast_disk::{BLOCK_BYTES, Disk, Executor};
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
-use super::buffer::AlignedBuffer;
+use super::buffer::{AlignedBuffer, HugeBuffer};
 use super::error::JournalError;
 use super::position::{JournalPosition, RecordLocation, SegmentNumber};
+use super::read_throttle::ReadThrottle;
 use super::record::{self, HEADER_BYTES, RecordHeader};
 use super::segment::Segment;
 use super::tail_cache::TailCache;
@@ -42,9 +43,10 @@ const GAP_BYTES_MAX: u32 = 4 << 10;
 #[derive(Clone)]
 pub struct Reader {
     segments: Arc<OpenSegments>,
-    tail_cache: Arc<TailCache>,
+    tail_cache: Arc<RwLock<TailCache>>,
     executor: Executor,
     disk_reads: Arc<Semaphore>,
+    throttle: Arc<ReadThrottle>,
 }
 
 /// Why a record could not be read. None of these errors says that the record never existed.
@@ -77,16 +79,17 @@ impl Reader {
             OpenSegments { disk, journal, open: Mutex::default(), free_buffers: Mutex::default() };
         Self {
             segments: Arc::new(segments),
-            tail_cache: Arc::new(TailCache::new(cache_bytes)),
+            tail_cache: Arc::new(RwLock::new(TailCache::new(cache_bytes))),
             executor,
             disk_reads: Arc::new(Semaphore::new(DISK_READS_MAX)),
+            throttle: Arc::default(),
         }
     }
 
     /// Reads the payload of a durable record. Does not wait for other reads.
     pub async fn read(&self, location: RecordLocation) -> Result<Bytes, ReadError> {
-        if let Some(payload) = self.tail_cache.find(&[location]).pop().flatten() {
-            return Ok(Bytes::copy_from_slice(&payload));
+        if let Some(payload) = self.tail_cache().find(location) {
+            return Ok(Bytes::copy_from_slice(payload));
         }
         let segments = Arc::clone(&self.segments);
         let mut read = self.executor.run(move || segments.read_many(&[location], 0)).await;
@@ -103,33 +106,29 @@ impl Reader {
         locations: Vec<RecordLocation>,
         headroom: usize,
     ) -> Vec<Result<BytesMut, ReadError>> {
-        let cached = self.tail_cache.find(&locations);
-        let mut buffer = PayloadBuffer::new(cached.iter().flatten().map(Bytes::len), headroom);
-        let mut results = Vec::with_capacity(locations.len());
-        let mut on_disk = Vec::new();
-        for (location, payload) in locations.into_iter().zip(&cached) {
-            match payload {
-                Some(payload) => results.push(Some(Ok(buffer.copy(payload)))),
-                None => {
-                    results.push(None);
-                    on_disk.push(location);
-                }
-            }
-        }
+        let mut results = self.read_cached(&locations, headroom);
+        let on_disk = locations.into_iter().zip(&results).filter(|(_, cached)| cached.is_none());
+        let on_disk: Vec<_> = on_disk.map(|(location, _)| location).collect();
         if !on_disk.is_empty() {
-            // The semaphore is never closed, so there is always a permit in the end.
-            let _permit = self.disk_reads.acquire().await;
-            let segments = Arc::clone(&self.segments);
-            let read = self.executor.run(move || segments.read_many(&on_disk, headroom)).await;
+            let first_access = on_disk[count_adjacent(&on_disk) - 1].end() - on_disk[0].offset;
+            let reading = async {
+                // The semaphore is never closed, so there is always a permit in the end.
+                let _permit = self.disk_reads.acquire().await;
+                let segments = Arc::clone(&self.segments);
+                self.executor.run(move || segments.read_many(&on_disk, headroom)).await
+            };
+            let is_long = first_access >= DIRECT_BYTES_MIN;
+            let read = if is_long { self.throttle.run(reading).await } else { reading.await };
             let missing = results.iter_mut().filter(|result| result.is_none());
             missing.zip(read).for_each(|(missing, read)| *missing = Some(read));
         }
         results.into_iter().flatten().collect()
     }
 
-    /// Keeps a durable batch, which ends at `position`, in memory.
-    pub(crate) fn cache_batch(&self, position: JournalPosition, bytes: Bytes) {
-        self.tail_cache.push(position, bytes);
+    /// Keeps a durable batch of clients, which ends at `position`, in memory. Long reads give way to the next ones.
+    pub(crate) fn cache_batch(&self, position: JournalPosition, bytes: &[u8]) {
+        self.throttle.on_written();
+        self.tail_cache.write().unwrap_or_else(PoisonError::into_inner).push(position, bytes);
     }
 
     /// Closes the file of a segment. Call it once the segment was dropped, to free its disk space.
@@ -148,6 +147,23 @@ impl Reader {
     pub(super) fn segment(&self, number: SegmentNumber) -> Result<Arc<Segment>, ReadError> {
         self.segments.get(number)
     }
+
+    /// Copies the payloads that are in memory.
+    fn read_cached(
+        &self,
+        locations: &[RecordLocation],
+        headroom: usize,
+    ) -> Vec<Option<Result<BytesMut, ReadError>>> {
+        let cache = self.tail_cache();
+        let cached: Vec<_> = locations.iter().map(|location| cache.find(*location)).collect();
+        let lengths = cached.iter().flatten().map(|payload| payload.len());
+        let mut buffer = PayloadBuffer::new(lengths, headroom);
+        cached.into_iter().map(|payload| Some(Ok(buffer.copy(payload?)))).collect()
+    }
+
+    fn tail_cache(&self) -> RwLockReadGuard<'_, TailCache> {
+        self.tail_cache.read().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// The segments that are open for reading.
@@ -157,13 +173,35 @@ struct OpenSegments {
     open: Mutex<BTreeMap<SegmentNumber, Arc<Segment>>>,
     /// Buffers of [`BUFFER_BYTES`] to be used again, because a new one has to be filled with zeros.
     /// At most [`DISK_READS_MAX`].
-    free_buffers: Mutex<Vec<AlignedBuffer>>,
+    free_buffers: Mutex<Vec<HugeBuffer>>,
 }
 
 /// Bytes that were read from a segment, from `start` on.
 struct StoredBytes {
     start: u32,
-    buffer: AlignedBuffer,
+    buffer: ReadBuffer,
+}
+
+enum ReadBuffer {
+    /// Of [`BUFFER_BYTES`], to be used again.
+    Reused(HugeBuffer),
+    Own(AlignedBuffer),
+}
+
+impl ReadBuffer {
+    fn bytes(&self) -> &[u8] {
+        match self {
+            Self::Reused(buffer) => buffer.bytes(),
+            Self::Own(buffer) => buffer.bytes(),
+        }
+    }
+
+    fn bytes_mut(&mut self) -> &mut [u8] {
+        match self {
+            Self::Reused(buffer) => buffer.bytes_mut(),
+            Self::Own(buffer) => buffer.bytes_mut(),
+        }
+    }
 }
 
 impl OpenSegments {
@@ -262,7 +300,7 @@ impl OpenSegments {
         if end - start >= DIRECT_BYTES_MIN {
             return self.read_direct(segment, start, end);
         }
-        let mut buffer = AlignedBuffer::zeros((end - start) as usize);
+        let mut buffer = ReadBuffer::Own(AlignedBuffer::zeros((end - start) as usize));
         segment.file.read_at(start.into(), buffer.bytes_mut())?;
         Ok(StoredBytes { start, buffer })
     }
@@ -275,9 +313,9 @@ impl OpenSegments {
         let mut buffer = match bytes {
             ..=BUFFER_BYTES => {
                 let free = self.free_buffers().pop();
-                free.unwrap_or_else(|| AlignedBuffer::zeros(BUFFER_BYTES))
+                ReadBuffer::Reused(free.map_or_else(|| HugeBuffer::new(BUFFER_BYTES), Ok)?)
             }
-            _ => AlignedBuffer::zeros(bytes),
+            _ => ReadBuffer::Own(AlignedBuffer::zeros(bytes)),
         };
         let read = segment.file.read_blocks(start.into(), &mut buffer.bytes_mut()[..bytes])?;
         if read < (end - start) as usize {
@@ -286,9 +324,11 @@ impl OpenSegments {
         Ok(StoredBytes { start, buffer })
     }
 
-    fn recycle(&self, buffer: AlignedBuffer) {
+    fn recycle(&self, buffer: ReadBuffer) {
         let mut free = self.free_buffers();
-        if buffer.bytes().len() == BUFFER_BYTES && free.len() < DISK_READS_MAX {
+        if let ReadBuffer::Reused(buffer) = buffer
+            && free.len() < DISK_READS_MAX
+        {
             free.push(buffer);
         }
     }
@@ -302,7 +342,7 @@ impl OpenSegments {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn free_buffers(&self) -> MutexGuard<'_, Vec<AlignedBuffer>> {
+    fn free_buffers(&self) -> MutexGuard<'_, Vec<HugeBuffer>> {
         self.free_buffers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

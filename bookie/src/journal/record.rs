@@ -4,7 +4,6 @@ use bytes::{Buf, BufMut};
 use inkfast_disk::BLOCK_BYTES;
 use uuid::Uuid;
 
-use super::buffer::AlignedBuffer;
 use super::position::{RecordLocation, SegmentNumber};
 
 /// The longest payload of a record.
@@ -113,29 +112,29 @@ pub(super) fn length(bytes: &[u8]) -> u32 {
     u32::try_from(bytes.len()).expect("payloads and batches are limited")
 }
 
-/// Appends a record to the buffer of its batch, which will be written at the batch's start.
+/// Encodes a record at `start` in the buffer of its batch. Returns where the record ends.
 pub(super) fn encode(
-    buffer: &mut AlignedBuffer,
+    batch: &mut [u8],
+    start: usize,
     seed: ChecksumSeed,
     header: RecordHeader,
     payload: &[u8],
-) {
-    let start = buffer.bytes().len();
-    let offset = header.batch.start + length(buffer.bytes());
-    let mut bytes = [0; HEADER_BYTES];
-    let mut fields = &mut bytes[4..];
+) -> usize {
+    let offset = header.batch.start + length(&batch[..start]);
+    let end = start + stored_bytes(payload.len());
+    let stored = &mut batch[start..end];
+    let mut fields = &mut stored[4..];
     fields.put_u32_le(header.payload_bytes);
     fields.put_u8(header.kind);
     fields.put_u8(header.flags);
     fields.put_u16_le(0);
     fields.put_u32_le(header.batch.start);
     fields.put_u64_le(header.batch.sequence);
-    buffer.push(&bytes);
-    buffer.push(payload);
-    buffer.pad(ALIGNMENT);
-    let stored = &mut buffer.bytes_mut()[start..];
+    fields.put_slice(payload);
+    fields.fill(0);
     let checksum = seed.checksum(offset, stored);
     stored[..4].copy_from_slice(&checksum.to_le_bytes());
+    end
 }
 
 #[cfg(test)]
@@ -163,15 +162,14 @@ mod tests {
         ) {
             let start = block * length(&[0; BLOCK_BYTES]);
             let batch = BatchId { sequence, start };
-            let mut buffer = AlignedBuffer::new(1 << 20);
+            let mut buffer = vec![0xff; BLOCK_BYTES];
             let first = RecordHeader { payload_bytes: 5, kind: 0, flags: 0, batch };
-            encode(&mut buffer, seed(), first, b"first");
-            let first_bytes = buffer.bytes().len();
-            let offset = start + length(buffer.bytes());
+            let first_bytes = encode(&mut buffer, 0, seed(), first, b"first");
+            let offset = start + length(&buffer[..first_bytes]);
             let payload_bytes = length(&payload);
             let header = RecordHeader { payload_bytes, kind, flags: FLAG_LAST, batch };
-            encode(&mut buffer, seed(), header, &payload);
-            let stored = &buffer.bytes()[first_bytes..];
+            let end = encode(&mut buffer, first_bytes, seed(), header, &payload);
+            let stored = &buffer[first_bytes..end];
 
             prop_assert_eq!(RecordHeader::parse(stored, offset).unwrap(), header);
             prop_assert_eq!(stored_bytes(payload.len()), stored.len());

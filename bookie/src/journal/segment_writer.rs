@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use uuid::Uuid;
 
 use super::append::{Append, DurableAppend, DurableBatch};
-use super::buffer::AlignedBuffer;
+use super::batch_memory::{BatchBuffer, BatchMemory};
 use super::error::JournalError;
 use super::limits::SEGMENT_BYTES_MAX;
 use super::position::{JournalPosition, RecordLocation, SegmentNumber};
@@ -47,6 +47,7 @@ pub struct SegmentWriter {
     position: JournalPosition,
     /// The offset in the segment up to which disk space is reserved.
     pub(super) reserved_end: u64,
+    memory: BatchMemory,
     /// How long each batch takes.
     pub(crate) write_seconds: Histogram,
 }
@@ -78,6 +79,7 @@ impl SegmentWriter {
             segments,
             position,
             reserved_end: 0,
+            memory: BatchMemory::default(),
             write_seconds: Histogram::noop(),
         }
     }
@@ -120,13 +122,20 @@ impl SegmentWriter {
         if bytes == 0 && !ends_segment {
             return CommitOutcome::Durable(self.empty_batch(appends));
         }
+        let buffer = match self.memory.take(bytes) {
+            Ok(buffer) => buffer,
+            Err(error) => {
+                let error = JournalError::io("get memory for", self.position.segment)(error);
+                return CommitOutcome::Unwritten(error, appends);
+            }
+        };
         match self.prepare_segment(bytes) {
             Ok(segment) if bytes == 0 => {
                 self.segment = Some(segment);
                 CommitOutcome::Durable(self.empty_batch(appends))
             }
             Ok(segment) => self
-                .write(segment, bytes, appends)
+                .write(segment, buffer, appends)
                 .map_or_else(CommitOutcome::Failed, CommitOutcome::Durable),
             Err(PrepareError::Retry(error)) => CommitOutcome::Unwritten(error, appends),
             Err(PrepareError::Final(error)) => CommitOutcome::Failed(error),
@@ -211,11 +220,11 @@ impl SegmentWriter {
     fn write<T>(
         &mut self,
         segment: Segment,
-        bytes: usize,
+        mut buffer: BatchBuffer,
         appends: Vec<Append<T>>,
     ) -> Result<DurableBatch<T>, JournalError> {
         let batch = BatchId { sequence: self.position.sequence + 1, start: self.position.offset };
-        let mut buffer = AlignedBuffer::new(bytes);
+        let mut filled = 0;
         let mut durable = Vec::with_capacity(appends.len());
         let mut dropped = Vec::new();
         let mut records_left: usize = appends.iter().map(|append| append.payloads.len()).sum();
@@ -224,10 +233,10 @@ impl SegmentWriter {
             for payload in payloads {
                 records_left -= 1;
                 let payload_bytes = record::length(&payload);
-                let offset = batch.start + record::length(buffer.bytes());
+                let offset = batch.start + record::length(&buffer.bytes()[..filled]);
                 let flags = if records_left == 0 { FLAG_LAST } else { 0 };
                 let header = RecordHeader { payload_bytes, kind, flags, batch };
-                record::encode(&mut buffer, segment.seed, header, &payload);
+                filled = record::encode(buffer.bytes_mut(), filled, segment.seed, header, &payload);
                 if kind == KIND_DROPPED {
                     dropped.extend(SegmentNumber::decode(&payload));
                 }
@@ -235,7 +244,7 @@ impl SegmentWriter {
             }
             durable.push(DurableAppend { token, locations });
         }
-        buffer.pad(BLOCK_BYTES);
+        buffer.bytes_mut()[filled..].fill(0);
 
         // One write for the whole batch, durable when it returns. After an error, any part of it may
         // be on disk. A retry proves nothing: it can succeed although the first write is lost.
@@ -253,7 +262,8 @@ impl SegmentWriter {
         for number in dropped {
             self.remove_segment(number);
         }
-        Ok(DurableBatch { appends: durable, position: self.position, bytes: buffer.into_bytes() })
+        let bytes = self.memory.lend(buffer);
+        Ok(DurableBatch { appends: durable, position: self.position, bytes })
     }
 
     fn remove_segment(&mut self, number: SegmentNumber) {

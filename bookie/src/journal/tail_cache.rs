@@ -2,73 +2,51 @@
 //! ledger ask for them next.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-use bytes::Bytes;
-use inkfast_disk::BLOCK_BYTES;
+use std::ops::Range;
 
 use super::position::{JournalPosition, RecordLocation, SegmentNumber};
 use super::record::{self, HEADER_BYTES};
 
 /// A cache of the latest durable batches, as they were written.
 ///
-/// It keeps the batches' own memory and nothing else, least of all the packets in which the entries
-/// arrived.
+/// They are copied into a ring. An allocation for each batch would cost page faults, and fragment the heap.
 pub(super) struct TailCache {
-    batches: Mutex<CachedBatches>,
-    bytes_max: usize,
-}
-
-#[derive(Default)]
-struct CachedBatches {
+    ring: Box<[u8]>,
     /// In the order of the journal.
     batches: VecDeque<CachedBatch>,
-    /// The memory that the batches take.
-    bytes: usize,
 }
 
 struct CachedBatch {
     segment: SegmentNumber,
     offset: u32,
-    bytes: Bytes,
+    in_ring: Range<usize>,
 }
 
 impl TailCache {
     /// Creates a cache that takes at most `bytes_max` of memory.
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self { batches: Mutex::default(), bytes_max }
+        Self { ring: vec![0; bytes_max].into(), batches: VecDeque::new() }
     }
 
-    /// Adds the batch that ends at `position`, and evicts the oldest batches beyond the limit.
-    pub(super) fn push(&self, position: JournalPosition, bytes: Bytes) {
-        if bytes.is_empty() {
+    /// Adds the batch that ends at `position`, in the place of the oldest batches.
+    pub(super) fn push(&mut self, position: JournalPosition, bytes: &[u8]) {
+        if bytes.is_empty() || bytes.len() > self.ring.len() {
             return;
         }
-        let mut cached = self.batches();
-        let offset = position.offset - record::length(&bytes);
-        cached.bytes += memory_bytes(&bytes);
-        cached.batches.push_back(CachedBatch { segment: position.segment, offset, bytes });
-        while cached.bytes > self.bytes_max
-            && let Some(oldest) = cached.batches.pop_front()
-        {
-            cached.bytes -= memory_bytes(&oldest.bytes);
+        let mut start = self.batches.back().map_or(0, |newest| newest.in_ring.end);
+        if start + bytes.len() > self.ring.len() {
+            self.evict(&(start..self.ring.len()));
+            start = 0;
         }
+        let in_ring = start..start + bytes.len();
+        self.evict(&in_ring);
+        self.ring[in_ring.clone()].copy_from_slice(bytes);
+        let offset = position.offset - record::length(bytes);
+        self.batches.push_back(CachedBatch { segment: position.segment, offset, in_ring });
     }
 
-    /// Returns the payloads of the records that are cached. Each payload keeps its whole batch in
-    /// memory, so copy it before it is kept.
-    pub(super) fn find(&self, locations: &[RecordLocation]) -> Vec<Option<Bytes>> {
-        let cached = self.batches();
-        locations.iter().map(|location| cached.find(*location)).collect()
-    }
-
-    fn batches(&self) -> MutexGuard<'_, CachedBatches> {
-        self.batches.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl CachedBatches {
-    fn find(&self, location: RecordLocation) -> Option<Bytes> {
+    /// Returns the payload of a record if it is cached.
+    pub(super) fn find(&self, location: RecordLocation) -> Option<&[u8]> {
         let RecordLocation { segment, offset, payload_bytes } = location;
         let begins_before = |it: &CachedBatch| (it.segment, it.offset) <= (segment, offset);
         let count = self.batches.partition_point(begins_before);
@@ -77,12 +55,45 @@ impl CachedBatches {
             return None;
         }
         let start = (offset - batch.offset) as usize + HEADER_BYTES;
-        let end = start + payload_bytes as usize;
-        (end <= batch.bytes.len()).then(|| batch.bytes.slice(start..end))
+        self.ring[batch.in_ring.clone()].get(start..start + payload_bytes as usize)
+    }
+
+    /// Removes the batches that begin in the part of the ring behind the newest one.
+    fn evict(&mut self, part: &Range<usize>) {
+        while self.batches.pop_front_if(|oldest| part.contains(&oldest.in_ring.start)).is_some() {}
     }
 }
 
-/// Returns the memory of a batch, including its alignment.
-fn memory_bytes(batch: &Bytes) -> usize {
-    batch.len() + BLOCK_BYTES
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const RING_BYTES: usize = 500;
+
+    proptest! {
+        #[test]
+        fn the_newest_batch_is_found_and_no_overwritten_one(
+            lengths in vec(prop_oneof![4 => 1..80_u32, 1 => 1..600_u32], 0..100),
+        ) {
+            let mut cache = TailCache::new(RING_BYTES);
+            let segment = SegmentNumber::FIRST;
+            let mut position = JournalPosition { segment, offset: 0, sequence: 0 };
+            let mut written = Vec::new();
+            for (byte, payload_bytes) in (1..).zip(lengths) {
+                let location = RecordLocation { segment, offset: position.offset, payload_bytes };
+                let batch = vec![byte; HEADER_BYTES + payload_bytes as usize];
+                position.offset += record::length(&batch);
+                cache.push(position, &batch);
+                prop_assert_eq!(cache.find(location).is_some(), batch.len() <= RING_BYTES);
+                written.push((location, batch));
+                for (location, batch) in &written {
+                    let found = cache.find(*location);
+                    prop_assert!(found.is_none_or(|found| *found == batch[HEADER_BYTES..]));
+                }
+            }
+        }
+    }
 }

@@ -190,10 +190,10 @@ fn a_record_with_unknown_flags_is_refused() {
     let seed = record::ChecksumSeed::new(JOURNAL, SegmentNumber(1));
     let batch = BatchId { sequence: 3, start: location.offset };
     let payload_bytes = location.payload_bytes;
-    let mut stored = buffer::AlignedBuffer::new(100);
+    let mut stored = vec![0; record::stored_bytes(payload.len())];
     let header = record::RecordHeader { payload_bytes, kind: 9, flags: 0x81, batch };
-    record::encode(&mut stored, seed, header, payload);
-    disk.open(&name(1)).unwrap().write_at(u64::from(location.offset), stored.bytes()).unwrap();
+    record::encode(&mut stored, 0, seed, header, payload);
+    disk.open(&name(1)).unwrap().write_at(u64::from(location.offset), &stored).unwrap();
     let error = try_open(&disk, SEGMENT_BYTES_MAX).err().unwrap().to_string();
     assert!(error.contains("flags 0x81 of a newer format"), "{error}");
 }

@@ -3,7 +3,6 @@
 use std::mem;
 use std::pin::pin;
 
-use bytes::Bytes;
 use inkfast_protocol::messages::{Added, SessionRefused, kind};
 use inkfast_wire::{Error, FrameBatch, FrameSender};
 use prost::Message;
@@ -80,7 +79,7 @@ fn encode_outcomes(outcomes: &[Outcome], frames: &mut FrameBatch) {
         match (&row[0].result, &row[row.len() - 1].result) {
             (Ok(first), Ok(last)) => {
                 let added = Added { session, first: first.first, last: last.last };
-                frames.push(kind::ADDED, &Bytes::copy_from_slice(&added.encode()));
+                frames.push_copy(kind::ADDED, &added.encode());
             }
             (Err(refusal), _) | (_, Err(refusal)) => {
                 let refused = SessionRefused { session, refused: refusal.to_message() };
@@ -116,7 +115,7 @@ mod tests {
         let mut expected = FrameBatch::default();
         for (first, last) in [(2, 3), (5, 5)] {
             let added = Added { session: 3, first: EntryId::new(first), last: EntryId::new(last) };
-            expected.push(kind::ADDED, &Bytes::copy_from_slice(&added.encode()));
+            expected.push_copy(kind::ADDED, &added.encode());
         }
         assert_eq!(frames.take(), expected.take());
     }

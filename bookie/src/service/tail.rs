@@ -1,7 +1,6 @@
 //! Tailing reads: streams on which the bookie pushes one stripe of a ledger, as its entries are
 //! confirmed.
 
-use bytes::Bytes;
 use inkfast_protocol::messages::{Missing, OpenTail, decode_number, encode_number, kind};
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
 use inkfast_wire::{FRAME_HEADER_BYTES, Frame, FrameBatch, FrameSender, Stream};
@@ -196,7 +195,7 @@ impl Tail {
         {
             self.reported = progress.confirmed;
             let body = encode_number(confirmed.get());
-            frames.push(kind::CONFIRMED, &Bytes::copy_from_slice(&body));
+            frames.push_copy(kind::CONFIRMED, &body);
         }
     }
 

@@ -27,6 +27,9 @@ pub(super) struct Ledger {
     in_checkpoint: Arc<Locations>,
     /// Whether the ledger was used since the last checkpoint began.
     used: bool,
+    /// Whether it was used between the last two checkpoints. Among thousands of busy ledgers, most get no entry
+    /// in the short time of one checkpoint.
+    was_used: bool,
     /// How many copies of its records are being written, which the gate knows nothing of.
     copies_in_flight: usize,
     /// Whether a record of it was given to the journal. A journal that fails may have it or not.
@@ -135,6 +138,7 @@ impl Ledger {
             durable,
             in_checkpoint: Arc::default(),
             used: true,
+            was_used: false,
             copies_in_flight: 0,
             has_writes: false,
         }
@@ -190,7 +194,7 @@ impl Ledgers {
         self.all.get(&id)
     }
 
-    /// Returns a ledger for use. It stays in memory until a whole checkpoint passes without use.
+    /// Returns a ledger for use. It stays in memory until two checkpoints pass without use.
     pub(super) fn get_mut(&mut self, id: LedgerId) -> Option<&mut Ledger> {
         let ledger = self.all.get_mut(&id)?;
         ledger.used = true;
@@ -320,7 +324,7 @@ impl Ledgers {
                 stored.last_add_confirmed = confirmed;
                 *changed = true;
             }
-            ledger.used = false;
+            ledger.was_used = mem::take(&mut ledger.used);
             if let Some(update) = ledger.durable.take_update() {
                 ledger.in_checkpoint = Arc::clone(&update.entries);
                 updates.insert(*id, update);
@@ -330,11 +334,11 @@ impl Ledgers {
     }
 
     /// Removes the locations that the index has now, and the ledgers that were not used since the
-    /// checkpoint began.
+    /// checkpoint before this one began.
     pub(super) fn on_checkpointed(&mut self) {
         self.all.retain(|_, ledger| {
             ledger.in_checkpoint = Arc::default();
-            ledger.used || ledger.copies_in_flight > 0 || !ledger.gate.is_idle()
+            ledger.used || ledger.was_used || ledger.copies_in_flight > 0 || !ledger.gate.is_idle()
         });
     }
 }

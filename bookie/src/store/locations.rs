@@ -44,7 +44,7 @@ impl Locations {
 
     /// Returns all entries in ascending order. Call [`sort`](Self::sort) before.
     pub(super) fn as_slice(&self) -> &[(EntryId, RecordLocation)] {
-        debug_assert!(self.out_of_order.is_empty(), "the locations are not sorted");
+        assert!(self.out_of_order.is_empty(), "the locations are not sorted");
         &self.ascending
     }
 

@@ -171,11 +171,7 @@ impl StoreTask {
     async fn on_command(&mut self, command: Command) {
         // Callers may have given up meanwhile, so errors of their channels are ignored.
         match command {
-            Command::Add { adds, outcomes, budget } => {
-                for add in adds {
-                    self.on_add(add, &outcomes, &budget).await;
-                }
-            }
+            Command::Add { adds, outcomes, budget } => self.on_adds(adds, &outcomes, &budget).await,
             Command::Fence { ledger, reply } => self.on_fence(ledger, Reply::Fence(reply)).await,
             Command::Status { ledger, reply } => {
                 let status = self.ledgers.get(ledger).map(Ledger::status);
@@ -216,15 +212,32 @@ impl StoreTask {
         }
     }
 
+    /// Adds the requests that have arrived together. Their ledgers are loaded in one turn of the executor.
+    async fn on_adds(&mut self, adds: Vec<AddRequest>, outcomes: &Outcomes, budget: &BudgetPermit) {
+        // Also for requests without entries: the gates take their last add confirmed.
+        let admitted = adds.iter().filter(|add| self.admit(add.ledger, &add.source).is_ok());
+        let ledgers: Vec<_> = admitted.map(|add| add.ledger).collect();
+        let is_all = ledgers.len() == adds.len();
+        let are_loaded = self.index.load(&mut self.ledgers, ledgers).await.is_ok() && is_all;
+        for add in adds {
+            let admitted = match self.admit(add.ledger, &add.source) {
+                // A ledger that cannot be read does not fail the others.
+                Ok(()) if !are_loaded => self.load(add.ledger).await,
+                admitted => admitted,
+            };
+            self.on_add(add, admitted, outcomes, budget).await;
+        }
+    }
+
     /// Adds the entries of one request, and takes its last add confirmed.
-    async fn on_add(&mut self, add: AddRequest, outcomes: &Outcomes, budget: &BudgetPermit) {
+    async fn on_add(
+        &mut self,
+        add: AddRequest,
+        admitted: Result<(), Refusal>,
+        outcomes: &Outcomes,
+        budget: &BudgetPermit,
+    ) {
         let AddRequest { session, ledger, source, entries, mut sequence, confirmed } = add;
-        // Also for a request without entries: the gate that takes its last add confirmed must be in
-        // memory.
-        let admitted = match self.admit(ledger, &source) {
-            Ok(()) => self.load(ledger).await,
-            refused => refused,
-        };
         if let Some(entries) = entries {
             let stored = match admitted {
                 Ok(()) => self.find_stored(ledger, &entries).await,
@@ -340,8 +353,10 @@ impl StoreTask {
         // Before followers are notified, so that they find new entries in memory. Batches that only
         // have copies of old entries would push new ones out.
         if appends.iter().any(|append| matches!(append.token, PendingWrite::Record(..))) {
-            self.reader.cache_batch(position, bytes);
+            self.reader.cache_batch(position, &bytes);
         }
+        // The journal uses this memory again.
+        drop(bytes);
         let mut advanced = BTreeSet::new();
         for DurableAppend { token, locations } in appends {
             match token {

@@ -1,11 +1,10 @@
 //! The bookie's gate: decides which adds to a ledger are admitted on one bookie.
 
-use std::collections::VecDeque;
 use std::mem;
 
 use bytes::Bytes;
 
-use crate::{EntryBatch, EntryId, Refusal, WriterId};
+use crate::{EntryBatch, EntryId, Refusal, SmallQueue, WriterId};
 
 /// Identifies a request to the gate, for its answer. The bookie chooses the ids.
 pub type RequestId = u64;
@@ -27,10 +26,10 @@ pub struct Gate {
     writer: Option<WriterId>,
     last_add_confirmed: Option<EntryId>,
     /// The admitted adds that are not on disk yet, in the order of the journal.
-    in_flight: VecDeque<InFlight>,
+    in_flight: SmallQueue<InFlight>,
     /// An upper bound of the entry ids in flight. Most adds are above it, and need no search.
     in_flight_max: Option<EntryId>,
-    actions: VecDeque<GateAction>,
+    actions: SmallQueue<GateAction>,
 }
 
 /// A mark that is set once and for good.
@@ -147,9 +146,9 @@ impl Gate {
             tombstone: DurableFlag::Unset,
             writer,
             last_add_confirmed,
-            in_flight: VecDeque::new(),
+            in_flight: SmallQueue::new(),
             in_flight_max: None,
-            actions: VecDeque::new(),
+            actions: SmallQueue::new(),
         }
     }
 
@@ -255,11 +254,7 @@ impl Gate {
             Record::Writer { .. } => {}
             Record::Entries(batch) => {
                 if let Some(in_flight) = self.in_flight.pop_front() {
-                    debug_assert_eq!(
-                        in_flight.batch.first().id(),
-                        batch.first().id(),
-                        "out of order"
-                    );
+                    assert_eq!(in_flight.batch.first().id(), batch.first().id(), "out of order");
                     let requests = [in_flight.request].into_iter().chain(in_flight.waiting);
                     let answers =
                         requests.map(|request| GateAction::Answer(request, Answer::Added));
@@ -333,6 +328,7 @@ impl Gate {
     }
 
     /// Returns the next action, if there is one.
+    #[inline]
     pub fn next_action(&mut self) -> Option<GateAction> {
         self.actions.pop_front()
     }
@@ -364,9 +360,12 @@ impl Gate {
         let mut new = Vec::new();
         let mut last = None;
         for entry in batch.entries() {
-            let in_flight = self.in_flight.iter().enumerate().rev();
-            let found = in_flight.flat_map(|(index, it)| Some((index, it.batch.get(entry.id())?)));
-            match found.last() {
+            let found = self
+                .in_flight
+                .iter()
+                .enumerate()
+                .find_map(|(index, it)| Some((index, it.batch.get(entry.id())?)));
+            match found {
                 Some((_, other)) if other != entry => {
                     self.refuse(request, Refusal::Conflict);
                     return None;
@@ -376,8 +375,8 @@ impl Gate {
             }
         }
         let new = EntryBatch::new(new);
-        if let (None, Some(last)) = (&new, last) {
-            self.in_flight[last].waiting.push(request);
+        if let (None, Some(last)) = (&new, last.and_then(|last| self.in_flight.get_mut(last))) {
+            last.waiting.push(request);
         }
         new
     }

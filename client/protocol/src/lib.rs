@@ -134,6 +134,7 @@ pub use ids::{BookieId, EntryId, LedgerId, MetadataVersion, Tenure, Versioned, W
 pub use metadata::{ForcedEnd, Fragment, LedgerMetadata, LedgerState, MetadataError};
 pub use quorum::{ENSEMBLE_MAX, Places, Replication};
 pub use refusal::Refusal;
+pub use small_queue::SmallQueue;
 
 mod entry;
 pub mod gate;
@@ -151,5 +152,6 @@ pub mod rebuild;
 pub mod recovery;
 mod refusal;
 pub mod repair;
+mod small_queue;
 pub mod tail;
 pub mod writer;

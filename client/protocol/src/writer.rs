@@ -1,13 +1,14 @@
 //! The writer: appends entries to a ledger, confirms them in order, replaces failed bookies, and
 //! closes the ledger. The writer of a [log](crate::log) continues in the next ledger.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BytesMut;
+use smallvec::SmallVec;
 
 use crate::{
     BookieId, ENTRY_HEADER_BYTES, Entry, EntryHeader, EntryId, LedgerMetadata, LedgerState,
-    MetadataVersion, PAYLOAD_BYTES_MAX, Places, Refusal, Tenure,
+    MetadataVersion, PAYLOAD_BYTES_MAX, Places, Refusal, SmallQueue, Tenure,
 };
 
 use ensemble_change::Change;
@@ -25,6 +26,9 @@ mod next_ledger;
 /// The size of the buffers that small entries share while others are in flight.
 const BUFFER_BYTES: usize = 32 << 10;
 
+/// One value for each place of an ensemble. The usual three need no memory of their own.
+pub type ByPlace<T> = SmallVec<[T; 3]>;
+
 /// Appends to one open ledger.
 ///
 /// Call [`append`](Self::append) and [`close`](Self::close), and pass events to the `on_*` methods.
@@ -36,9 +40,9 @@ pub struct Writer {
     version: MetadataVersion,
     metadata: LedgerMetadata,
     /// The bookies of the last ensemble, by place.
-    places: Vec<PlaceState>,
+    places: ByPlace<PlaceState>,
     /// The entries above the last add confirmed, without a gap.
-    pending: VecDeque<PendingEntry>,
+    pending: SmallQueue<PendingEntry>,
     /// Spare memory for the next entries. It is released when no entry is pending.
     buffer: BytesMut,
     last_add_confirmed: Option<EntryId>,
@@ -68,7 +72,7 @@ pub struct Writer {
     must_reread: bool,
     /// The pending appends have timed out once. The next timeout fails them.
     overdue: bool,
-    actions: VecDeque<WriterAction>,
+    actions: SmallQueue<WriterAction>,
 }
 
 /// The state of the bookie at a place.
@@ -106,7 +110,7 @@ impl PlaceState {
         metadata: &LedgerMetadata,
         tenure: Tenure,
         failed: &BTreeMap<usize, Refusal>,
-    ) -> Vec<Self> {
+    ) -> ByPlace<Self> {
         let places = 0..metadata.replication.ensemble();
         let place =
             |place| Self { tenure, failure: failed.get(&place).cloned(), acknowledged: None };
@@ -137,7 +141,7 @@ impl Writer {
     }
 
     fn with_places(
-        places: Vec<PlaceState>,
+        places: ByPlace<PlaceState>,
         version: MetadataVersion,
         metadata: LedgerMetadata,
     ) -> Self {
@@ -146,7 +150,7 @@ impl Writer {
             version,
             written_at_ms: metadata.created_at_ms,
             metadata,
-            pending: VecDeque::new(),
+            pending: SmallQueue::new(),
             buffer: BytesMut::new(),
             last_add_confirmed: None,
             confirmed_length: 0,
@@ -161,7 +165,7 @@ impl Writer {
             maybe_fenced: false,
             must_reread: false,
             overdue: false,
-            actions: VecDeque::new(),
+            actions: SmallQueue::new(),
         }
     }
 
@@ -278,6 +282,7 @@ impl Writer {
     }
 
     /// Returns the next action, if there is one.
+    #[inline]
     pub fn next_action(&mut self) -> Option<WriterAction> {
         self.actions.pop_front()
     }
@@ -391,7 +396,7 @@ impl Writer {
     }
 
     fn end_appends(&mut self, error: WriteError) {
-        self.pending.clear();
+        self.pending = SmallQueue::new();
         self.buffer = BytesMut::new();
         self.phase = Phase::Failed(error.clone());
         self.actions.push_back(WriterAction::Fail(error));

@@ -1,8 +1,9 @@
 //! The entries that are not confirmed yet, within a budget that all ledgers of a client share.
 
-use std::collections::VecDeque;
+use std::iter;
 use std::sync::Arc;
 
+use inkfast_protocol::SmallQueue;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -31,7 +32,7 @@ pub(crate) struct InFlightPermit {
 #[derive(Default)]
 pub(crate) struct InFlight {
     /// The bytes that each entry takes of the budget, and when it was appended, the oldest first.
-    entries: VecDeque<(usize, Instant)>,
+    entries: SmallQueue<(usize, Instant)>,
     /// The permits of all entries, merged into one: so it is cheap to free many entries at once.
     permit: Option<InFlightPermit>,
 }
@@ -46,6 +47,10 @@ impl InFlightBudget {
 
     /// Waits until the budget has room for an entry. Returns none once the budget is closed.
     pub(crate) async fn acquire(&self, payload_bytes: usize) -> Option<InFlightPermit> {
+        // This overtakes no other entry: a semaphore has no free permits while one waits.
+        if let Some(permit) = self.try_acquire(payload_bytes) {
+            return Some(permit);
+        }
         let bytes = self.entry_bytes(payload_bytes);
         // The ledger's part first: a ledger that has used it up must not hold some of the client's.
         let ledger = Arc::clone(&self.ledger).acquire_many_owned(bytes).await.ok()?;
@@ -105,7 +110,8 @@ impl InFlight {
     pub(crate) fn keep_newest(&mut self, count: usize) -> Option<Instant> {
         let confirmed = self.entries.len().saturating_sub(count);
         let mut last = None;
-        let removed = self.entries.drain(..confirmed).map(|(bytes, appended_at)| {
+        let removed = iter::from_fn(|| self.entries.pop_front()).take(confirmed);
+        let removed = removed.map(|(bytes, appended_at)| {
             last = Some(appended_at);
             bytes
         });

@@ -2,7 +2,7 @@
 //! ready.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
@@ -10,31 +10,27 @@ use tokio::sync::Notify;
 /// A queue of sessions that have entries to send. One task takes sessions from it.
 #[derive(Default)]
 pub(super) struct ReadyList {
-    ready: Mutex<VecDeque<Arc<ReadyFlag>>>,
+    ready: Mutex<VecDeque<u32>>,
     wake: Notify,
 }
 
-/// Marks one session as ready.
+/// Marks one session as ready. It is kept in the session's queue, and changed under the lock of that.
 pub(super) struct ReadyFlag {
     session: u32,
     /// The session is in the list.
-    is_ready: AtomicBool,
+    is_ready: bool,
     list: Arc<ReadyList>,
 }
 
 impl ReadyList {
     /// Makes the flag of a session. It is not set yet.
-    pub(super) fn flag(self: &Arc<Self>, session: u32) -> Arc<ReadyFlag> {
-        Arc::new(ReadyFlag { session, is_ready: AtomicBool::new(false), list: Arc::clone(self) })
+    pub(super) fn flag(self: &Arc<Self>, session: u32) -> ReadyFlag {
+        ReadyFlag { session, is_ready: false, list: Arc::clone(self) }
     }
 
     /// Removes the session that became ready first, and returns its number.
     pub(super) fn pop(&self) -> Option<u32> {
-        let flag = self.lock().pop_front()?;
-        // Before the caller looks at the session's queue: an entry that comes later sets the flag
-        // again, so none is overlooked.
-        flag.is_ready.store(false, Ordering::SeqCst);
-        Some(flag.session)
+        self.lock().pop_front()
     }
 
     /// Waits until a session becomes ready or [`wake`](Self::wake) is called. May return early.
@@ -46,20 +42,24 @@ impl ReadyList {
         self.wake.notify_one();
     }
 
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<ReadyFlag>>> {
+    fn lock(&self) -> MutexGuard<'_, VecDeque<u32>> {
         self.ready.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl ReadyFlag {
-    /// Puts the session into the list unless it is there. Call it after the entry is in the
-    /// session's queue.
-    pub(super) fn set(self: &Arc<Self>) {
-        if self.is_ready.swap(true, Ordering::SeqCst) {
+    /// Notes that the session was taken from the list, and is about to take its entries.
+    pub(super) const fn clear(&mut self) {
+        self.is_ready = false;
+    }
+
+    /// Puts the session into the list unless it is there.
+    pub(super) fn set(&mut self) {
+        if mem::replace(&mut self.is_ready, true) {
             return;
         }
         let mut ready = self.list.lock();
-        ready.push_back(Arc::clone(self));
+        ready.push_back(self.session);
         let was_empty = ready.len() == 1;
         drop(ready);
         // The task sleeps only while the list is empty, so only the first session has to wake it.
@@ -78,11 +78,12 @@ mod tests {
     #[tokio::test]
     async fn the_task_is_woken_whenever_the_list_is_no_longer_empty() {
         let list = Arc::<ReadyList>::default();
-        let flags = [0, 1].map(|session| list.flag(session));
+        let mut flags = [0, 1].map(|session| list.flag(session));
         for _ in 0..3 {
-            flags.iter().for_each(ReadyFlag::set);
+            flags.iter_mut().for_each(ReadyFlag::set);
             timeout(Duration::from_secs(10), list.woken()).await.expect("a session is ready");
             assert_eq!([list.pop(), list.pop(), list.pop()], [Some(0), Some(1), None]);
+            flags.iter_mut().for_each(ReadyFlag::clear);
         }
     }
 }

@@ -3,14 +3,14 @@
 //! Entries that wait together are encoded as frames once, in chunks. All replicas share the chunks,
 //! and each bookie takes them at its own pace.
 
-use std::collections::VecDeque;
 use std::mem;
 use std::slice;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use inkfast_protocol::messages::{encode_number, kind};
-use inkfast_protocol::{Entry, EntryId, Places};
+use inkfast_protocol::writer::ByPlace;
+use inkfast_protocol::{Entry, EntryId, Places, SmallQueue};
 use inkfast_wire::FrameBatch;
 
 use super::backlog::Backlog;
@@ -28,7 +28,7 @@ pub(crate) struct SendQueue(Arc<Mutex<Shared>>);
 pub(super) struct ReplicaQueue {
     shared: Arc<Mutex<Shared>>,
     place: usize,
-    ready: Arc<ReadyFlag>,
+    number: u32,
 }
 
 /// The next entries that a replica's add session sends.
@@ -43,7 +43,9 @@ struct Shared {
     /// The newest entries. They are in no replica's queue yet.
     newest: OpenChunk,
     /// By place. A place without an add session has none.
-    replicas: Vec<Option<Replica>>,
+    replicas: ByPlace<Option<Replica>>,
+    /// How many replicas there were so far.
+    replica_count: u32,
 }
 
 /// A chunk to which entries are added while no replica wants it.
@@ -52,7 +54,7 @@ struct OpenChunk {
     /// The places that the entries go to; none while there is no entry.
     places: Places,
     /// The entry, as long as there is only one.
-    single: Option<Entry>,
+    single: Option<(EntryId, Bytes)>,
     encoded: EncodedChunk,
     frames: FrameBatch,
     /// The size of the frames of the last chunk, which the next probably gets too.
@@ -63,7 +65,7 @@ struct OpenChunk {
 #[derive(Clone)]
 enum Chunk {
     /// A single entry becomes a frame where it is sent. That costs less than to share the frame.
-    Single(Entry),
+    Single(EntryId, Bytes),
     Encoded(Arc<EncodedChunk>),
 }
 
@@ -77,21 +79,27 @@ struct EncodedChunk {
 
 /// The entries that wait for one replica.
 struct Replica {
-    chunks: VecDeque<Chunk>,
+    /// Tells it from earlier replicas of its place.
+    number: u32,
+    chunks: SmallQueue<Chunk>,
     /// How many of the first chunks are confirmed, and so counted in the backlog.
     confirmed_chunks: usize,
     backlog: Arc<Backlog>,
     /// The last add confirmed, if the bookie is to be sent that by itself.
     confirmed: Option<EntryId>,
     is_closed: bool,
-    ready: Arc<ReadyFlag>,
+    ready: ReadyFlag,
 }
 
 impl SendQueue {
     /// Makes the queue of an ensemble with this many places.
     pub(crate) fn new(places: usize) -> Self {
         let replicas = (0..places).map(|_| None).collect();
-        Self(Arc::new(Mutex::new(Shared { newest: OpenChunk::default(), replicas })))
+        Self(Arc::new(Mutex::new(Shared {
+            newest: OpenChunk::default(),
+            replicas,
+            replica_count: 0,
+        })))
     }
 
     /// Adds an entry for some places. A place without an add session does not get it.
@@ -136,27 +144,30 @@ impl SendQueue {
     pub(super) fn replica(
         &self,
         place: usize,
-        ready: Arc<ReadyFlag>,
+        ready: ReadyFlag,
         backlog: Arc<Backlog>,
     ) -> ReplicaQueue {
+        let mut shared = lock(&self.0);
+        let number = shared.replica_count;
+        shared.replica_count = number.wrapping_add(1);
         let replica = Replica {
-            chunks: VecDeque::new(),
+            number,
+            chunks: SmallQueue::new(),
             confirmed_chunks: 0,
             backlog,
             confirmed: None,
             is_closed: false,
-            ready: Arc::clone(&ready),
+            ready,
         };
-        let mut shared = lock(&self.0);
         // It belongs to the earlier session.
         shared.finish_newest();
         let earlier = shared.replicas[place].replace(replica);
         drop(shared);
-        if let Some(earlier) = earlier {
+        if let Some(mut earlier) = earlier {
             // Wakes the replaced session, so that it ends.
             earlier.ready.set();
         }
-        ReplicaQueue { shared: Arc::clone(&self.0), place, ready }
+        ReplicaQueue { shared: Arc::clone(&self.0), place, number }
     }
 }
 
@@ -180,7 +191,7 @@ impl ReplicaQueue {
     /// Returns the replica unless a later session has the place.
     fn replica<'a>(&self, shared: &'a mut Shared) -> Option<&'a mut Replica> {
         let replica = shared.replicas[self.place].as_mut();
-        replica.filter(|replica| Arc::ptr_eq(&replica.ready, &self.ready))
+        replica.filter(|replica| replica.number == self.number)
     }
 }
 
@@ -214,7 +225,7 @@ impl SendBatch {
 
     /// Returns how many of the bytes [`write_to`](Self::write_to) copies.
     pub(super) fn copied_bytes(&self) -> usize {
-        let single = |chunk: &Chunk| matches!(chunk, Chunk::Single(_));
+        let single = |chunk: &Chunk| matches!(chunk, Chunk::Single(..));
         self.chunks.iter().filter(|chunk| single(chunk)).map(Chunk::entry_bytes).sum()
     }
 
@@ -222,14 +233,14 @@ impl SendBatch {
     pub(super) fn write_to(&self, frames: &mut FrameBatch) {
         for chunk in &self.chunks {
             match chunk {
-                Chunk::Single(entry) => frames.push(kind::ENTRY, entry.bytes()),
+                Chunk::Single(_, entry) => frames.push(kind::ENTRY, entry),
                 Chunk::Encoded(chunk) => {
                     chunk.frames.iter().for_each(|encoded| frames.push_encoded(encoded));
                 }
             }
         }
         if let Some(confirmed) = self.confirmed {
-            frames.push(kind::CONFIRMED, &Bytes::copy_from_slice(&encode_number(confirmed.get())));
+            frames.push_copy(kind::CONFIRMED, &encode_number(confirmed.get()));
         }
     }
 
@@ -262,20 +273,20 @@ impl OpenChunk {
 
     fn push(&mut self, entry: &Entry) {
         if self.encoded.entry_bytes == 0 {
-            self.single = Some(entry.clone());
+            self.single = Some((entry.id(), entry.bytes().clone()));
         } else {
-            if let Some(first) = self.single.take() {
+            if let Some((id, first)) = self.single.take() {
                 self.frames = FrameBatch::with_capacity(self.expected_bytes);
-                self.encode(&first);
+                self.encode(id, &first);
             }
-            self.encode(entry);
+            self.encode(entry.id(), entry.bytes());
         }
         self.encoded.entry_bytes += entry.bytes().len();
     }
 
-    fn encode(&mut self, entry: &Entry) {
-        self.frames.push(kind::ENTRY, entry.bytes());
-        self.encoded.entries.push(entry.id());
+    fn encode(&mut self, id: EntryId, entry: &Bytes) {
+        self.frames.push(kind::ENTRY, entry);
+        self.encoded.entries.push(id);
     }
 
     /// Takes the chunk and its places, and begins an empty one; none if there is no entry.
@@ -290,7 +301,7 @@ impl OpenChunk {
                 self.expected_bytes = frames[0].len();
                 Chunk::Encoded(Arc::new(EncodedChunk { frames, ..encoded }))
             },
-            Chunk::Single,
+            |(id, entry)| Chunk::Single(id, entry),
         );
         Some((mem::take(&mut self.places), chunk))
     }
@@ -299,14 +310,14 @@ impl OpenChunk {
 impl Chunk {
     fn entries(&self) -> &[EntryId] {
         match self {
-            Self::Single(entry) => slice::from_ref(&entry.header().entry),
+            Self::Single(id, _) => slice::from_ref(id),
             Self::Encoded(chunk) => &chunk.entries,
         }
     }
 
     fn entry_bytes(&self) -> usize {
         match self {
-            Self::Single(entry) => entry.bytes().len(),
+            Self::Single(_, entry) => entry.len(),
             Self::Encoded(chunk) => chunk.entry_bytes,
         }
     }
@@ -315,6 +326,7 @@ impl Chunk {
 impl Replica {
     /// Moves the next entries into a batch. Returns false once the queue is closed and empty.
     fn take(&mut self, batch: &mut SendBatch) -> bool {
+        self.ready.clear();
         let mut bytes = 0;
         while bytes < BATCH_BYTES
             && let Some(chunk) = self.pop()

@@ -1,13 +1,12 @@
 //! The appends of a writer as futures, and their confirmation.
 
-use std::collections::VecDeque;
 use std::fmt;
 use std::mem;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-use inkfast_protocol::{BookieId, EntryId, LedgerId};
+use inkfast_protocol::{BookieId, EntryId, LedgerId, SmallQueue};
 use tracing::Span;
 
 use super::spans::AppendSpans;
@@ -40,7 +39,7 @@ struct Shared {
     confirmed: u64,
     /// The wakers of the appends that are not confirmed, from the lowest on. Appends that were not
     /// polled have none.
-    wakers: VecDeque<Option<Waker>>,
+    wakers: SmallQueue<Option<Waker>>,
     /// The outcome of the appends that are not confirmed, once the writer has ended.
     outcome: Option<Outcome>,
 }
@@ -64,12 +63,13 @@ impl Future for PendingAppend {
         }
         // The index is less than the number of appends in flight, which the budget bounds.
         let index = usize::try_from(index).unwrap_or(usize::MAX);
-        if shared.wakers.len() <= index {
-            shared.wakers.resize(index + 1, None);
+        while shared.wakers.len() < index {
+            shared.wakers.push_back(None);
         }
-        match &mut shared.wakers[index] {
-            Some(waker) => waker.clone_from(context.waker()),
-            none => *none = Some(context.waker().clone()),
+        match shared.wakers.get_mut(index) {
+            Some(Some(waker)) => waker.clone_from(context.waker()),
+            Some(none) => *none = Some(context.waker().clone()),
+            None => shared.wakers.push_back(Some(context.waker().clone())),
         }
         Poll::Pending
     }
@@ -121,8 +121,8 @@ impl Confirmations {
         self.spans.confirm(end);
         let mut shared = lock(&self.shared);
         let count = end.saturating_sub(shared.confirmed);
-        let count = usize::try_from(count).unwrap_or(usize::MAX).min(shared.wakers.len());
-        let woken: Vec<_> = shared.wakers.drain(..count).flatten().collect();
+        let mut woken = SmallQueue::new();
+        woken.extend((0..count).map_while(|_| shared.wakers.pop_front()).flatten());
         shared.confirmed = shared.confirmed.max(end);
         // A woken task may poll at once, and needs the lock.
         drop(shared);

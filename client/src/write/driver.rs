@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::{FragmentDescriptor, OpenSession};
-use inkfast_protocol::writer::{WriteError, Writer, WriterAction};
+use inkfast_protocol::writer::{ByPlace, WriteError, Writer, WriterAction};
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, MetadataVersion, Tenure};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
@@ -35,7 +35,7 @@ pub(crate) struct WriterDriver {
     strict_racks: bool,
     send_queue: SendQueue,
     /// The tenure of each place's add session; none before the first entry.
-    sessions: Vec<Option<Tenure>>,
+    sessions: ByPlace<Option<Tenure>>,
     in_flight: InFlight,
     counts: Counts,
     budget: InFlightBudget,
@@ -126,7 +126,7 @@ impl WriterDriver {
                 bookies: bookies.clone(),
                 strict_racks,
                 send_queue: SendQueue::new(places),
-                sessions: vec![None; places],
+                sessions: ByPlace::from_elem(None, places),
                 in_flight: InFlight::default(),
                 counts: Counts::default(),
                 budget: bookies.in_flight_budget(),

@@ -79,13 +79,19 @@ impl FrameBatch {
     /// # Panics
     /// If the frame is larger than [`FRAME_BYTES_MAX`].
     pub fn push(&mut self, kind: u8, body: &Bytes) {
-        self.open_chunk.put_slice(&encode_header(kind, body.len()));
         if body.len() <= COPY_BYTES_MAX {
-            self.open_chunk.put_slice(body);
-        } else {
-            self.close_chunk();
-            self.chunks.push(body.clone());
+            return self.push_copy(kind, body);
         }
+        self.open_chunk.put_slice(&encode_header(kind, body.len()));
+        self.close_chunk();
+        self.chunks.push(body.clone());
+    }
+
+    /// Appends a frame with a copy of a short body. Panics as [`push`](Self::push) does.
+    #[inline]
+    pub fn push_copy(&mut self, kind: u8, body: &[u8]) {
+        self.open_chunk.extend_from_slice(&encode_header(kind, body.len()));
+        self.open_chunk.extend_from_slice(body);
     }
 
     /// Appends a frame whose memory has [`FRAME_HEADER_BYTES`] of free space before the body, and
@@ -130,6 +136,7 @@ impl FrameBatch {
     }
 }
 
+#[inline]
 fn encode_header(kind: u8, body_bytes: usize) -> [u8; FRAME_HEADER_BYTES] {
     assert!(body_bytes < FRAME_BYTES_MAX, "frame body of {body_bytes} bytes exceeds the limit");
     let length = u32::try_from(body_bytes + 1).expect("the limit fits into 32 bits");

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, mem};
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 
 use crate::{Error, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, Frame, frame::LENGTH_BYTES};
 
@@ -90,8 +90,10 @@ fn decode_length(length: [u8; LENGTH_BYTES]) -> Result<usize, Error> {
 }
 
 /// Splits one encoded frame into its kind and its body.
-fn split_frame(frame: Bytes) -> Frame {
-    Frame { kind: frame[LENGTH_BYTES], body: frame.slice(FRAME_HEADER_BYTES..) }
+fn split_frame(mut frame: Bytes) -> Frame {
+    let kind = frame[LENGTH_BYTES];
+    frame.advance(FRAME_HEADER_BYTES);
+    Frame { kind, body: frame }
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ fn write(writer: &mut SegmentWriter, batches: &[Vec<usize>], cache: Option<&Read
         let appends = sizes.iter().map(|size| append(&vec![byte; *size], vec![byte; *size]));
         let batch = written(writer.commit(appends.collect())).unwrap();
         if let Some(reader) = cache {
-            reader.cache_batch(batch.position, batch.bytes);
+            reader.cache_batch(batch.position, &batch.bytes);
         }
         let written =
             batch.appends.into_iter().map(|durable| (durable.locations[0], durable.token));
@@ -53,8 +53,7 @@ async fn the_latest_batches_are_read_from_a_bounded_cache() {
         assert_eq!(read, payload);
         in_memory.push((*location, payload.clone()));
     }
-    // The alignment of a batch takes another block.
-    assert_eq!(in_memory.len(), 3 * RECENT_BYTES / (2 * BLOCK as usize));
+    assert_eq!(in_memory.len(), 3 * RECENT_BYTES / BLOCK as usize);
     assert_read(&reader, &in_memory).await;
     disk.fail_reads(&name(1), false);
     assert_read(&reader, &all).await;

@@ -18,6 +18,9 @@ use crate::store::ledgers::{DurableLedger, LedgerUpdate, Ledgers};
 
 /// This many checkpoints are due for each full segment of the journal.
 const CHECKPOINTS_PER_SEGMENT: u64 = if cfg!(test) { 1 } else { 4 };
+/// A checkpoint rewrites two rows for each ledger in use. So it waits for this many bytes of the journal for each
+/// ledger, but for no more than a segment.
+const CHECKPOINT_BYTES_PER_LEDGER: u64 = 32 << 10;
 /// A checkpoint is due after this many entries. They are few in tests, so that tests meet checkpoints.
 pub(crate) const CHECKPOINT_ENTRIES: usize = if cfg!(test) { 40 } else { 500_000 };
 /// A checkpoint is due with this many ledgers in memory: it removes the unused ones.
@@ -75,8 +78,8 @@ pub(crate) struct StoreIndex {
     index: Index,
     executor: Executor,
     journal: DurableJournal,
-    /// A checkpoint is due after this many bytes of the journal.
-    checkpoint_bytes: u64,
+    /// The length of a full segment.
+    segment_bytes: u64,
     /// How many bytes the journal has grown since the last checkpoint began.
     journal_bytes: u64,
     /// The running checkpoint, if there is one. Dropping the store's task ends it.
@@ -96,7 +99,7 @@ impl StoreIndex {
             index,
             executor,
             journal,
-            checkpoint_bytes: u64::from(segment_bytes_max) / CHECKPOINTS_PER_SEGMENT,
+            segment_bytes: segment_bytes_max.into(),
             journal_bytes: 0,
             running: JoinSet::new(),
             verified: BTreeMap::new(),
@@ -181,13 +184,15 @@ impl StoreIndex {
 
     /// Makes a checkpoint due.
     pub(crate) fn request_checkpoint(&mut self) {
-        self.journal_bytes = self.checkpoint_bytes;
+        self.journal_bytes = self.segment_bytes;
     }
 
     /// Returns whether a checkpoint is due. `recent` entries were in none yet, and this many ledgers
     /// are in memory.
-    pub(crate) const fn is_checkpoint_due(&self, recent: usize, ledgers: usize) -> bool {
-        self.journal_bytes >= self.checkpoint_bytes
+    pub(crate) fn is_checkpoint_due(&self, recent: usize, ledgers: usize) -> bool {
+        let for_ledgers = ledgers as u64 * CHECKPOINT_BYTES_PER_LEDGER;
+        let bytes_min = self.segment_bytes / CHECKPOINTS_PER_SEGMENT;
+        self.journal_bytes >= for_ledgers.clamp(bytes_min, self.segment_bytes)
             || recent >= CHECKPOINT_ENTRIES
             || ledgers >= CHECKPOINT_LEDGERS
     }

@@ -7,6 +7,7 @@
 //! fenced must be refused, and those of new ledgers admitted.
 
 use fastrand::Rng;
+use tokio::runtime::Builder;
 
 use super::*;
 use crate::store::maintenance::compaction::{self, FreeSpace};
@@ -289,8 +290,22 @@ impl Expected {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn acknowledged_records_survive_all_failures_of_the_disk() {
+#[test]
+fn acknowledged_records_survive_all_failures_of_the_disk() {
+    simulate(fail_the_disk());
+}
+
+#[test]
+fn acknowledged_entries_are_never_absent_after_the_journal_has_decayed() {
+    simulate(decay_the_journal());
+}
+
+/// Runs with a paused clock, and without the driver for I/O, which costs a system call for each yield.
+fn simulate(work: impl Future<Output = ()>) {
+    Builder::new_current_thread().enable_time().start_paused(true).build().unwrap().block_on(work);
+}
+
+async fn fail_the_disk() {
     let mut counts = Counts::default();
     for seed in seeds(40) {
         let mut random = Rng::with_seed(seed);
@@ -330,8 +345,7 @@ async fn acknowledged_records_survive_all_failures_of_the_disk() {
     assert!(counts.waits_for_space > 0 && counts.rebuilt_indexes > 0, "poor seeds");
 }
 
-#[tokio::test(start_paused = true)]
-async fn acknowledged_entries_are_never_absent_after_the_journal_has_decayed() {
+async fn decay_the_journal() {
     let mut counts = Counts::default();
     let mut decayed = 0;
     let mut damaged = 0;

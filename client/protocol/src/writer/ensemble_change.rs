@@ -78,7 +78,7 @@ impl Writer {
         self.begin_tenures(returned);
         if !replacements.is_empty() {
             let replaced: Places = replacements.keys().copied().collect();
-            for pending in &mut self.pending {
+            for pending in self.pending.iter_mut() {
                 replaced.iter().for_each(|place| pending.acknowledged.remove(place));
             }
             self.change = Some(self.new_change(replacements));
@@ -182,8 +182,7 @@ impl Writer {
             // The new bookie may not know the last add confirmed.
             self.sent_confirmed = None;
         }
-        for index in 0..self.pending.len() {
-            let PendingEntry { entry, acknowledged } = self.pending[index].clone();
+        for PendingEntry { entry, acknowledged } in self.pending.clone() {
             self.send(&entry, acknowledged.union(places.complement()));
         }
     }

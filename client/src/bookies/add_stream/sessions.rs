@@ -1,13 +1,13 @@
 //! The add sessions that share one stream: their queues, and their entries that the bookie has not
 //! acknowledged yet.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use inkfast_protocol::EntryId;
 use inkfast_protocol::messages::{OpenSession, SESSIONS_MAX, encode_session, kind};
+use inkfast_protocol::{EntryId, SmallQueue};
 use inkfast_wire::FrameBatch;
 use prost::Message;
 use tokio::time::Instant;
@@ -45,7 +45,7 @@ pub(super) struct ActiveSession {
     queue: ReplicaQueue,
     /// The entries that were sent and are not acknowledged, in ascending order, and when each was
     /// sent.
-    unacknowledged: VecDeque<(EntryId, Instant)>,
+    unacknowledged: SmallQueue<(EntryId, Instant)>,
 }
 
 impl Sessions {
@@ -66,12 +66,12 @@ impl Sessions {
         self.next_number += 1;
         let AddSession { request, queue, place, on_event } = session;
         self.unopened.insert(number, OpenSession { session: number, ..request });
-        let flag = ready.flag(number);
-        let queue = queue.replica(place, Arc::clone(&flag), Arc::clone(backlog));
-        let session = ActiveSession { on_event, queue, unacknowledged: VecDeque::new() };
-        self.active.insert(number, session);
+        let mut flag = ready.flag(number);
         // The bookie has to know at once that the ledger has a writer: it may not append for long.
         flag.set();
+        let queue = queue.replica(place, flag, Arc::clone(backlog));
+        let session = ActiveSession { on_event, queue, unacknowledged: SmallQueue::new() };
+        self.active.insert(number, session);
     }
 
     /// Removes a session. The bookie is informed with the next frames.
@@ -97,13 +97,18 @@ impl Sessions {
         last: EntryId,
     ) -> Option<(OnAddEvent, Instant)> {
         let session = self.active.get_mut(&number)?;
+        let entries = &mut session.unacknowledged;
+        let is_acknowledged = |(entry, _): &(EntryId, Instant)| (first..=last).contains(entry);
+        let found = entries.iter().find(|(entry, _)| *entry >= first);
+        let sent_at = found.map_or_else(Instant::now, |(_, sent_at)| *sent_at);
         // Mostly the oldest entries. But an entry that the bookie had before is acknowledged at
         // once, ahead of entries that it still has to write.
-        let entries = &mut session.unacknowledged;
-        let from = entries.partition_point(|(entry, _)| *entry < first);
-        let to = entries.partition_point(|(entry, _)| *entry <= last);
-        let sent_at = entries.get(from).map_or_else(Instant::now, |(_, sent_at)| *sent_at);
-        entries.drain(from..to.max(from));
+        if entries.front().is_some_and(|(oldest, _)| *oldest < first) {
+            entries.retain(|entry| !is_acknowledged(entry));
+        }
+        while entries.front().is_some_and(is_acknowledged) {
+            entries.pop_front();
+        }
         Some((Arc::clone(&session.on_event), sent_at))
     }
 
@@ -137,7 +142,7 @@ impl Sessions {
                 continue;
             }
             if self.current.replace(number) != Some(number) {
-                frames.push(kind::SESSION, &Bytes::copy_from_slice(&encode_session(number)));
+                frames.push_copy(kind::SESSION, &encode_session(number));
             }
             session.unacknowledged.extend(batch.entries().map(|entry| (entry, now)));
             batch.write_to(&mut frames);
@@ -146,7 +151,7 @@ impl Sessions {
             batch.clear();
         }
         for number in mem::take(&mut self.ended) {
-            frames.push(kind::CLOSE_SESSION, &Bytes::copy_from_slice(&encode_session(number)));
+            frames.push_copy(kind::CLOSE_SESSION, &encode_session(number));
         }
         if bytes > 0 {
             self.copied_bytes = copied_bytes;

@@ -159,6 +159,8 @@ fn a_replica_is_ready_once_for_all_that_waits() {
     assert_eq!(ready(), [1]);
     assert_eq!(ids(&take(&replicas[1]).unwrap()), [6]);
     assert_eq!(ready(), []);
+    assert_eq!(ids(&take(&replicas[0]).unwrap()), [3, 4]);
+    queue.push(&entry(7, 10), places([0]));
     drop(queue);
     assert_eq!(ready(), [0, 1]);
     assert!(has_ended(&replicas[1]));

@@ -5,7 +5,7 @@ use std::mem;
 use std::sync::Arc;
 
 use inkfast_protocol::log::{OpenSegment, VersionedLedger};
-use inkfast_protocol::writer::{WriteError, Writer};
+use inkfast_protocol::writer::{ByPlace, WriteError, Writer};
 use inkfast_protocol::{BookieId, EntryId, LedgerMetadata, Places, Refusal};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Duration;
@@ -106,7 +106,7 @@ impl WriterDriver {
         let places = segment.ledger.value.replication.ensemble();
         // The one before still sends what a slow bookie lacks.
         self.send_queue = SendQueue::new(places);
-        self.sessions = vec![None; places];
+        self.sessions = ByPlace::from_elem(None, places);
         self.metadata_requests = metadata_requests;
         self.confirmations.continue_at(segment.log.value.last().first);
         self.timers.on_next_ledger();

@@ -1,0 +1,72 @@
+//! Lets readers that catch up give way to writers.
+//!
+//! A sync waits at the disk behind all reads that came before it. So while entries are written, long reads go one
+//! at a time, and leave the disk alone for half of the time. Otherwise they run at full speed.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tokio::time::{Duration, Instant, sleep_until};
+
+/// How long the journal counts as being written after a batch.
+const WRITING: Duration = Duration::from_millis(100);
+/// The longest pause after a read. A disk that has hung must not also be left alone for that long.
+const PAUSE_MAX: Duration = Duration::from_millis(20);
+
+/// The throttle of one journal.
+#[derive(Default)]
+pub(super) struct ReadThrottle {
+    written_at: Mutex<Option<Instant>>,
+    /// When the next long read may begin. The lock is fair, and is held during a read.
+    next_read_at: tokio::sync::Mutex<Option<Instant>>,
+}
+
+impl ReadThrottle {
+    /// Notes that a batch of clients was written.
+    pub(super) fn on_written(&self) {
+        *self.written_at() = Some(Instant::now());
+    }
+
+    /// Runs a long read in its turn.
+    pub(super) async fn run<T>(&self, read: impl Future<Output = T>) -> T {
+        if self.written_at().is_none_or(|at| at.elapsed() > WRITING) {
+            return read.await;
+        }
+        let mut next_read_at = self.next_read_at.lock().await;
+        if let Some(at) = next_read_at.filter(|at| *at > Instant::now()) {
+            sleep_until(at).await;
+        }
+        let since = Instant::now();
+        let read = read.await;
+        *next_read_at = Some(Instant::now() + since.elapsed().min(PAUSE_MAX));
+        read
+    }
+
+    fn written_at(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.written_at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::join_all;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn long_reads_take_turns_and_pause_only_while_entries_are_written() {
+        let throttle = ReadThrottle::default();
+        let three_reads = async |each| {
+            let since = Instant::now();
+            join_all([(); 3].map(|()| throttle.run(async { sleep(each).await }))).await;
+            since.elapsed()
+        };
+        let (quick, hung) = (Duration::from_millis(5), Duration::from_secs(1));
+        throttle.on_written();
+        assert_eq!(three_reads(quick).await, 5 * quick);
+        sleep(WRITING).await;
+        assert_eq!(three_reads(quick).await, quick);
+        throttle.on_written();
+        assert_eq!(three_reads(hung).await, 3 * hung + 2 * PAUSE_MAX);
+    }
+}
