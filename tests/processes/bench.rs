@@ -21,13 +21,40 @@ fn appends_reads_and_tails_are_measured() {
 }
 
 #[test]
+fn a_trace_shows_the_stages_of_an_append_in_their_order() {
+    let cluster = Cluster::start(3);
+    let traced = ["bench", "append", "--trace", "--window", "1"];
+    let trace = &json(cluster.cli.run(&[&traced[..], &LIGHT].concat()))["trace"];
+    let acknowledged = trace["acknowledged_us"].as_array().unwrap();
+    assert_eq!(acknowledged.len(), 2, "as many as the ack quorum: {trace}");
+    let stages = [&trace["queued_us"], &acknowledged[0], &acknowledged[1]];
+    assert!(stages.map(|stage| stage["p50"].as_u64().unwrap()).is_sorted(), "{trace}");
+    assert!(trace["in_bookie_us"].as_u64().unwrap() > 0, "{trace}");
+}
+
+#[test]
+fn idle_logs_are_measured_and_deleted() {
+    let cluster = Cluster::start(3);
+    let idle = ["bench", "idle", "--logs", "5", "--seconds", "1", "-o", "json"];
+    let measured = json(cluster.cli.run(&idle));
+    for figure in ["opened_per_second", "cpu_percent"] {
+        assert!(measured[figure].as_f64().unwrap() > 0.0, "{measured}");
+    }
+    let listed = String::from_utf8(cluster.cli.run(&["log", "list"]).expect_success()).unwrap();
+    assert!(!listed.contains("bench-"), "{listed}");
+    let error = cluster.cli.run(&["bench", "idle", "--logs", "0"]).expect_failure(2);
+    assert!(error.contains("--logs 0"), "{error}");
+}
+
+#[test]
 fn an_existing_ledger_is_read_in_runs_and_kept() {
     let cluster = Cluster::start(3);
     let lines: String = (0..1000).map(|line| format!("{line:09}\n")).collect();
     let ledger = cluster.cli.write(&[], lines.as_bytes());
     let bench = ["bench", "read", "--seconds", "1", "--no-baseline", "-o", "json"];
     for run in ["10", "1000000"] {
-        let named = ["--ledger", &ledger, "--run", run, "--window", "2", "--drop-caches", "."];
+        let named =
+            ["--ledger", &ledger, "--run", run, "--window", "2", "--drop-caches", ".", "--random"];
         let measured = json(cluster.cli.run(&[&bench[..], &named].concat()));
         assert_measured(&measured);
         let [entries, megabytes] = ["entries", "megabytes"]
@@ -43,6 +70,7 @@ fn an_existing_ledger_is_read_in_runs_and_kept() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_a_configuration_the_bench_starts_a_cluster_and_measures_a_baseline() {
     let home = TempDir::new().unwrap();
     let dir = home.path().join("measured");

@@ -10,6 +10,8 @@ use inkfast_metastore::validation::check_address;
 use crate::config::{self, User};
 use crate::error::{CommandError, ignore_closed_output};
 
+pub(crate) use bench::stage_layer;
+
 mod access;
 mod bench;
 mod bookie;
@@ -94,6 +96,11 @@ impl Arguments {
     /// Returns whether the command starts servers, and so runs until it is stopped.
     pub(crate) const fn starts_servers(&self) -> bool {
         matches!(self.command, Command::Start(_))
+    }
+
+    /// Returns whether the command measures the stages of appends.
+    pub(crate) const fn traces_appends(&self) -> bool {
+        matches!(&self.command, Command::Bench(bench) if bench.is_traced())
     }
 
     /// Returns whether the process is one server.

@@ -35,7 +35,7 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use commands::{Arguments, LogFormat};
+use commands::{Arguments, LogFormat, stage_layer};
 use error::CommandError;
 
 mod commands;
@@ -52,7 +52,7 @@ const SERVER_LEVELS: &str = "info,openraft=error,openraft::raft=off";
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let levels = if arguments.starts_servers() { SERVER_LEVELS } else { "error" };
-    log_to_stderr(levels, arguments.log);
+    log_to_stderr(levels, &arguments);
     let mut runtime = Builder::new_multi_thread();
     if arguments.starts_one_server() {
         runtime.worker_threads(server_threads());
@@ -102,15 +102,19 @@ fn server_threads() -> usize {
 }
 
 /// Logs to standard error. `RUST_LOG` sets the levels, such as `warn,inkfast_bookie=debug`.
-fn log_to_stderr(default_levels: &str, format: LogFormat) {
+fn log_to_stderr(default_levels: &str, arguments: &Arguments) {
     let levels = std::env::var("RUST_LOG").ok().and_then(|levels| levels.parse::<Targets>().ok());
     let levels = levels.unwrap_or_else(|| default_levels.parse().unwrap_or_default());
     let events = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
-    let events = match format {
+    let events = match arguments.log {
         LogFormat::Text => events.with_ansi(std::io::stderr().is_terminal()).boxed(),
         LogFormat::Json => events.json().flatten_event(true).boxed(),
     };
-    tracing_subscriber::registry().with(events).with(levels).init();
+    if arguments.traces_appends() {
+        tracing_subscriber::registry().with(events.with_filter(levels)).with(stage_layer()).init();
+    } else {
+        tracing_subscriber::registry().with(events).with(levels).init();
+    }
 }
 
 fn fail(error: &CommandError) -> ExitCode {

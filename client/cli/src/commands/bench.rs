@@ -20,13 +20,18 @@ use crate::config::{self, User};
 use crate::error::CommandError;
 use crate::output::Output;
 use baseline::Baseline;
+use trace::{BookieAdds, Trace};
+
+pub(crate) use trace::stage_layer;
 
 mod append;
 mod baseline;
+mod idle;
 mod metastore;
 mod read;
 mod schedule;
 mod tail;
+mod trace;
 
 /// Longer latencies are recorded as this one.
 const LATENCY_US_MAX: u64 = 60_000_000;
@@ -39,6 +44,8 @@ const CONCURRENT_LEDGERS_MAX: usize = 64;
 pub(crate) enum BenchCommand {
     #[command(flatten)]
     Entries(EntriesCommand),
+    /// Measures how fast logs are opened, and what their writers cost while they append nothing
+    Idle(idle::IdleArgs),
     /// Measures the metastore: compare-and-set, creation and reads of keys
     Metastore(metastore::MetastoreArgs),
     /// Measures the disk and the loopback network of this machine, without a cluster
@@ -48,7 +55,13 @@ pub(crate) enum BenchCommand {
 #[derive(clap::Subcommand)]
 pub(crate) enum EntriesCommand {
     /// Measures appends. The latency is the time until the confirmation
-    Append(LoadArgs),
+    Append {
+        #[command(flatten)]
+        load: LoadArgs,
+        /// Also prints when appends reach each stage. Use it with `--window 1`: it slows them down
+        #[arg(long)]
+        trace: bool,
+    },
     /// Measures reads, of new or existing ledgers. The latency is that of one run of entries
     Read(read::ReadArgs),
     /// Measures tails. The latency is the time from the confirmation to the delivery of an entry
@@ -87,9 +100,15 @@ pub(crate) struct LoadArgs {
 }
 
 impl BenchCommand {
+    /// Returns whether the command needs the [`stage_layer`].
+    pub(crate) const fn is_traced(&self) -> bool {
+        matches!(self, Self::Entries(EntriesCommand::Append { trace: true, .. }))
+    }
+
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         match self {
             Self::Entries(entries) => entries.run(config).await,
+            Self::Idle(idle) => Box::pin(idle.run(config)).await,
             Self::Metastore(metastore) => metastore.run(config).await,
             Self::Baseline(baseline) => baseline.run().await,
         }
@@ -101,22 +120,16 @@ impl EntriesCommand {
         let load = self.load();
         load.check()?;
         let baseline = match &self {
-            Self::Append(load) | Self::Read(read::ReadArgs { load, .. }) if !load.no_baseline => {
+            Self::Append { load, .. } | Self::Read(read::ReadArgs { load, .. })
+                if !load.no_baseline =>
+            {
                 Some(Baseline::measure_briefly(load.dir.as_deref(), load.entry_bytes).await?)
             }
             _ => None,
         };
-        let measurement = match config::find(User::Client, config)? {
-            Some(config) => self.measure(&Client::connect(config).await?).await?,
-            None => {
-                let bookies = load.replication.replication()?.ensemble().max(BOOKIES_DEFAULT);
-                let cluster = Cluster::start(bookies).await?;
-                let measurement = self.measure(&cluster.client().await?).await;
-                cluster.stop().await;
-                measurement?
-            }
-        };
-        let mut report = EntriesReport::new(&measurement);
+        let bookies = load.replication.replication()?.ensemble().max(BOOKIES_DEFAULT);
+        let mut report =
+            with_client(config, bookies, async |client| self.report(client).await).await?;
         if let Some(baseline) = baseline {
             report.ratio = match &self {
                 // With a fixed rate, the ratio would only repeat the rate.
@@ -133,8 +146,20 @@ impl EntriesCommand {
 
     const fn load(&self) -> &LoadArgs {
         match self {
-            Self::Append(load) | Self::Read(read::ReadArgs { load, .. }) | Self::Tail(load) => load,
+            Self::Append { load, .. }
+            | Self::Read(read::ReadArgs { load, .. })
+            | Self::Tail(load) => load,
         }
+    }
+
+    async fn report(&self, client: &Client) -> Result<EntriesReport, CommandError> {
+        let is_traced = matches!(self, Self::Append { trace: true, .. });
+        let before = if is_traced { BookieAdds::ask(client).await? } else { None };
+        let mut report = EntriesReport::new(&self.measure(client).await?);
+        if is_traced {
+            report.trace = Some(Trace::new(before, BookieAdds::ask(client).await?));
+        }
+        Ok(report)
     }
 
     /// Measures with new ledgers, which are deleted at the end, or reads existing ones.
@@ -151,7 +176,7 @@ impl EntriesCommand {
         let writers: Vec<_> = created.try_collect().await?;
         let ledgers: Vec<_> = writers.iter().map(LedgerWriter::id).collect();
         let measurement = match self {
-            Self::Append(load) => append::measure(load, writers).await,
+            Self::Append { load, .. } => append::measure(load, writers).await,
             Self::Read(read) => read.measure_new(client, writers).await,
             Self::Tail(load) => tail::measure(load, client, writers).await,
         };
@@ -172,6 +197,21 @@ impl LoadArgs {
     fn duration(&self) -> Duration {
         Duration::from_secs(self.seconds.into())
     }
+}
+
+/// Measures with a client of the configured cluster, or else of a new one with this many bookies.
+async fn with_client<T>(
+    config: Option<&Path>,
+    bookies: usize,
+    measure: impl AsyncFnOnce(&Client) -> Result<T, CommandError>,
+) -> Result<T, CommandError> {
+    if let Some(config) = config::find(User::Client, config)? {
+        return measure(&Client::connect(config).await?).await;
+    }
+    let cluster = Cluster::start(bookies).await?;
+    let measured = measure(&cluster.client().await?).await;
+    cluster.stop().await;
+    measured
 }
 
 fn check_range(flag: &str, value: usize, range: RangeInclusive<usize>) -> Result<(), CommandError> {
@@ -253,6 +293,8 @@ struct EntriesReport {
     ratio: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     baseline: Option<Baseline>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    trace: Option<Trace>,
 }
 
 impl EntriesReport {
@@ -264,6 +306,7 @@ impl EntriesReport {
             latency_us: measurement.latencies.quantiles(),
             ratio: None,
             baseline: None,
+            trace: None,
         }
     }
 }
@@ -279,6 +322,9 @@ impl fmt::Display for EntriesReport {
         write!(f, "max        {max:>12} us")?;
         if let Some(ratio) = self.ratio {
             write!(f, "\nratio      {ratio:>12.2} of the baseline's echo or stream")?;
+        }
+        if let Some(trace) = &self.trace {
+            write!(f, "\n\n{trace}")?;
         }
         if let Some(baseline) = &self.baseline {
             write!(f, "\n\nbaseline: the limits of this machine\n{baseline}")?;

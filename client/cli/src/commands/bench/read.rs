@@ -31,6 +31,9 @@ pub(crate) struct ReadArgs {
     #[arg(long, value_name = "N", default_value_t = 1,
         value_parser = clap::value_parser!(u64).range(1..))]
     run: u64,
+    /// Reads the runs of a ledger in a random order
+    #[arg(long)]
+    random: bool,
     /// Reads this existing ledger and keeps it; can be repeated [default: new ledgers]
     #[arg(long, value_name = "ID", conflicts_with_all = ["ledgers", "fill"])]
     pub(super) ledger: Vec<LedgerId>,
@@ -52,6 +55,7 @@ struct Reads {
     ledgers: Vec<FilledLedger>,
     /// The number of entries that an operation reads.
     run: u64,
+    is_random: bool,
     schedule: Schedule,
     /// The number of operations that were started.
     started: AtomicU64,
@@ -96,7 +100,8 @@ impl ReadArgs {
         let start = Instant::now();
         let schedule = Schedule::start(self.load.duration(), self.load.rate);
         let started = AtomicU64::new(0);
-        let reads = Arc::new(Reads { ledgers, run: self.run, schedule, started });
+        let reads =
+            Arc::new(Reads { ledgers, run: self.run, is_random: self.random, schedule, started });
         let mut tasks = JoinSet::new();
         for _ in 0..self.load.window {
             tasks.spawn(Arc::clone(&reads).run());
@@ -138,7 +143,8 @@ impl Reads {
             let ledger = usize::try_from(operation % ledgers).unwrap_or(0);
             let (reader, entries) = &self.ledgers[ledger];
             let run = self.run.min(*entries);
-            let first = operation / ledgers % (entries / run) * run;
+            let turn = if self.is_random { fastrand::u64(..) } else { operation / ledgers };
+            let first = turn % (entries / run) * run;
             let range = EntryId::new(first)..=EntryId::new(first + run - 1);
             let mut read = Box::pin(reader.read(range));
             while let Some(entry) = read.try_next().await? {

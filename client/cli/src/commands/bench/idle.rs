@@ -1,0 +1,85 @@
+//! `inkfast bench idle`.
+
+use std::fmt;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use futures::stream::{StreamExt, TryStreamExt, iter};
+use inkfast::{Client, Error, Log};
+use inkfast_testing::BOOKIES_DEFAULT;
+use rustix::time::{ClockId, clock_gettime};
+use serde::Serialize;
+use tokio::time::sleep;
+use uuid::Uuid;
+
+use super::{CONCURRENT_LEDGERS_MAX, LEDGERS_MAX, check_range, with_client};
+use crate::error::CommandError;
+use crate::output::Output;
+
+#[derive(clap::Args)]
+pub(crate) struct IdleArgs {
+    /// The number of new logs, which are deleted at the end
+    #[arg(long, value_name = "N", default_value_t = 1000)]
+    logs: usize,
+    /// How long their writers are idle
+    #[arg(long, value_name = "N", default_value_t = 10,
+        value_parser = clap::value_parser!(u32).range(1..))]
+    seconds: u32,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// The printed result. The field names are part of the JSON output.
+#[derive(Serialize)]
+struct IdleReport {
+    /// Logs that were created and got their first record.
+    opened_per_second: f64,
+    /// The part of one processor that this process has used while the writers were idle.
+    cpu_percent: f64,
+}
+
+impl IdleArgs {
+    pub(super) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
+        check_range("logs", self.logs, 1..=LEDGERS_MAX)?;
+        let measure = async |client: &Client| {
+            let run = Uuid::new_v4();
+            let names = (0..self.logs).map(|number| format!("bench-{run}-{number}"));
+            let logs: Vec<_> = names.map(|name| client.log(&name)).collect();
+            let report = self.measure(&logs).await;
+            // After a failure, some of the logs do not exist.
+            let deleting = iter(&logs).map(Log::delete).buffer_unordered(CONCURRENT_LEDGERS_MAX);
+            let deleted = deleting.try_for_each(async |_| Ok(())).await;
+            Ok(report.and_then(|report| deleted.map(|()| report))?)
+        };
+        Ok(self.output.print(&with_client(config, BOOKIES_DEFAULT, measure).await?)?)
+    }
+
+    async fn measure(&self, logs: &[Log]) -> Result<IdleReport, Error> {
+        let start = Instant::now();
+        let open = async |log: &Log| {
+            let writer = log.take_over().await?;
+            writer.append("first").await?.await.map(|_| writer)
+        };
+        let opening = iter(logs).map(open).buffer_unordered(CONCURRENT_LEDGERS_MAX);
+        let writers: Vec<_> = opening.try_collect().await?;
+        let opened_per_second = logs.len() as f64 / start.elapsed().as_secs_f64();
+        eprintln!("{} writers are idle for {} s", writers.len(), self.seconds);
+        let before = cpu_seconds();
+        sleep(Duration::from_secs(self.seconds.into())).await;
+        let cpu_percent = (cpu_seconds() - before) / f64::from(self.seconds) * 100.0;
+        let closing = iter(writers).map(async |writer| writer.close().await);
+        closing.buffer_unordered(CONCURRENT_LEDGERS_MAX).try_for_each(async |_| Ok(())).await?;
+        Ok(IdleReport { opened_per_second, cpu_percent })
+    }
+}
+
+impl fmt::Display for IdleReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "opened/s   {:>12.0}", self.opened_per_second)?;
+        write!(f, "cpu        {:>12.1} % of a processor, for this process", self.cpu_percent)
+    }
+}
+
+fn cpu_seconds() -> f64 {
+    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default().as_secs_f64()
+}

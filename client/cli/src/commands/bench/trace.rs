@@ -1,0 +1,118 @@
+//! `inkfast bench append --trace`: the stages of an append, from the spans of the library and the counters of
+//! the bookies.
+
+use std::fmt;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use futures::future::join_all;
+use inkfast::{Client, Error};
+use serde::Serialize;
+use tracing::span::{Attributes, Id};
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::Layer;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::Context;
+use tracing_subscriber::registry::LookupSpan;
+
+use super::{Latencies, Quantiles};
+
+/// The times from the call of `append` to the events of its span: the first when the entry is queued, then one
+/// for each acknowledgement. It is global, as the subscriber is.
+static STAGES: Mutex<Vec<Latencies>> = Mutex::new(Vec::new());
+
+/// Returns the layer that measures the stages.
+pub(crate) fn stage_layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> impl Layer<S> {
+    StageLayer.with_filter(Targets::new().with_target("inkfast::append", Level::TRACE))
+}
+
+struct StageLayer;
+
+/// An append that is not confirmed.
+struct TracedAppend {
+    since: Instant,
+    next_stage: usize,
+}
+
+impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for StageLayer {
+    fn on_new_span(&self, _: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
+        if let Some(span) = context.span(id) {
+            span.extensions_mut().insert(TracedAppend { since: Instant::now(), next_stage: 0 });
+        }
+    }
+
+    fn on_event(&self, event: &Event<'_>, context: Context<'_, S>) {
+        let Some(span) = context.event_span(event) else { return };
+        if let Some(append) = span.extensions_mut().get_mut::<TracedAppend>() {
+            let mut stages = stages();
+            if stages.len() == append.next_stage {
+                stages.push(Latencies::new());
+            }
+            stages[append.next_stage].record_since(append.since);
+            append.next_stage += 1;
+        }
+    }
+}
+
+/// The adds of all bookies so far, and their time.
+pub(super) struct BookieAdds {
+    count: u64,
+    micros: u64,
+}
+
+impl BookieAdds {
+    /// Asks the bookies. Returns none unless all of them answer.
+    pub(super) async fn ask(client: &Client) -> Result<Option<Self>, Error> {
+        let bookies = client.catalog().registrations().await?;
+        let loads = join_all(bookies.iter().map(|(bookie, _)| client.bookie_load(*bookie))).await;
+        Ok(loads.into_iter().try_fold(Self { count: 0, micros: 0 }, |sum, load| {
+            let load = load.ok()?;
+            Some(Self { count: sum.count + load.adds, micros: sum.micros + load.add_micros })
+        }))
+    }
+
+    fn mean_us_since(&self, before: &Self) -> Option<u64> {
+        self.micros.checked_sub(before.micros)?.checked_div(self.count.checked_sub(before.count)?)
+    }
+}
+
+/// The printed stages. The field names are part of the JSON output.
+#[derive(Serialize)]
+pub(super) struct Trace {
+    queued_us: Option<Quantiles>,
+    /// Until the first acknowledgement, the second, and so on. Those after the confirmation are not seen.
+    acknowledged_us: Vec<Quantiles>,
+    /// The mean time from the arrival at a bookie until the entry is on its disk, for the entries of all clients.
+    in_bookie_us: Option<u64>,
+}
+
+impl Trace {
+    pub(super) fn new(before: Option<BookieAdds>, after: Option<BookieAdds>) -> Self {
+        let stages = stages();
+        let mut stages = stages.iter().map(Latencies::quantiles);
+        Self {
+            queued_us: stages.next(),
+            acknowledged_us: stages.collect(),
+            in_bookie_us: after.and_then(|after| after.mean_us_since(&before?)),
+        }
+    }
+}
+
+impl fmt::Display for Trace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:<28}{:>9}{:>9}", "from the call until", "p50 us", "p99 us")?;
+        let queued = self.queued_us.iter().map(|times| ("the entry is queued".to_owned(), times));
+        let names = (1..).map(|number| format!("acknowledgement {number}"));
+        for (name, Quantiles { p50, p99, .. }) in queued.chain(names.zip(&self.acknowledged_us)) {
+            write!(f, "\n{name:<28}{p50:>9}{p99:>9}")?;
+        }
+        match self.in_bookie_us {
+            Some(mean) => write!(f, "\nin a bookie, from arrival to disk: {mean} us on average"),
+            None => write!(f, "\nin a bookie: unknown, because not all bookies have answered"),
+        }
+    }
+}
+
+fn stages() -> MutexGuard<'static, Vec<Latencies>> {
+    STAGES.lock().unwrap_or_else(PoisonError::into_inner)
+}
