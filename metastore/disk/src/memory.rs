@@ -101,7 +101,14 @@ impl MemoryDisk {
     /// Returns another disk with the files that a [`crash`](Self::crash) would leave now, and leaves
     /// this one as it is.
     pub fn copy_after_crash(&self, unsynced: Unsynced) -> Self {
-        let mut state = self.state().clone();
+        Self::with(self.state().clone()).take_after_crash(unsynced)
+    }
+
+    /// Does the same without a copy: the files of this disk are empty afterwards.
+    pub fn take_after_crash(&self, unsynced: Unsynced) -> Self {
+        let mut old = self.state();
+        let files = old.files.iter_mut().map(|(id, file)| (*id, std::mem::take(file))).collect();
+        let mut state = State { files, ..old.clone() };
         state.crash(unsynced);
         state.drop_removed_files();
         Self::with(state)

@@ -57,7 +57,7 @@ impl MachineDisks {
 
     pub(super) fn lose_power(&self, seed: u64) {
         for (disk, number) in self.state().by_path.values_mut().zip(0..) {
-            *disk = disk.copy_after_crash(Unsynced::Sectors { seed: seed ^ number });
+            *disk = disk.take_after_crash(Unsynced::Sectors { seed: seed ^ number });
         }
     }
 
