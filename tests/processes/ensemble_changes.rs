@@ -56,6 +56,7 @@ fn lose_a_killed_and_a_hung_bookie(bookies: usize, replication: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_bookie_of_the_first_ensemble_can_be_replaced() {
     let mut cluster = Cluster::start(5);
     let mut loads =

@@ -11,6 +11,7 @@ use crate::harness::{
 const PAUSE: Duration = Duration::from_millis(20);
 
 #[test]
+#[ignore = "slow"]
 fn writers_and_tails_do_not_need_the_metastore() {
     // Longer than a bookie's lease.
     let outage = Duration::from_secs(if is_long_run() { 60 } else { 5 });

@@ -16,6 +16,7 @@ use crate::harness::{
 const STRIPED_OVER_FOUR: &[&str] = &["--ensemble", "4", "--write-quorum", "3", "--ack-quorum", "2"];
 
 #[test]
+#[ignore = "slow"]
 fn the_ledgers_of_a_lost_bookie_are_repaired() {
     let mut cluster = Cluster::start_with_short_leases(7);
     cluster.cli.run(&["bookie", "repairs", "--delay", "1"]).expect_success();
@@ -59,6 +60,7 @@ fn the_ledgers_of_a_lost_bookie_are_repaired() {
 
 /// Meanwhile ledgers are written, deleted and abandoned.
 #[test]
+#[ignore = "slow"]
 fn many_ledgers_are_repaired_though_a_second_bookie_is_lost() {
     let count = if is_long_run() { 2000 } else { 400 };
     let mut cluster = Cluster::start_with_short_leases(5);

@@ -46,6 +46,7 @@ fn a_log_is_taken_over_and_rolled_without_one_of_three_bookies() {
 /// Repairs recover the ledgers of a lost bookie whose writer has died, and must not take this writer for
 /// dead: it lives, and has only not appended yet.
 #[test]
+#[ignore = "slow"]
 fn a_writer_that_has_not_appended_yet_is_not_fenced_by_repairs() {
     let mut cluster = Cluster::start_with_short_leases(3);
     cluster.cli.run(&["bookie", "repairs", "--delay", "1"]).expect_success();

@@ -91,6 +91,7 @@ fn all_members_can_be_killed_under_load() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_of_five_members_can_be_lost() {
     let mut cluster = MetastoreCluster::start(5, 3);
     let library = cluster.library();

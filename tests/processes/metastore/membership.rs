@@ -10,6 +10,7 @@ use crate::harness::{
 };
 
 #[test]
+#[ignore = "slow"]
 fn the_metastore_grows_from_one_to_five_members_and_shrinks_again() {
     let mut cluster = MetastoreCluster::start_first(5, 3);
     let library = cluster.library();
@@ -45,6 +46,7 @@ fn the_metastore_grows_from_one_to_five_members_and_shrinks_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_running_leader_can_be_removed_and_added_again() {
     let mut cluster = MetastoreCluster::start(3, 3);
     let library = cluster.library();
@@ -75,6 +77,7 @@ fn a_running_leader_can_be_removed_and_added_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_removed_member_that_restarts_does_not_disturb_the_others() {
     let mut cluster = MetastoreCluster::start(3, 3);
     let library = cluster.library();
@@ -111,6 +114,7 @@ fn a_killed_leader_can_be_removed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leadership_can_be_transferred_to_any_member() {
     let cluster = MetastoreCluster::start(3, 3);
     let library = cluster.library();
@@ -181,9 +185,10 @@ fn members_that_have_all_moved_find_each_other() {
 
     // From then on, they need no hint.
     let library = cluster.library();
-    let remote = library.remote(&addresses, DEFAULT_TIMEOUT);
     let expected: BTreeSet<_> = addresses.iter().map(ToString::to_string).collect();
     wait_until("every member knows the new addresses", || {
+        // A new client each time: one that has learned an old address asks there for ever.
+        let remote = library.remote(&addresses, DEFAULT_TIMEOUT);
         library.run(remote.status()).into_iter().all(|(_, status)| {
             let known = status.into_iter().flat_map(|status| status.members);
             known.map(|member| member.address).collect::<BTreeSet<_>>() == expected

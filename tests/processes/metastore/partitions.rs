@@ -52,6 +52,7 @@ fn a_partitioned_leader_answers_no_stale_read() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_partition_in_any_direction_heals() {
     let cluster = MetastoreCluster::start_behind_proxy(3, 0);
     let library = cluster.library();

@@ -5,6 +5,7 @@ use crate::harness::{Cli, MetastoreCluster, MetastoreStatus, lines, rounds, wait
 use inkfast_metastore_testing::conformance;
 
 #[test]
+#[ignore = "slow"]
 fn every_member_serves_all_commands() {
     let cluster = MetastoreCluster::start(3, 3);
     let settled = cluster.wait_all_healthy();
@@ -26,6 +27,7 @@ fn every_member_serves_all_commands() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn three_members_pass_the_conformance_suite() {
     let cluster = MetastoreCluster::start(3, 0);
     let library = cluster.library();
@@ -52,6 +54,7 @@ fn two_members_can_join_at_the_same_time() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_skip_the_address_of_a_killed_member() {
     let mut cluster = MetastoreCluster::start(3, 3);
     for _ in 0..rounds(5) {

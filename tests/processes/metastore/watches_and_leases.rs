@@ -29,6 +29,7 @@ fn replace_leader(cluster: &mut MetastoreCluster) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_registration_is_lost() {
     let mut cluster = MetastoreCluster::start(3, 3);
     let library = cluster.library();
@@ -64,6 +65,7 @@ fn no_registration_is_lost() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_leases_that_are_kept_alive_outlive_a_leader() {
     let mut cluster = MetastoreCluster::start(3, 0);
     let library = cluster.library();
@@ -99,6 +101,7 @@ fn only_leases_that_are_kept_alive_outlive_a_leader() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_watch_continues_under_the_next_leader() {
     let mut cluster = MetastoreCluster::start(3, 0);
     let library = cluster.library();

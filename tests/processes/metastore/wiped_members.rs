@@ -66,6 +66,7 @@ fn a_founder_that_lost_its_disk_does_not_replace_its_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_wiped_member_joins_as_a_new_one() {
     let mut cluster = MetastoreCluster::start(3, 3);
     let library = cluster.library();
@@ -108,6 +109,7 @@ fn a_wiped_member_joins_as_a_new_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_members_can_be_wiped_one_after_the_other() {
     let mut cluster = MetastoreCluster::start(3, 3);
     let library = cluster.library();

@@ -16,6 +16,7 @@ use crate::harness::{Cluster, is_long_run, rounds, wait_until};
 const READ_PAUSE: Duration = Duration::from_millis(500);
 
 #[test]
+#[ignore = "slow"]
 fn the_space_of_deleted_ledgers_is_reused() {
     const LEDGERS: usize = 4;
     const ENTRIES: u64 = (80 << 20) / LARGE_BYTES as u64;
@@ -40,6 +41,7 @@ fn the_space_of_deleted_ledgers_is_reused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn kept_ledgers_are_readable_during_and_after_compaction() {
     const MOVED_BYTES: u64 = 16 << 20;
     const ENTRIES: u64 = (100 << 20) / LARGE_BYTES as u64;

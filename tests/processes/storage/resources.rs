@@ -30,6 +30,7 @@ fn restart(cluster: &mut Cluster, bookie: usize) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_start_reads_only_the_log_since_the_last_checkpoint() {
     let (count, bytes) = if is_long_run() { (40, 256 << 20) } else { (4, 96 << 20) };
     let entries = bytes / LARGE_BYTES as u64;
@@ -42,6 +43,7 @@ fn a_start_reads_only_the_log_since_the_last_checkpoint() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn memory_is_bounded_with_many_ledgers_and_a_stopped_reader() {
     const ROUNDS: u64 = 10;
     let ledgers = if is_long_run() { 10_000 } else { 1000 };

@@ -267,8 +267,7 @@ async fn memory_is_bounded_and_a_restart_is_short() {
     assert!(keys - 1 - lost < 5000);
     if long {
         assert!(most < 300, "{most} MiB");
-        // In debug builds, redb's assertions read the whole file.
-        assert!(cfg!(debug_assertions) || opened < Duration::from_secs(1), "{opened:?}");
+        assert!(opened < Duration::from_secs(1), "{opened:?}");
     }
 }
 
