@@ -38,10 +38,10 @@ serve() {
     exit 1
 }
 
-# Starts a metastore and so many bookies.
+# Starts a metastore and this many bookies, and sets `metastore` to its address.
 start() {
     serve m metastore
-    local metastore=$address
+    metastore=$address
     printf 'metastore = ["%s"]\ncerts = "%s"\n' "$metastore" "$home/certs" >"$INKFAST_CONFIG"
     for ((n = 1; n <= ${1:-3}; n++)); do
         serve "b$n" bookie --metastore "$metastore"
