@@ -1,7 +1,8 @@
 //! Lets readers that catch up give way to writers.
 //!
 //! A sync waits at the disk behind all reads that came before it. So while entries are written, long reads go one
-//! at a time, and leave the disk alone for half of the time. Otherwise they run at full speed.
+//! at a time, and leave the disk alone for two thirds of the time: the three bookies of a ledger together still
+//! read as fast as one disk. Otherwise they run at full speed.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -37,7 +38,7 @@ impl ReadThrottle {
         }
         let since = Instant::now();
         let read = read.await;
-        *next_read_at = Some(Instant::now() + since.elapsed().min(PAUSE_MAX));
+        *next_read_at = Some(Instant::now() + (2 * since.elapsed()).min(PAUSE_MAX));
         read
     }
 
@@ -63,7 +64,7 @@ mod tests {
         };
         let (quick, hung) = (Duration::from_millis(5), Duration::from_secs(1));
         throttle.on_written();
-        assert_eq!(three_reads(quick).await, 5 * quick);
+        assert_eq!(three_reads(quick).await, 7 * quick);
         sleep(WRITING).await;
         assert_eq!(three_reads(quick).await, quick);
         throttle.on_written();
