@@ -342,3 +342,23 @@ impl Ledgers {
         });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ledger_stays_in_memory_as_long_as_it_is_used_between_checkpoints() {
+        let mut ledgers = Ledgers::default();
+        let [busy, idle] = [1, 2].map(|id| LedgerId::new(id).unwrap());
+        for id in [busy, idle] {
+            ledgers.insert(id, DurableLedger::default());
+        }
+        for expected in [&[busy, idle][..], &[busy], &[busy]] {
+            ledgers.get_mut(busy).unwrap();
+            ledgers.take_updates();
+            ledgers.on_checkpointed();
+            assert_eq!(ledgers.ids(), expected);
+        }
+    }
+}
