@@ -1,7 +1,8 @@
 //! Servers as processes.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::process::Process;
 
@@ -10,6 +11,8 @@ pub(crate) struct Daemon {
     home: PathBuf,
     args: Vec<String>,
     pub(crate) address: SocketAddr,
+    /// Keeps other processes from getting the port while the server is killed.
+    reservation: Option<Arc<UdpSocket>>,
     /// The id of a bookie.
     pub(crate) id: Option<String>,
     /// `None` while the server is killed.
@@ -20,19 +23,22 @@ pub(crate) struct Daemon {
 pub(crate) struct StartingDaemon {
     home: PathBuf,
     args: Vec<String>,
+    reservation: Option<Arc<UdpSocket>>,
     process: Process,
 }
 
 impl Daemon {
     /// Starts `inkfast start ARGS` at a free port.
     pub(crate) fn spawn(home: &Path, args: &[&str]) -> StartingDaemon {
-        Self::spawn_at(home, args, "127.0.0.1:0")
+        let (address, reservation) = reserve_address();
+        let reservation = Some(Arc::new(reservation));
+        StartingDaemon { reservation, ..Self::spawn_at(home, args, &address.to_string()) }
     }
 
     pub(crate) fn spawn_at(home: &Path, args: &[&str], listen: &str) -> StartingDaemon {
         let process = run_server(home, args, listen);
         let args = args.iter().map(|&arg| arg.into()).collect();
-        StartingDaemon { home: home.into(), args, process }
+        StartingDaemon { home: home.into(), args, reservation: None, process }
     }
 
     /// Returns the running process.
@@ -67,7 +73,8 @@ impl Daemon {
     pub(crate) fn respawn(&mut self) -> StartingDaemon {
         assert!(self.process.is_none(), "the server still runs");
         let args: Vec<_> = self.args.iter().map(String::as_str).collect();
-        Self::spawn_at(&self.home, &args, &self.address.to_string())
+        let starting = Self::spawn_at(&self.home, &args, &self.address.to_string());
+        StartingDaemon { reservation: self.reservation.clone(), ..starting }
     }
 
     /// Panics unless a text has the id or the address of this bookie.
@@ -94,8 +101,17 @@ impl StartingDaemon {
         let address = words.next().and_then(|address| address.parse().ok());
         let address = address.unwrap_or_else(|| panic!("no address in `{line}`"));
         let id = words.next().map(str::to_owned);
-        Daemon { home: self.home, args: self.args, address, id, process: Some(self.process) }
+        let Self { home, args, reservation, process } = self;
+        Daemon { home, args, address, reservation, id, process: Some(process) }
     }
+}
+
+/// Returns an address to listen on, and a socket with the same port on 127.0.0.1. While that is open, the system
+/// gives the port to no other process of the tests: they ask for a free one on 127.0.0.1, or on all addresses.
+pub(super) fn reserve_address() -> (SocketAddr, UdpSocket) {
+    let reservation = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let port = reservation.local_addr().unwrap().port();
+    (([127, 0, 0, 2], port).into(), reservation)
 }
 
 /// Starts `inkfast start ARGS --listen ADDRESS` without waiting until it is ready.

@@ -1,8 +1,6 @@
 //! A cluster whose metastore has several members, each a process.
 //!
-//! Each member has its port from the beginning, and a socket holds the port while the member does
-//! not run. So clients know the addresses of members that start later, and no other process takes
-//! them.
+//! Each member has its port from the beginning, so clients know the addresses of members that start later.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -10,7 +8,7 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 use super::cli::{Cli, write_config};
-use super::daemon::{Daemon, StartingDaemon, create_certs};
+use super::daemon::{Daemon, StartingDaemon, create_certs, reserve_address};
 use super::library::Library;
 use super::metastore_status::MetastoreStatus;
 use super::process::{Outcome, Process, Signal};
@@ -36,8 +34,8 @@ pub(crate) struct Member {
     listen: SocketAddr,
     /// The address that others reach the member at: its own, or that of the proxy.
     pub(crate) address: SocketAddr,
-    /// Holds the port while the member does not run.
-    port: Option<UdpSocket>,
+    /// Keeps other processes from getting the port.
+    reservation: UdpSocket,
     join: Vec<SocketAddr>,
     process: Option<Process>,
 }
@@ -184,14 +182,13 @@ impl MetastoreCluster {
 impl Member {
     /// Reserves a port for a member.
     pub(crate) fn new(home: &Path, index: usize, proxy: Option<&UdpProxy>) -> Self {
-        let port = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let listen = port.local_addr().unwrap();
+        let (listen, reservation) = reserve_address();
         Self {
             home: home.into(),
             dir: format!("metastore-{index}"),
             listen,
             address: proxy.map_or(listen, |proxy| proxy.add(listen)),
-            port: Some(port),
+            reservation,
             join: Vec::new(),
             process: None,
         }
@@ -228,7 +225,6 @@ impl Member {
         if !join.is_empty() {
             args.extend(["--join", &join]);
         }
-        self.port = None;
         self.process = Some(Process::start(&self.home, None, &args));
     }
 
@@ -250,23 +246,18 @@ impl Member {
 
     pub(crate) fn kill(&mut self) {
         self.process.take().expect("the member runs").kill();
-        self.hold_port();
     }
 
     /// Gives the member another address, at which it starts the next time.
     pub(crate) fn change_address(&mut self) {
         assert!(self.process.is_none(), "the member still runs");
-        let port = UdpSocket::bind("127.0.0.1:0").unwrap();
-        self.listen = port.local_addr().unwrap();
+        (self.listen, self.reservation) = reserve_address();
         self.address = self.listen;
-        self.port = Some(port);
     }
 
     /// Waits until the process exits by itself.
     pub(crate) fn wait(&mut self) -> Outcome {
-        let outcome = self.process.take().expect("the member runs").wait();
-        self.hold_port();
-        outcome
+        self.process.take().expect("the member runs").wait()
     }
 
     /// Starts the member again with the arguments of its last start.
@@ -278,10 +269,6 @@ impl Member {
     /// Does the same without waiting until it is ready.
     pub(crate) fn respawn(&mut self) {
         self.spawn(&self.join.clone());
-    }
-
-    fn hold_port(&mut self) {
-        self.port = Some(UdpSocket::bind(self.listen).unwrap());
     }
 }
 
