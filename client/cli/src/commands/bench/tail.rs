@@ -29,11 +29,12 @@ pub(super) async fn measure(
     let payload = &Bytes::from(vec![b'x'; load.entry_bytes]);
     let mut ledgers = Vec::new();
     for writer in writers {
-        // Opens the connections and streams before the measurement. The tail skips this entry.
         writer.append(payload.clone()).await?.await?;
         let reader = client.open_ledger(writer.id()).await?;
-        ledgers.push((writer, Box::pin(reader.tail(EntryId::FIRST.next()))));
+        ledgers.push((writer, Box::pin(reader.tail(EntryId::FIRST))));
     }
+    // The first entries open the connections and streams before the measurement.
+    try_join_all(ledgers.iter_mut().map(|(_, tail)| tail.try_next())).await?;
     let window = &Arc::new(Semaphore::new(load.window));
     let start = Instant::now();
     let schedule = &Schedule::start(load.duration(), Some(load.rate.unwrap_or(RATE_DEFAULT)));
