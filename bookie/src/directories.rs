@@ -189,8 +189,8 @@ impl LedgerDirectories {
     }
 
     /// Returns the store with this [number](LedgerStore::number).
-    pub(crate) fn store(&self, number: usize) -> &Store {
-        &self.0.open[number].store
+    pub(crate) fn store(&self, number: usize) -> LedgerStore {
+        self.ledger_store(number, None)
     }
 
     pub(crate) fn open_directories(&self) -> impl Iterator<Item = &OpenDirectory> {

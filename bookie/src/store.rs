@@ -52,6 +52,8 @@ mod tests;
 
 /// How many commands may wait for the store's task; past it the callers wait.
 const COMMANDS_MAX: usize = 1024;
+/// The most queries of the index at a time. Each takes a thread, and the journal needs one of the same pool.
+const QUERIES_MAX: usize = 8;
 
 /// Takes an id from the sequence that all ledgers get their ids from, without creating a ledger.
 /// Every ledger with a higher id is created later.
@@ -72,6 +74,7 @@ pub(crate) struct Store {
     reader: Reader,
     /// None while the store is being reopened.
     index: watch::Receiver<Option<Index>>,
+    queries: Arc<Semaphore>,
     executor: Executor,
     read_only: watch::Receiver<bool>,
     gap: watch::Receiver<Option<IndexGap>>,
@@ -160,6 +163,7 @@ impl Store {
             writers_fenced_below,
             limbo_below,
             durable_batch,
+            queries: Arc::new(Semaphore::new(QUERIES_MAX)),
             damage: Arc::default(),
             metrics,
         };
@@ -291,6 +295,7 @@ impl Store {
         index: Index,
         query: impl FnOnce(&Index) -> Result<T, IndexError> + Send + 'static,
     ) -> Result<T, Refusal> {
+        let _permit = self.queries.acquire().await.map_err(|_| stopped())?;
         self.executor.run(move || query(&index)).await.map_err(index_unreadable)
     }
 

@@ -119,8 +119,7 @@ impl Bookies {
         let queue = SendQueue::new(1);
         // Without a writer's id the bookie takes it for a recovery.
         let request = OpenSession { ledger: ledger.get(), ..OpenSession::default() };
-        let on_event = Arc::new(on_event);
-        self.open_session(bookie, AddSession { request, queue: &queue, place: 0, on_event });
+        self.open_session(bookie, AddSession::single(request, &queue, Arc::new(on_event)));
         queue
     }
 

@@ -329,7 +329,7 @@ impl Streams {
             self.bookies.write_back(bookie, self.ledger, move |event| {
                 // The channel has room for as many events as there are entries under way.
                 let _ = events.try_send(match event {
-                    AddEvent::Added { first, last } => {
+                    AddEvent::Added { first, last, .. } => {
                         Event::Written { target, entries: first..=last }
                     }
                     AddEvent::Ended(refusal) => Event::NotWritten { target, refusal },

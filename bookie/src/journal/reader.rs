@@ -125,9 +125,13 @@ impl Reader {
         results.into_iter().flatten().collect()
     }
 
-    /// Keeps a durable batch of clients, which ends at `position`, in memory. Long reads give way to the next ones.
-    pub(crate) fn cache_batch(&self, position: JournalPosition, bytes: &[u8]) {
+    /// Notes that a batch of clients was written. Long reads give way to the next ones.
+    pub(crate) fn on_written(&self) {
         self.throttle.on_written();
+    }
+
+    /// Keeps a durable batch, which ends at `position`, in memory.
+    pub(crate) fn cache_batch(&self, position: JournalPosition, bytes: &[u8]) {
         self.tail_cache.write().unwrap_or_else(PoisonError::into_inner).push(position, bytes);
     }
 

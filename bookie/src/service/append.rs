@@ -11,25 +11,27 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use foldhash::fast::RandomState;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
+use indexmap::IndexMap;
 use inkfast_protocol::gate::AddSource;
-use inkfast_protocol::messages::{
-    FragmentDescriptor, OpenSession, SESSIONS_MAX, decode_number, decode_session, kind,
-};
-use inkfast_protocol::{ENSEMBLE_MAX, Entry, EntryBatch, EntryId, LedgerId, Refusal};
+use inkfast_protocol::messages::{OpenSession, SESSIONS_MAX, decode_number, decode_session, kind};
+use inkfast_protocol::{Entry, EntryId, LedgerId, Refusal};
 use inkfast_wire::{Frame, FrameReceiver, Stream};
-use prost::Message;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout_at};
 
 use super::access::LedgerAccess;
-use super::connected::{Connected, Connection};
+use super::connected::Connected;
 use super::outcomes::send_outcomes;
 use super::{BookieService, Served, bad_request, refuse};
 use crate::directories::{LedgerDirectories, LedgerStore};
 use crate::store::{AddRequest, Outcome, Outcomes};
+
+use session::AddSession;
+
+mod session;
 
 /// The most frames whose entries are submitted at once.
 pub(super) const FRAMES_MAX: usize = 512;
@@ -71,7 +73,7 @@ pub(super) struct AddStream {
     access: LedgerAccess,
     /// Finds the sessions whose client may not write their ledgers any more.
     checking: FuturesUnordered<BoxFuture<'static, (u32, Result<(), Refusal>)>>,
-    sessions: BTreeMap<u32, AddSession>,
+    sessions: IndexMap<u32, AddSession, RandomState>,
     /// Higher than the numbers of all sessions that were opened.
     next_session: u32,
     /// The session that arriving entries belong to.
@@ -104,7 +106,7 @@ impl AddStream {
             writers: bookie.writers.clone(),
             access: bookie.access.clone(),
             checking: FuturesUnordered::new(),
-            sessions: BTreeMap::new(),
+            sessions: IndexMap::default(),
             next_session: 0,
             current: 0,
             entries: Vec::new(),
@@ -182,7 +184,7 @@ impl AddStream {
                 }
             }
             kind::SESSION => {
-                self.gather()?;
+                self.gather();
                 self.current = session_number(&frame)?;
             }
             kind::OPEN_SESSION => {
@@ -190,11 +192,11 @@ impl AddStream {
                 self.open(&open).await?;
             }
             kind::CLOSE_SESSION => {
-                self.gather()?;
+                self.gather();
                 let number = session_number(&frame)?;
                 match self.sessions.get_mut(&number) {
                     Some(session) if session.store.is_none() => session.closed = true,
-                    _ => self.ended.extend(self.sessions.remove(&number)),
+                    _ => self.ended.extend(self.sessions.swap_remove(&number)),
                 }
             }
             other => {
@@ -267,66 +269,74 @@ impl AddStream {
         store: Result<LedgerStore, Refusal>,
     ) -> Result<(), Refusal> {
         // Entries that are in no request yet must stay behind the waiting ones.
-        self.gather()?;
+        self.gather();
         let Some(session) = self.sessions.get_mut(&number) else { return Ok(()) };
         let waiting = mem::take(&mut session.waiting);
         self.waiting_bytes -= waiting.iter().map(AddRequest::entry_bytes).sum::<usize>();
-        match store {
-            Ok(store) => session.store = Some(store),
+        let store = match store {
+            Ok(store) => session.store.insert(store).number(),
             Err(refusal) => return self.refuse(number, refusal),
-        }
+        };
         let closed = session.closed;
         for request in waiting {
-            self.enqueue(request)?;
-            self.submit().await?;
+            // The request before may have been refused.
+            if self.sessions.contains_key(&number) {
+                self.requests.entry(store).or_default().push(request);
+                self.submit().await?;
+            }
         }
         if closed {
-            self.sessions.remove(&number);
+            self.sessions.swap_remove(&number);
         }
         Ok(())
     }
 
-    /// Makes one request of the entries that have arrived for the current session.
-    fn gather(&mut self) -> Result<(), Refusal> {
-        let Some(session) = self.sessions.get_mut(&self.current) else { return Ok(()) };
-        match session.request(self.current, &mut self.entries) {
-            Some(request) => self.enqueue(request),
-            None => Ok(()),
+    /// Makes one request of the entries that have arrived for the current session. It joins the batch of its
+    /// store, or waits until the store is found.
+    fn gather(&mut self) {
+        let Some(session) = self.sessions.get_mut(&self.current) else { return };
+        let Some(request) = session.request(self.current, &mut self.entries) else { return };
+        match &session.store {
+            Some(store) => self.requests.entry(store.number()).or_default().push(request),
+            None => {
+                self.waiting_bytes += request.entry_bytes();
+                session.waiting.push(request);
+            }
         }
-    }
-
-    /// Adds a request to the batch of its store, or lets it wait until the store is found.
-    fn enqueue(&mut self, request: AddRequest) -> Result<(), Refusal> {
-        let Some(session) = self.sessions.get_mut(&request.session) else { return Ok(()) };
-        let Some(store) = &session.store else {
-            self.waiting_bytes += request.entry_bytes();
-            session.waiting.push(request);
-            return Ok(());
-        };
-        if request.entries.is_some()
-            && let Err(refusal) = store.admit(&session.source, request.entry_bytes())
-        {
-            return self.refuse(request.session, refusal);
-        }
-        self.requests.entry(store.number()).or_default().push(request);
-        Ok(())
     }
 
     /// Submits everything that has arrived to the stores.
     async fn submit(&mut self) -> Result<(), Refusal> {
-        self.gather()?;
+        self.gather();
         while let Some((store, mut requests)) = self.requests.pop_first() {
-            let Err(refusal) = self.submit_to(store, &mut requests).await else { continue };
-            for AddRequest { session, .. } in requests {
-                // A session may have several requests, and is refused once.
-                if self.sessions.contains_key(&session) {
-                    self.refuse(session, refusal.clone())?;
-                }
+            self.admit(store, &mut requests)?;
+            if !requests.is_empty()
+                && let Err(refusal) = self.submit_to(store, &mut requests).await
+            {
+                self.refuse_all(requests, &refusal)?;
             }
         }
         self.ended.clear();
         self.frames = 0;
         self.frame_bytes = 0;
+        Ok(())
+    }
+
+    /// Removes and refuses the requests whose entries a directory does not take. All streams share the directory's
+    /// lock, so it is asked once for the writers and once for the recoveries.
+    fn admit(&mut self, store: usize, requests: &mut Vec<AddRequest>) -> Result<(), Refusal> {
+        for is_recovery in [false, true] {
+            let is_of_kind = |request: &AddRequest| {
+                request.entries.is_some() && (*request.source == AddSource::Recovery) == is_recovery
+            };
+            let of_kind = requests.iter().filter(|request| is_of_kind(request));
+            let Some(first) = of_kind.clone().next() else { continue };
+            let bytes = of_kind.map(AddRequest::entry_bytes).sum();
+            if let Err(refusal) = self.directories.store(store).admit(&first.source, bytes) {
+                let refused = requests.extract_if(.., |request| is_of_kind(request)).collect();
+                self.refuse_all(refused, &refusal)?;
+            }
+        }
         Ok(())
     }
 
@@ -337,7 +347,8 @@ impl AddStream {
         number: usize,
         requests: &mut Vec<AddRequest>,
     ) -> Result<(), Refusal> {
-        let mut adding = pin!(self.directories.store(number).add(requests, &self.outcomes));
+        let store = self.directories.store(number);
+        let mut adding = pin!(store.add(requests, &self.outcomes));
         let added = match adding.as_mut().now_or_never() {
             Some(added) => added,
             None => {
@@ -354,9 +365,19 @@ impl AddStream {
         added
     }
 
+    fn refuse_all(&mut self, requests: Vec<AddRequest>, refusal: &Refusal) -> Result<(), Refusal> {
+        for AddRequest { session, .. } in requests {
+            // A session may have several requests, and is refused once.
+            if self.sessions.contains_key(&session) {
+                self.refuse(session, refusal.clone())?;
+            }
+        }
+        Ok(())
+    }
+
     /// Refuses a session. Entries that the client still sends for it are ignored.
     fn refuse(&mut self, number: u32, refusal: Refusal) -> Result<(), Refusal> {
-        if let Some(session) = self.sessions.remove(&number) {
+        if let Some(session) = self.sessions.swap_remove(&number) {
             tracing::debug!(ledger = %session.ledger, %refusal, "add session refused");
             let waiting = session.waiting.iter().map(AddRequest::entry_bytes);
             self.waiting_bytes -= waiting.sum::<usize>();
@@ -370,90 +391,6 @@ impl AddStream {
         // The sending side may have ended.
         let _ = self.outcomes.send(Outcome::refused(number, refusal, Arc::new(permit)));
         Ok(())
-    }
-}
-
-/// Adds to one ledger, by its writer or a recovery.
-struct AddSession {
-    ledger: LedgerId,
-    source: Arc<AddSource>,
-    /// None for a recovery.
-    _writer: Option<Connection<LedgerId>>,
-    /// None until the store of the ledger is found.
-    store: Option<LedgerStore>,
-    /// The requests that wait for the store.
-    waiting: Vec<AddRequest>,
-    /// Whether the client has closed the session before the store was found.
-    closed: bool,
-    /// The last entry that has arrived.
-    last: Option<EntryId>,
-    /// The last add confirmed that has arrived and is in no request yet.
-    confirmed: Option<EntryId>,
-    /// How many entries are in requests.
-    sequence: u64,
-}
-
-impl AddSession {
-    fn new(open: &OpenSession, writers: &Connected<LedgerId>) -> Result<Self, Refusal> {
-        let (ledger, writer) = open.parse()?;
-        let connected = writer.map(|_| writers.insert(ledger));
-        let source = match writer {
-            None => AddSource::Recovery,
-            Some(id) => {
-                let fragment = open.fragment.clone().unwrap_or_default();
-                let is_uuid = |id: &Vec<u8>| id.len() == 16;
-                if fragment.ensemble.len() > ENSEMBLE_MAX || !fragment.ensemble.iter().all(is_uuid)
-                {
-                    return Err(bad_request("the fragment's ensemble is not a list of bookies"));
-                }
-                let fragment = FragmentDescriptor::encode_to_vec(&fragment).into();
-                AddSource::Writer { id, fragment }
-            }
-        };
-        Ok(Self {
-            ledger,
-            source: Arc::new(source),
-            _writer: connected,
-            store: None,
-            waiting: Vec::new(),
-            closed: false,
-            last: None,
-            confirmed: None,
-            sequence: 0,
-        })
-    }
-
-    /// Decodes and verifies an entry.
-    fn take_entry(&mut self, bytes: Bytes) -> Result<Entry, Refusal> {
-        let entry = Entry::decode(bytes)
-            .map_err(|error| Refusal::Corrupt(format!("as it arrived: {error}")))?;
-        if entry.header().ledger != self.ledger {
-            return Err(bad_request("the entry is of another ledger than its add session"));
-        }
-        // Acknowledgements cover all entries of the session between two ids.
-        if Some(entry.id()) <= self.last {
-            return Err(bad_request("entries must be sent in ascending order"));
-        }
-        self.last = Some(entry.id());
-        Ok(entry)
-    }
-
-    /// Makes a request of some entries and of the last add confirmed, if there is any.
-    fn request(&mut self, number: u32, entries: &mut Vec<Entry>) -> Option<AddRequest> {
-        let confirmed = self.confirmed.take();
-        if entries.is_empty() && confirmed.is_none() {
-            return None;
-        }
-        let sequence = self.sequence;
-        self.sequence += entries.len() as u64;
-        Some(AddRequest {
-            session: number,
-            ledger: self.ledger,
-            source: Arc::clone(&self.source),
-            entries: EntryBatch::new(entries.drain(..)),
-            sequence,
-            confirmed,
-        })
     }
 }
 

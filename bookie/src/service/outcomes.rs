@@ -79,7 +79,11 @@ fn encode_outcomes(outcomes: &[Outcome], frames: &mut FrameBatch) {
         match (&row[0].result, &row[row.len() - 1].result) {
             (Ok(first), Ok(last)) => {
                 let added = Added { session, first: first.first, last: last.last };
-                frames.push_copy(kind::ADDED, &added.encode());
+                if last.is_followed {
+                    frames.push_copy(kind::ADDED, &added.encode_followed());
+                } else {
+                    frames.push_copy(kind::ADDED, &added.encode());
+                }
             }
             (Err(refusal), _) | (_, Err(refusal)) => {
                 let refused = SessionRefused { session, refused: refusal.to_message() };
@@ -107,7 +111,12 @@ mod tests {
         let written = |id: u64| {
             let mut outcome = Outcome::refused(3, Refusal::Absent, budget.clone());
             let entry = EntryId::new(id);
-            outcome.result = Ok(Written { first: entry, last: entry, sequences: id..id + 1 });
+            outcome.result = Ok(Written {
+                first: entry,
+                last: entry,
+                sequences: id..id + 1,
+                is_followed: false,
+            });
             outcome
         };
         let mut frames = FrameBatch::default();

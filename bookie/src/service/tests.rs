@@ -47,6 +47,8 @@ async fn directories(entries: u64) -> LedgerDirectories {
     journal::create(&disk, JOURNAL).unwrap();
     let directories = open(&disk).await.directories;
     let store = directories.assign(LedgerId::new(LEDGER).unwrap()).await.unwrap();
+    // So that the entries are cached, and no read waits for the throttle.
+    let _tail = store.follow(LedgerId::new(LEDGER).unwrap()).await.unwrap();
     let (outcomes, mut received) = mpsc::unbounded_channel();
     for id in 0..entries {
         let request = AddRequest::first(&Arc::new(AddSource::Recovery), largest_entry(id));

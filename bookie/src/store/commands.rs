@@ -156,6 +156,8 @@ pub(crate) struct Written {
     pub(crate) last: EntryId,
     /// How many entries the session sent before the first of these, and up to the last.
     pub(crate) sequences: Range<u64>,
+    /// Whether a tail followed the ledger when they arrived.
+    pub(crate) is_followed: bool,
 }
 
 /// Takes the outcomes of one stream. Their number is bounded by the budget that each one holds.

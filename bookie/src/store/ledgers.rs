@@ -1,10 +1,15 @@
 //! The ledgers in memory, which were used lately. All others are only in the index.
 
 use std::collections::BTreeMap;
+use std::hash::BuildHasher;
 use std::mem;
 use std::sync::Arc;
 
+use foldhash::fast::RandomState;
+use indexmap::IndexMap;
+use indexmap::map::RawEntryApiV1;
 use inkfast_protocol::gate::{Gate, GateAction, Record};
+use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::{EntryId, LedgerId};
 
 use super::locations::Locations;
@@ -14,7 +19,7 @@ use crate::journal::{RecordLocation, SegmentNumber};
 /// The ledgers in memory.
 #[derive(Default)]
 pub(crate) struct Ledgers {
-    all: BTreeMap<LedgerId, Ledger>,
+    all: IndexMap<LedgerId, Ledger, RandomState>,
     /// How many entries no checkpoint has taken yet.
     recent: usize,
 }
@@ -201,6 +206,22 @@ impl Ledgers {
         Some(ledger)
     }
 
+    pub(super) fn prefetch(&self, id: LedgerId) {
+        // By the hash alone, which is right most of the time. Comparing the id would wait for the memory.
+        let found = self.all.raw_entry_v1().from_hash(self.all.hasher().hash_one(id), |_| true);
+        if let Some((id, ledger)) = found {
+            Footprint::of(id).prefetch();
+            Footprint::of(ledger).prefetch();
+        }
+    }
+
+    /// Prefetches the place for the location of a ledger's next entry.
+    pub(super) fn prefetch_locations(&self, id: LedgerId) {
+        if let Some(ledger) = self.get(id) {
+            ledger.durable.recent.prefetch_end();
+        }
+    }
+
     pub(super) fn insert(&mut self, id: LedgerId, durable: DurableLedger) {
         self.recent += durable.recent.len();
         self.all.insert(id, Ledger::new(durable));
@@ -306,8 +327,11 @@ impl Ledgers {
         self.recent
     }
 
+    /// Returns the ids of all ledgers in memory, in ascending order.
     pub(super) fn ids(&self) -> Vec<LedgerId> {
-        self.all.keys().copied().collect()
+        let mut ids: Vec<_> = self.all.keys().copied().collect();
+        ids.sort_unstable();
+        ids
     }
 
     /// Takes all changes that the index lacks, for a checkpoint. Their entries can be found here
@@ -340,6 +364,7 @@ impl Ledgers {
             ledger.in_checkpoint = Arc::default();
             ledger.used || ledger.was_used || ledger.copies_in_flight > 0 || !ledger.gate.is_idle()
         });
+        self.all.shrink_to(2 * self.all.len());
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::mem;
 
 use inkfast_protocol::EntryId;
+use inkfast_protocol::prefetch::Footprint;
 
 use crate::journal::RecordLocation;
 
@@ -32,6 +33,10 @@ impl Locations {
             Ok(index) => self.ascending[index].1 = location,
             Err(_) => drop(self.out_of_order.insert(entry, location)),
         }
+    }
+
+    pub(super) fn prefetch_end(&self) {
+        self.ascending.last().map(Footprint::of).unwrap_or_default().prefetch();
     }
 
     /// Sorts the map, as [`as_slice`](Self::as_slice) requires.

@@ -41,6 +41,11 @@ impl Followers {
         channel.subscribe()
     }
 
+    /// Returns whether a ledger has a follower.
+    pub(super) fn contains(&self, id: LedgerId) -> bool {
+        self.channels.get(&id).is_some_and(|channel| channel.receiver_count() > 0)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.channels.is_empty()
     }

@@ -1,20 +1,17 @@
 //! The task that owns a store.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::future::BoxFuture;
 use inkfast_disk::Executor;
-use inkfast_protocol::gate::{AddSource, Answer, Gate, RequestId, Stored};
-use inkfast_protocol::{Entry, EntryBatch, EntryId, LedgerId, Refusal};
+use inkfast_protocol::gate::{Answer, Gate, RequestId};
+use inkfast_protocol::prefetch::LOOKAHEAD;
+use inkfast_protocol::{LedgerId, Refusal};
 use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant};
 
-use super::commands::{
-    AddRequest, BudgetPermit, Command, IN_LIMBO, Located, Outcomes, Presence, REOPENING,
-    StatusSender, Written,
-};
+use super::commands::{Command, IN_LIMBO, Located, Presence, REOPENING, StatusSender};
 use super::gate_actions::{PendingRequests, Reply, carry_out};
 use super::index_unreadable;
 use super::ledgers::{Ledger, Ledgers};
@@ -23,13 +20,19 @@ use super::maintenance::commands::Maintenance;
 use super::maintenance::rebuild::{Rebuild, SegmentPart};
 use super::pending_write::PendingWrite;
 use super::progress::Followers;
-use super::read::compare;
 use super::replay::OpenedStore;
 use crate::index::{IndexError, IndexGap};
-use crate::journal::{Appender, Completions, DurableAppend, DurableBatch, Reader, RecordLocation};
+use crate::journal::{Appender, Completions, DurableAppend, DurableBatch, Reader};
+
+mod adds;
 
 /// How long the next checkpoint waits while the index is being rebuilt.
 const REBUILD_TURN: Duration = Duration::from_secs(1);
+/// Longer batches are cached only while there are readers. Many write-ahead logs are read only after a failure, and
+/// under load the copy into the cache takes time from their writers.
+const ALWAYS_CACHED_BYTES: usize = 32 << 10;
+/// How long the store counts as having readers after a read.
+const READING: Duration = Duration::from_secs(10);
 
 /// The task that owns a store: its ledgers, its index and the end of its journal.
 pub(super) struct StoreTask {
@@ -46,6 +49,8 @@ pub(super) struct StoreTask {
     failed: Option<String>,
     /// When the last checkpoint ended.
     checkpointed_at: Instant,
+    /// When entries were last read.
+    read_at: Option<Instant>,
 }
 
 /// Why the task has ended.
@@ -80,6 +85,7 @@ impl StoreTask {
             status,
             failed: None,
             checkpointed_at: Instant::now(),
+            read_at: None,
         };
         task.publish_status();
         (task, completions)
@@ -187,6 +193,7 @@ impl StoreTask {
                 let _ = reply.send((!is_present).then(|| (self.index.handle(), unindexed)));
             }
             Command::Locate { ledger, entries, reply } => {
+                self.read_at = Some(Instant::now());
                 let known = self.ledgers.get(ledger);
                 let locations = entries.into_iter().map(|entry| known?.find(entry)).collect();
                 let missing = known.and_then(|known| known.stored().missing_entry());
@@ -212,77 +219,6 @@ impl StoreTask {
         }
     }
 
-    /// Adds the requests that have arrived together. Their ledgers are loaded in one turn of the executor.
-    async fn on_adds(&mut self, adds: Vec<AddRequest>, outcomes: &Outcomes, budget: &BudgetPermit) {
-        // Also for requests without entries: the gates take their last add confirmed.
-        let admitted = adds.iter().filter(|add| self.admit(add.ledger, &add.source).is_ok());
-        let ledgers: Vec<_> = admitted.map(|add| add.ledger).collect();
-        let is_all = ledgers.len() == adds.len();
-        let are_loaded = self.index.load(&mut self.ledgers, ledgers).await.is_ok() && is_all;
-        for add in adds {
-            let admitted = match self.admit(add.ledger, &add.source) {
-                // A ledger that cannot be read does not fail the others.
-                Ok(()) if !are_loaded => self.load(add.ledger).await,
-                admitted => admitted,
-            };
-            self.on_add(add, admitted, outcomes, budget).await;
-        }
-    }
-
-    /// Adds the entries of one request, and takes its last add confirmed.
-    async fn on_add(
-        &mut self,
-        add: AddRequest,
-        admitted: Result<(), Refusal>,
-        outcomes: &Outcomes,
-        budget: &BudgetPermit,
-    ) {
-        let AddRequest { session, ledger, source, entries, mut sequence, confirmed } = add;
-        if let Some(entries) = entries {
-            let stored = match admitted {
-                Ok(()) => self.find_stored(ledger, &entries).await,
-                Err(refusal) => Err(refusal),
-            };
-            let mut reply = |batch: &EntryBatch| {
-                let sequences = sequence..sequence + batch.entries().len() as u64;
-                sequence = sequences.end;
-                let written =
-                    Written { first: batch.first().id(), last: batch.last().id(), sequences };
-                let budget = Arc::clone(budget);
-                Reply::Add { session, written, outcomes: outcomes.clone(), budget }
-            };
-            match stored {
-                Err(refusal) => reply(&entries).send(Answer::Refused(refusal)),
-                Ok(None) => {
-                    let reply = reply(&entries);
-                    self.ask_gate(ledger, reply, |gate, request| {
-                        gate.on_add(request, &source, entries, Stored::Nothing);
-                    });
-                }
-                // Some entries are on disk already, so the gate decides on each one by itself.
-                Ok(Some(locations)) => {
-                    for (entry, location) in entries.entries().iter().zip(locations) {
-                        let stored = match location {
-                            None => Stored::Nothing,
-                            Some(location) => compare(&self.reader, entry, location).await,
-                        };
-                        let entry = EntryBatch::from(entry.clone());
-                        let reply = reply(&entry);
-                        self.ask_gate(ledger, reply, |gate, request| {
-                            gate.on_add(request, &source, entry, stored);
-                        });
-                    }
-                }
-            }
-        }
-        if let Some(confirmed) = confirmed
-            && let Some(ledger) = self.ledgers.get_mut(ledger)
-        {
-            ledger.gate.on_confirmed(&source, confirmed);
-        }
-        self.followers.notify(ledger, &self.ledgers);
-    }
-
     async fn on_fence(&mut self, ledger: LedgerId, reply: Reply) {
         if let Err(refusal) = self.load(ledger).await {
             return reply.send(Answer::Refused(refusal));
@@ -295,49 +231,9 @@ impl StoreTask {
         }
     }
 
-    /// Returns why adds to a ledger are refused, before its gate is asked.
-    fn admit(&self, ledger: LedgerId, source: &AddSource) -> Result<(), Refusal> {
-        let is_writer = matches!(source, AddSource::Writer { .. });
-        let fenced_below = self.status.writers_fenced_below.load(Ordering::Relaxed);
-        if is_writer && (ledger.get() < fenced_below || self.status.is_in_limbo(ledger)) {
-            return Err(Refusal::Fenced);
-        }
-        if let Some(why) = &self.failed {
-            return Err(Refusal::ReadOnly(why.clone()));
-        }
-        match self.index.gap().filter(|gap| is_writer && gap.concerns(ledger)) {
-            // The index may lack a fence. A writer does not retry after "corrupt", and does after
-            // "read-only": the rebuild of the index may still find that there is no fence.
-            Some(gap) if gap.is_final() => Err(Refusal::Corrupt(gap.to_string())),
-            Some(gap) => Err(Refusal::ReadOnly(gap.to_string())),
-            None => Ok(()),
-        }
-    }
-
     /// Gets a ledger into memory.
     async fn load(&mut self, ledger: LedgerId) -> Result<(), Refusal> {
         self.index.load(&mut self.ledgers, [ledger]).await.map_err(index_unreadable)
-    }
-
-    /// Returns the locations of the entries that are on disk already, or none if no entry is. The
-    /// ledger is in memory.
-    async fn find_stored(
-        &self,
-        ledger: LedgerId,
-        entries: &EntryBatch,
-    ) -> Result<Option<Vec<Option<RecordLocation>>>, Refusal> {
-        let known = self.ledgers.get(ledger);
-        // The usual case: a writer appends, so the index need not be read.
-        if known.and_then(Ledger::last) < Some(entries.first().id()) {
-            return Ok(None);
-        }
-        let ids: Vec<EntryId> = entries.entries().iter().map(Entry::id).collect();
-        let indexed = self.index.find(ledger, ids.clone()).await.map_err(index_unreadable)?;
-        let in_memory = |entry| known.and_then(|known| known.find(entry));
-        let locations = ids.into_iter().zip(indexed);
-        let locations: Vec<Option<RecordLocation>> =
-            locations.map(|(entry, indexed)| in_memory(entry).or(indexed)).collect();
-        Ok(locations.iter().any(Option::is_some).then_some(locations))
     }
 
     /// Puts a request to the gate of a ledger that is in memory, and carries out its decision.
@@ -353,12 +249,17 @@ impl StoreTask {
         // Before followers are notified, so that they find new entries in memory. Batches that only
         // have copies of old entries would push new ones out.
         if appends.iter().any(|append| matches!(append.token, PendingWrite::Record(..))) {
-            self.reader.cache_batch(position, &bytes);
+            self.reader.on_written();
+            if bytes.len() <= ALWAYS_CACHED_BYTES || self.has_readers() {
+                self.reader.cache_batch(position, &bytes);
+            }
         }
         // The journal uses this memory again.
         drop(bytes);
         let mut advanced = BTreeSet::new();
-        for DurableAppend { token, locations } in appends {
+        let mut appends = appends.into_iter();
+        while let Some(DurableAppend { token, locations }) = appends.next() {
+            self.prefetch_ledgers(appends.as_slice());
             match token {
                 PendingWrite::Record(id, record) => {
                     if !self.followers.is_empty() {
@@ -387,6 +288,17 @@ impl StoreTask {
         self.index.on_durable(position);
         self.status.durable_batch.store(position.sequence, Ordering::Relaxed);
         self.checkpoint_if_due();
+    }
+
+    /// Prefetches for the appends that are applied next: first a ledger, and later its locations.
+    fn prefetch_ledgers(&self, next: &[DurableAppend<PendingWrite>]) {
+        let token = |ahead: usize| next.get(ahead).map(|append| &append.token);
+        if let Some(PendingWrite::Record(id, _)) = token(2 * LOOKAHEAD) {
+            self.ledgers.prefetch(*id);
+        }
+        if let Some(PendingWrite::Record(id, _)) = token(LOOKAHEAD) {
+            self.ledgers.prefetch_locations(*id);
+        }
     }
 
     fn checkpoint_if_due(&mut self) {
@@ -453,6 +365,10 @@ impl StoreTask {
         self.maintenance = Maintenance::default();
         self.failed = Some(why.to_owned());
         self.publish_status();
+    }
+
+    fn has_readers(&self) -> bool {
+        !self.followers.is_empty() || self.read_at.is_some_and(|at| at.elapsed() < READING)
     }
 
     fn publish_status(&self) {

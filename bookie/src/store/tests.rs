@@ -283,6 +283,7 @@ async fn request_has_one_outcome_or_one_per_entry_if_some_are_stored() {
         first: EntryId::new(first),
         last: EntryId::new(last),
         sequences,
+        is_followed: false,
     };
     let outcomes = all(world.start_adds(&writer(1), entries(3..6)).await).await;
     assert_eq!(outcomes, [written(3, 5, 0..3)]);

@@ -119,17 +119,19 @@ impl Entry {
             header.last_add_confirmed < Some(header.entry),
             "the last add confirmed is not below the entry"
         );
-        bytes.put_u32_le(0);
-        bytes.put_u8(VERSION);
-        bytes.put_u8(0);
-        bytes.put_u16_le(u16::try_from(ENTRY_HEADER_BYTES).unwrap_or(u16::MAX));
-        bytes.put_u64_le(header.ledger.get());
-        bytes.put_u64_le(header.entry.get());
-        bytes.put_u64_le(header.last_add_confirmed.map_or(0, |lac| lac.get() + 1));
-        bytes.put_u64_le(header.length);
-        bytes.put_u64_le(header.written_at_ms);
-        bytes.put_u32_le(u32::try_from(payload.len()).unwrap_or(u32::MAX));
-        bytes.put_slice(payload);
+        let mut encoded = [0; ENTRY_HEADER_BYTES];
+        let mut fields = &mut encoded[CRC_BYTES..];
+        fields.put_u8(VERSION);
+        fields.put_u8(0);
+        fields.put_u16_le(u16::try_from(ENTRY_HEADER_BYTES).unwrap_or(u16::MAX));
+        fields.put_u64_le(header.ledger.get());
+        fields.put_u64_le(header.entry.get());
+        fields.put_u64_le(header.last_add_confirmed.map_or(0, |lac| lac.get() + 1));
+        fields.put_u64_le(header.length);
+        fields.put_u64_le(header.written_at_ms);
+        fields.put_u32_le(u32::try_from(payload.len()).unwrap_or(u32::MAX));
+        bytes.extend_from_slice(&encoded);
+        bytes.extend_from_slice(payload);
         let crc = crc32c::crc32c(&bytes[CRC_BYTES..]);
         bytes[..CRC_BYTES].copy_from_slice(&crc.to_le_bytes());
         Self { header, header_bytes: ENTRY_HEADER_BYTES, bytes: bytes.split().freeze() }

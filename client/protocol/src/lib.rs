@@ -143,6 +143,8 @@ pub mod log;
 mod log_name;
 pub mod messages;
 pub mod metadata;
+#[doc(hidden)]
+pub mod prefetch;
 #[rustfmt::skip]
 #[expect(unreachable_pub, reason = "it is generated")]
 mod proto;

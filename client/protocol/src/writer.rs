@@ -23,7 +23,7 @@ mod incomplete;
 mod metastore;
 mod next_ledger;
 
-/// The size of the buffers that small entries share while others are in flight.
+/// The most bytes of a buffer that small entries share.
 const BUFFER_BYTES: usize = 32 << 10;
 
 /// One value for each place of an ensemble. The usual three need no memory of their own.
@@ -43,7 +43,7 @@ pub struct Writer {
     places: ByPlace<PlaceState>,
     /// The entries above the last add confirmed, without a gap.
     pending: SmallQueue<PendingEntry>,
-    /// Spare memory for the next entries. It is released when no entry is pending.
+    /// Spare memory for the next entries. It is released when the writer is idle.
     buffer: BytesMut,
     last_add_confirmed: Option<EntryId>,
     /// The ledger's length in payload bytes up to the last add confirmed.
@@ -192,8 +192,7 @@ impl Writer {
             length: newest.map_or(self.confirmed_length, |h| h.length) + payload.len() as u64,
             written_at_ms: self.written_at_ms,
         };
-        self.reserve(ENTRY_HEADER_BYTES + payload.len());
-        let entry = Entry::encode_in(&mut self.buffer, header, payload);
+        let entry = self.encode(header, payload);
         self.send(&entry, Places::default());
         self.sent_confirmed = self.sent_confirmed.max(self.last_add_confirmed);
         self.pending.push_back(PendingEntry { entry, acknowledged: Places::default() });
@@ -241,6 +240,7 @@ impl Writer {
     /// Notes that there were no appends for a while. The last add confirmed is then sent by itself,
     /// because no entry carries it to the bookies.
     pub fn on_idle(&mut self) {
+        self.buffer = BytesMut::new();
         let confirmed = self.last_add_confirmed.filter(|_| self.has_unsent_confirmed());
         let Some(confirmed) = confirmed else { return };
         let places = (0..self.places.len()).filter(|&place| self.tenure(place).is_some()).collect();
@@ -320,14 +320,18 @@ impl Writer {
         &self.metadata
     }
 
-    /// Makes room in the buffer for an entry of this size.
-    fn reserve(&mut self, bytes: usize) {
-        if self.buffer.capacity() < bytes {
-            // A single entry, or a large one, gets memory of its own, so that it does not keep a
-            // shared buffer alive.
-            let is_alone = self.pending.is_empty() || bytes > BUFFER_BYTES / 4;
-            self.buffer = BytesMut::with_capacity(if is_alone { bytes } else { BUFFER_BYTES });
+    /// Encodes an entry. A large one gets memory of its own, a small one a part of the buffer.
+    fn encode(&mut self, header: EntryHeader, payload: &[u8]) -> Entry {
+        let bytes = ENTRY_HEADER_BYTES + payload.len();
+        if bytes > BUFFER_BYTES / 4 {
+            return Entry::encode(header, payload);
         }
+        if !self.buffer.try_reclaim(bytes) {
+            // Each entry keeps its whole buffer alive, so few entries in flight get a small one.
+            let capacity = bytes.saturating_mul(self.pending.len() + 1);
+            self.buffer = BytesMut::with_capacity(capacity.min(BUFFER_BYTES));
+        }
+        Entry::encode_in(&mut self.buffer, header, payload)
     }
 
     /// Sends an entry to its write set, except to some places and to bookies that have failed.
@@ -360,9 +364,6 @@ impl Writer {
         if let Some(confirmed) = newly_confirmed {
             self.overdue = false;
             self.actions.push_back(WriterAction::Confirm(confirmed));
-            if self.pending.is_empty() {
-                self.buffer = BytesMut::new();
-            }
         }
     }
 

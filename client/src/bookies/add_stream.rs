@@ -8,10 +8,12 @@
 //! Locks are taken in this order: a writer, the streams of the client, the sessions of one stream,
 //! a writer's send queue, the ready list. So the task holds none of them when it notifies a writer.
 
+use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use inkfast_protocol::messages::{Added, OpenSession, SessionRefused, kind};
+use inkfast_protocol::prefetch::{Footprint, LOOKAHEAD};
 use inkfast_protocol::{BookieId, EntryId, Refusal};
 use inkfast_wire::{Frame, FrameReceiver, FrameSender, Stream};
 use tokio::sync::watch;
@@ -44,6 +46,15 @@ pub(crate) struct AddSession<'a> {
     /// The bookie's place in the queue.
     pub(crate) place: usize,
     pub(crate) on_event: OnAddEvent,
+    /// The memory that `on_event` uses. It is prefetched.
+    pub(crate) owner: Footprint,
+}
+
+impl<'a> AddSession<'a> {
+    /// Makes the session of a queue that has a single place.
+    pub(super) fn single(request: OpenSession, queue: &'a SendQueue, on_event: OnAddEvent) -> Self {
+        Self { request, queue, place: 0, on_event, owner: Footprint::default() }
+    }
 }
 
 /// Notifies the owner of a session. The stream's task calls it directly, so that an acknowledgement
@@ -53,7 +64,12 @@ pub(crate) type OnAddEvent = Arc<dyn Fn(AddEvent) + Send + Sync>;
 
 pub(crate) enum AddEvent {
     /// The bookie has these entries on disk, from the first to the last.
-    Added { first: EntryId, last: EntryId },
+    Added {
+        first: EntryId,
+        last: EntryId,
+        /// Whether a tail follows the ledger on this bookie.
+        is_followed: bool,
+    },
     /// The session has ended before its queue was closed. No further entry is added.
     Ended(Refusal),
 }
@@ -213,6 +229,7 @@ impl Shared {
 
     async fn receive(&self, receiver: &mut FrameReceiver) -> Result<(), Refusal> {
         let mut check_at = Instant::now() + self.deadline();
+        let mut frames = VecDeque::new();
         loop {
             let frame = tokio::select! {
                 biased;
@@ -223,13 +240,24 @@ impl Shared {
                 }
             };
             let ended = || Refusal::Unknown("the bookie ended the stream of adds".to_owned());
-            let mut next = Some(frame.ok_or_else(ended)?);
+            frames.push_back(frame.ok_or_else(ended)?);
             let now = Instant::now();
-            while let Some(frame) = next {
+            while let Some(frame) = frames.pop_front() {
+                while frames.len() < LOOKAHEAD
+                    && let Some(later) = receiver.next_buffered().map_err(unreachable)?
+                {
+                    self.prefetch_owner(&later);
+                    frames.push_back(later);
+                }
                 self.on_frame(&frame, now)?;
-                next = receiver.next_buffered().map_err(unreachable)?;
             }
             self.metrics.backlog_bytes.set(self.backlog.bytes() as f64);
+        }
+    }
+
+    fn prefetch_owner(&self, frame: &Frame) {
+        if let (kind::ADDED, Some(added)) = (frame.kind, Added::decode(&frame.body)) {
+            self.lock().sessions.prefetch_owner(added.session);
         }
     }
 
@@ -243,7 +271,8 @@ impl Shared {
                 let acknowledged = self.lock().sessions.acknowledge(session, first, last);
                 if let Some((on_event, sent_at)) = acknowledged {
                     self.metrics.add_seconds.record(now.saturating_duration_since(sent_at));
-                    on_event(AddEvent::Added { first, last });
+                    let is_followed = Added::is_followed(&frame.body);
+                    on_event(AddEvent::Added { first, last, is_followed });
                 }
             }
             kind::SESSION_REFUSED => {

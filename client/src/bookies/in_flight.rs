@@ -4,6 +4,7 @@ use std::iter;
 use std::sync::Arc;
 
 use inkfast_protocol::SmallQueue;
+use inkfast_protocol::prefetch::Footprint;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -70,6 +71,10 @@ impl InFlightBudget {
     fn entry_bytes(&self, payload_bytes: usize) -> u32 {
         let bytes = payload_bytes.max(ENTRY_BYTES_MIN).min(self.ledger_bytes);
         u32::try_from(bytes).unwrap_or(u32::MAX)
+    }
+
+    pub(crate) fn prefetch(&self) {
+        Footprint::of_arc(&self.ledger).prefetch();
     }
 
     /// Ends all waits for this ledger's part, now and later.

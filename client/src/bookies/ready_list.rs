@@ -28,9 +28,9 @@ impl ReadyList {
         ReadyFlag { session, is_ready: false, list: Arc::clone(self) }
     }
 
-    /// Removes the session that became ready first, and returns its number.
-    pub(super) fn pop(&self) -> Option<u32> {
-        self.lock().pop_front()
+    /// Moves all sessions behind those in `turns`, in the order in which they became ready.
+    pub(super) fn move_to(&self, turns: &mut VecDeque<u32>) {
+        turns.append(&mut self.lock());
     }
 
     /// Waits until a session becomes ready or [`wake`](Self::wake) is called. May return early.
@@ -82,7 +82,9 @@ mod tests {
         for _ in 0..3 {
             flags.iter_mut().for_each(ReadyFlag::set);
             timeout(Duration::from_secs(10), list.woken()).await.expect("a session is ready");
-            assert_eq!([list.pop(), list.pop(), list.pop()], [Some(0), Some(1), None]);
+            let mut turns = VecDeque::new();
+            list.move_to(&mut turns);
+            assert_eq!(turns, [0, 1]);
             flags.iter_mut().for_each(ReadyFlag::clear);
         }
     }

@@ -9,9 +9,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use inkfast_protocol::messages::{encode_number, kind};
+use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::writer::ByPlace;
 use inkfast_protocol::{Entry, EntryId, Places, SmallQueue};
-use inkfast_wire::FrameBatch;
+use inkfast_wire::{FRAME_HEADER_BYTES, FrameBatch};
 
 use super::backlog::Backlog;
 use super::ready_list::ReadyFlag;
@@ -20,6 +21,8 @@ use super::ready_list::ReadyFlag;
 const CHUNK_BYTES_MAX: usize = 64 << 10;
 /// A replica gets no more chunks in one batch once it has this many bytes of entries.
 const BATCH_BYTES: usize = 256 << 10;
+/// A [`FrameBatch`] copies no chunk with more bytes.
+const COPIED_BYTES_MAX: usize = 16 << 10;
 
 /// The writer's end of the queue. Dropping it [closes](Self::close) the queue.
 pub(crate) struct SendQueue(Arc<Mutex<Shared>>);
@@ -34,7 +37,7 @@ pub(super) struct ReplicaQueue {
 /// The next entries that a replica's add session sends.
 #[derive(Default)]
 pub(super) struct SendBatch {
-    chunks: Vec<Chunk>,
+    chunks: SmallQueue<Chunk>,
     /// The last add confirmed, which is sent behind the entries.
     confirmed: Option<EntryId>,
 }
@@ -129,6 +132,10 @@ impl SendQueue {
         }
     }
 
+    pub(crate) fn prefetch(&self) {
+        Footprint::of(&*self.0).prefetch();
+    }
+
     /// Ends the add sessions once everything that waits is sent.
     pub(crate) fn close(&self) {
         let mut shared = lock(&self.0);
@@ -178,14 +185,18 @@ impl Drop for SendQueue {
 }
 
 impl ReplicaQueue {
-    /// Moves the next entries, if there are any, into an empty batch, and sets the ready flag if
-    /// more wait. Returns false once the queue is closed and empty.
-    pub(super) fn take(&self, batch: &mut SendBatch) -> bool {
+    /// Takes the next entries, if there are any, and sets the ready flag if more wait. Returns none
+    /// once the queue is closed and empty.
+    pub(super) fn take(&self) -> Option<SendBatch> {
         let mut shared = lock(&self.shared);
         if shared.newest.places.contains(self.place) {
             shared.finish_newest();
         }
-        self.replica(&mut shared).is_some_and(|replica| replica.take(batch))
+        self.replica(&mut shared)?.take()
+    }
+
+    pub(super) fn prefetch(&self) {
+        Footprint::of(&*self.shared).prefetch();
     }
 
     /// Returns the replica unless a later session has the place.
@@ -223,15 +234,15 @@ impl SendBatch {
         self.chunks.iter().map(Chunk::entry_bytes).sum()
     }
 
-    /// Returns how many of the bytes [`write_to`](Self::write_to) copies.
+    /// Returns how many bytes of entries and their headers [`write_to`](Self::write_to) may copy.
     pub(super) fn copied_bytes(&self) -> usize {
-        let single = |chunk: &Chunk| matches!(chunk, Chunk::Single(..));
-        self.chunks.iter().filter(|chunk| single(chunk)).map(Chunk::entry_bytes).sum()
+        let small = self.chunks.iter().filter(|chunk| chunk.entry_bytes() <= COPIED_BYTES_MAX);
+        small.map(|chunk| chunk.entry_bytes() + chunk.entries().len() * FRAME_HEADER_BYTES).sum()
     }
 
     /// Adds the batch to frames that are about to be sent.
     pub(super) fn write_to(&self, frames: &mut FrameBatch) {
-        for chunk in &self.chunks {
+        for chunk in self.chunks.iter() {
             match chunk {
                 Chunk::Single(_, entry) => frames.push(kind::ENTRY, entry),
                 Chunk::Encoded(chunk) => {
@@ -244,9 +255,10 @@ impl SendBatch {
         }
     }
 
-    pub(super) fn clear(&mut self) {
-        self.chunks.clear();
-        self.confirmed = None;
+    pub(super) fn prefetch(&self) {
+        if let Some(Chunk::Single(_, entry)) = self.chunks.front() {
+            Footprint::of(&entry[..]).prefetch();
+        }
     }
 }
 
@@ -324,15 +336,16 @@ impl Chunk {
 }
 
 impl Replica {
-    /// Moves the next entries into a batch. Returns false once the queue is closed and empty.
-    fn take(&mut self, batch: &mut SendBatch) -> bool {
+    /// Takes the next entries. Returns none once the queue is closed and empty.
+    fn take(&mut self) -> Option<SendBatch> {
         self.ready.clear();
+        let mut batch = SendBatch::default();
         let mut bytes = 0;
         while bytes < BATCH_BYTES
             && let Some(chunk) = self.pop()
         {
             bytes += chunk.entry_bytes();
-            batch.chunks.push(chunk);
+            batch.chunks.push_back(chunk);
         }
         if self.chunks.is_empty() {
             batch.confirmed = self.confirmed.take();
@@ -342,7 +355,7 @@ impl Replica {
         if !self.chunks.is_empty() || (self.is_closed && !has_ended) {
             self.ready.set();
         }
-        !has_ended
+        (!has_ended).then_some(batch)
     }
 
     fn confirm(&mut self, up_to: EntryId) {

@@ -31,7 +31,7 @@ impl Service for StuckBookie {
 fn open_session(bookies: &Bookies, queue: &SendQueue) -> mpsc::UnboundedReceiver<AddEvent> {
     let (sender, events) = mpsc::unbounded_channel();
     let on_event = Arc::new(move |event| drop(sender.send(event)));
-    let session = AddSession { request: OpenSession::default(), queue, place: 0, on_event };
+    let session = AddSession::single(OpenSession::default(), queue, on_event);
     bookies.open_session(test_bookie::BOOKIE, session);
     events
 }

@@ -64,7 +64,7 @@ impl<'a> Copies<'a> {
     pub(super) async fn written(&mut self) -> Result<Duration, Error> {
         loop {
             match self.events.recv().await {
-                Some((place, AddEvent::Added { first, last }, written_at)) => {
+                Some((place, AddEvent::Added { first, last, .. }, written_at)) => {
                     let range = (place, first)..=(place, last);
                     let mut took = None;
                     for (_, (bytes, sent_at)) in self.unwritten.extract_if(range, |_, _| true) {
@@ -115,7 +115,8 @@ mod tests {
             unwritten_bytes: 10,
         };
         let took = Duration::from_secs(5);
-        sender.send((0, AddEvent::Added { first: entry, last: entry }, sent_at + took)).unwrap();
+        let added = AddEvent::Added { first: entry, last: entry, is_followed: false };
+        sender.send((0, added, sent_at + took)).unwrap();
         assert_eq!(copies.written().await.unwrap(), took);
         assert!(copies.are_written());
     }

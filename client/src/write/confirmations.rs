@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
+use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, SmallQueue};
 use tracing::Span;
 
@@ -113,6 +114,10 @@ impl Confirmations {
     /// Notes that a bookie has these entries on disk, which does not confirm them yet.
     pub(super) fn on_added(&self, first: EntryId, last: EntryId, bookie: BookieId) {
         self.spans.on_added(&(self.position(first)..=self.position(last)), bookie);
+    }
+
+    pub(super) fn prefetch(&self) {
+        Footprint::of_arc(&self.shared).prefetch();
     }
 
     /// Confirms all appends up to an entry.

@@ -6,9 +6,11 @@ use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use inkfast_protocol::log::VersionedLedger;
-use inkfast_protocol::messages::{FragmentDescriptor, OpenSession};
+use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::writer::{ByPlace, WriteError, Writer, WriterAction};
-use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, MetadataVersion, Tenure};
+use inkfast_protocol::{
+    BookieId, EntryId, LedgerId, LedgerMetadata, MetadataVersion, Places, Tenure,
+};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
@@ -19,9 +21,7 @@ use self::status::Counts;
 use super::confirmations::{Confirmations, PendingAppend};
 use super::timers::{Overdue, Timers, Waiting};
 use crate::Error;
-use crate::bookies::{
-    AddEvent, AddSession, Bookies, InFlight, InFlightBudget, InFlightPermit, SendQueue,
-};
+use crate::bookies::{Bookies, InFlight, InFlightBudget, InFlightPermit, SendQueue};
 use crate::catalog::away::AwayBookie;
 use crate::clock::unix_time_ms;
 use crate::metrics::WriterMetrics;
@@ -36,6 +36,8 @@ pub(crate) struct WriterDriver {
     send_queue: SendQueue,
     /// The tenure of each place's add session; none before the first entry.
     sessions: ByPlace<Option<Tenure>>,
+    /// The places whose last acknowledgement said that a tail follows the ledger.
+    followed: Places,
     in_flight: InFlight,
     counts: Counts,
     budget: InFlightBudget,
@@ -127,6 +129,7 @@ impl WriterDriver {
                 strict_racks,
                 send_queue: SendQueue::new(places),
                 sessions: ByPlace::from_elem(None, places),
+                followed: Places::default(),
                 in_flight: InFlight::default(),
                 counts: Counts::default(),
                 budget: bookies.in_flight_budget(),
@@ -156,6 +159,9 @@ impl WriterDriver {
         permit: InFlightPermit,
         span: Span,
     ) -> Result<PendingAppend, Error> {
+        if self.in_flight.is_empty() {
+            self.prefetch_parts();
+        }
         let entry = self.writer.append(payload, unix_time_ms());
         let entry = entry.map_err(|error| self.failure().unwrap_or_else(|| self.error(error)))?;
         self.next = self.confirmations.position(entry) + 1;
@@ -232,7 +238,7 @@ impl WriterDriver {
             self.choose_bookies();
         }
         self.roll_for_copies();
-        if self.writer.has_unsent_confirmed() && self.timers.check_idle(now) {
+        if self.writer.has_unsent_confirmed() && self.timers.check_idle(now, self.waiting()) {
             self.writer.on_idle();
         }
         let overdue = (!self.in_flight.is_empty()).then(|| self.timers.check_overdue(now));
@@ -275,63 +281,6 @@ impl WriterDriver {
             }
         }
         self.timers.schedule(self.waiting());
-    }
-
-    /// Opens the add sessions before there are entries for them. So an idle writer notices when a bookie
-    /// fails, and the bookies know that the ledger has a writer: otherwise they recover it when one of
-    /// them is lost.
-    fn open_all_sessions(&mut self) {
-        self.open_sessions(0..self.sessions.len());
-    }
-
-    fn open_sessions(&mut self, places: impl Iterator<Item = usize>) {
-        for place in places {
-            if let Some(tenure) = self.writer.tenure(place) {
-                self.open_session(place, tenure);
-            }
-        }
-    }
-
-    /// Opens the add session of a place, unless it is open in this tenure.
-    fn open_session(&mut self, place: usize, tenure: Tenure) {
-        if self.sessions[place].replace(tenure) == Some(tenure) {
-            return;
-        }
-        let metadata = self.writer.metadata();
-        let bookie = metadata.last_fragment().ensemble[place];
-        tracing::debug!(ledger = %metadata.ledger, place, %bookie, "opening an add session");
-        let driver = self.this.clone();
-        let on_event = Arc::new(move |event| {
-            if let Some(driver) = driver.upgrade() {
-                lock(&driver).on_add_event(place, tenure, bookie, event);
-            }
-        });
-        let request = session_request(metadata);
-        let session = AddSession { request, queue: &self.send_queue, place, on_event };
-        self.bookies.open_session(bookie, session);
-    }
-
-    fn on_add_event(&mut self, place: usize, tenure: Tenure, bookie: BookieId, event: AddEvent) {
-        match event {
-            AddEvent::Added { first, last } => {
-                let before = self.last_add_confirmed();
-                self.confirmations.on_added(first, last, bookie);
-                self.writer.on_added(place, tenure, first, last);
-                // An acknowledgement that confirms nothing leads to no action.
-                if self.last_add_confirmed() > before {
-                    self.run_actions();
-                }
-            }
-            AddEvent::Ended(refusal) => {
-                let ledger = self.ledger();
-                tracing::info!(%ledger, place, %bookie, %refusal, "bookie takes no more adds");
-                self.counts.bookie_failures += 1;
-                self.writer.on_refused(place, tenure, refusal);
-                // A place that could wait for a resting bookie may need it now.
-                self.choose_soon();
-                self.run_actions();
-            }
-        }
     }
 
     fn confirm(&mut self, up_to: EntryId) {
@@ -434,10 +383,19 @@ impl WriterDriver {
         self.writer.on_chosen(&chosen);
     }
 
+    /// Prefetches the parts that the driver shares with callers and streams.
+    fn prefetch_parts(&self) {
+        self.budget.prefetch();
+        self.send_queue.prefetch();
+        self.confirmations.prefetch();
+        Footprint::of(&*self.changed).prefetch();
+    }
+
     fn waiting(&self) -> Waiting {
         Waiting {
             has_unconfirmed: !self.in_flight.is_empty(),
             has_unsent_confirmed: self.writer.has_unsent_confirmed(),
+            is_followed: self.followed != Places::default(),
         }
     }
 
@@ -475,18 +433,8 @@ pub(crate) fn lock(driver: &Mutex<WriterDriver>) -> MutexGuard<'_, WriterDriver>
     driver.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn session_request(metadata: &LedgerMetadata) -> OpenSession {
-    let fragment = metadata.last_fragment();
-    let descriptor = FragmentDescriptor::new(metadata.replication, fragment);
-    OpenSession {
-        session: 0,
-        ledger: metadata.ledger.get(),
-        writer: Some(metadata.writer.0.as_bytes().to_vec()),
-        fragment: Some(descriptor),
-    }
-}
-
 mod next_ledger;
+mod sessions;
 pub(super) mod status;
 #[cfg(test)]
 mod tests;

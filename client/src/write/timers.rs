@@ -13,8 +13,8 @@ use tokio::time::{Duration, Instant};
 use crate::bookies::Bookies;
 
 /// How long a writer appends nothing before it sends the bookies the last add confirmed, which
-/// otherwise comes with the next entry. A tail gets the last entry that much later. It is also the
-/// shortest time between two of these messages.
+/// otherwise comes with the next entry. It is also the shortest time between two of these messages, and
+/// only that applies while a tail waits.
 const IDLE: Duration = Duration::from_millis(2);
 /// With more active writers than these, [`IDLE`] gets longer in proportion: all writers of a client
 /// together send and wake no more often than these do. Most of them append again before it has
@@ -60,6 +60,8 @@ pub(super) struct Waiting {
     pub(super) has_unconfirmed: bool,
     /// The bookies do not know the last add confirmed.
     pub(super) has_unsent_confirmed: bool,
+    /// A bookie has said that a tail follows the ledger.
+    pub(super) is_followed: bool,
 }
 
 impl Timers {
@@ -102,8 +104,8 @@ impl Timers {
     }
 
     /// Returns whether it is time to send the last add confirmed. Starts that timer again if so.
-    pub(super) fn check_idle(&mut self, now: Instant) -> bool {
-        let is_idle = self.idle_at() <= now;
+    pub(super) fn check_idle(&mut self, now: Instant, waiting: Waiting) -> bool {
+        let is_idle = self.idle_at(waiting) <= now;
         if is_idle {
             self.announced_at = now;
         }
@@ -143,13 +145,20 @@ impl Timers {
 
     /// Makes sure that the task wakes in time. Call it after everything that the writer does.
     ///
-    /// The task is woken only when the writer becomes active. From then on it checks the timers by
+    /// The task is woken only when the writer becomes active, or a tail waits. Otherwise it checks the timers by
     /// itself, because it would cost too much to wake it for each entry.
     pub(super) fn schedule(&mut self, waiting: Waiting) {
         self.set_active(waiting.is_active());
-        let is_in_time = |at: Instant| !waiting.has_unconfirmed || at <= self.deadline();
+        let is_in_time = |at: Instant| {
+            if waiting.has_unconfirmed {
+                at <= self.deadline()
+            } else {
+                !waiting.is_followed || at <= self.idle_at(waiting)
+            }
+        };
         if self.is_active && !self.scheduled_at.is_some_and(is_in_time) {
-            self.scheduled_at = Some(self.appended_at);
+            // Earlier than every timer, so that the task is woken once.
+            self.scheduled_at = Some(self.appended_at.min(self.announced_at));
             self.wake();
         }
     }
@@ -162,14 +171,17 @@ impl Timers {
     /// Returns when the task is to run again; none if it is to wait until it is woken.
     pub(super) fn end_run(&mut self, now: Instant, waiting: Waiting) -> Option<Instant> {
         self.scheduled_at = waiting.is_active().then(|| {
-            let idle_at = self.idle_at();
+            let idle_at = self.idle_at(waiting);
             let at = if idle_at > now { idle_at } else { now + self.idle_time() };
             if waiting.has_unconfirmed { at.min(self.deadline()) } else { at }
         });
         self.scheduled_at
     }
 
-    fn idle_at(&self) -> Instant {
+    fn idle_at(&self, waiting: Waiting) -> Instant {
+        if waiting.is_followed && !waiting.has_unconfirmed {
+            return self.announced_at + IDLE;
+        }
         self.appended_at.max(self.announced_at) + self.idle_time()
     }
 

@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use inkfast_protocol::log::VersionedLedger;
+use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::writer::WriteError;
 use inkfast_protocol::{EntryId, LedgerId, PAYLOAD_BYTES_MAX};
 use tokio::sync::Notify;
@@ -131,6 +132,7 @@ impl LedgerWriter {
     /// Appends an entry as soon as the budget has room for it.
     pub(crate) async fn send(&self, payload: Bytes) -> Result<PendingAppend, Error> {
         check_size(&payload)?;
+        Footprint::of(&*self.driver).prefetch();
         let span = spans::begin(payload.len());
         let turn = self.append_turn.lock().await;
         let permit = self.acquire(payload.len()).await?;

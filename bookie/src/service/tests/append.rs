@@ -1,6 +1,6 @@
 //! Streams of adds with several sessions.
 
-use inkfast_disk::{Space, Unsynced};
+use inkfast_disk::{MinFree, Space, Unsynced};
 use inkfast_protocol::messages::{
     Added, SESSIONS_MAX, SessionRefused, encode_number, encode_session,
 };
@@ -120,11 +120,47 @@ async fn sessions_are_answered_and_refused_independently() {
     assert!(why.contains("ascending"), "{why}");
 }
 
+#[tokio::test]
+async fn acknowledgements_say_whether_a_tail_follows_the_ledger() {
+    let directories = directories(0).await;
+    let mut client = Client::new(directories.clone()).await;
+    client.open(0, LEDGER).await;
+    for (entry, followed) in (0..).zip([LEDGER + 1, LEDGER, LEDGER + 1]) {
+        let _tail = directories.store(0).follow(LedgerId::new(followed).unwrap()).await.unwrap();
+        client.add(0, LEDGER, [entry]).await;
+        let frame = client.stream.receiver.next().await.unwrap().unwrap();
+        assert_eq!(Added::decode(&frame.body).unwrap().last.get(), entry);
+        assert_eq!(Added::is_followed(&frame.body), followed == LEDGER);
+    }
+}
+
 /// Opens a session of the ledger's writer.
 fn open_as_writer() -> Frame {
     let writer = Some(vec![5; 16]);
     let open = OpenSession { ledger: LEDGER, writer, ..OpenSession::default() };
     Frame::message(kind::OPEN_SESSION, &open)
+}
+
+#[tokio::test]
+async fn nearly_full_disk_refuses_a_writer_and_takes_a_recovery_that_arrive_together() {
+    let disk = MemoryDisk::new();
+    journal::create(&disk, JOURNAL).unwrap();
+    disk.set_capacity_bytes(Some(1 << 30));
+    let usable = vec![(Directory { path: "d".into(), disk: Arc::new(disk) }, JOURNAL)];
+    let (min_free, executor) = (Some(MinFree::Bytes(1 << 30)), Executor::Inline);
+    let opened =
+        LedgerDirectories::open(usable, vec![], min_free, DEFAULT_BYTES, executor, no_ledger_ids());
+    let mut client = Client::new(opened.await.unwrap().directories).await;
+    client.send(open_as_writer()).await;
+    client.open(1, 8).await;
+    let frames = [(1, 8, 0), (0, LEDGER, 0), (1, 8, 1)].map(|(session, ledger, id)| {
+        let entry = Frame { kind: kind::ENTRY, body: entry(ledger, id, 10).bytes().clone() };
+        [session_frame(kind::SESSION, session).encode(), entry.encode()].concat()
+    });
+    client.stream.sender.send_encoded(&mut [frames.concat().into()]).await.unwrap();
+    let AddEvent::Refused(0, why) = client.event().await else { panic!("the writer is refused") };
+    assert!(why.contains("nearly full"), "{why}");
+    client.added(1, 1).await;
 }
 
 #[tokio::test]

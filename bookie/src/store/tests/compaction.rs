@@ -145,6 +145,7 @@ async fn copies_do_not_push_new_entries_out_of_memory() {
     for id in 5..8 {
         world.store.delete(ledger(id)).await.unwrap();
     }
+    let _tail = world.store.follow(ledger(9)).await.unwrap();
     world.add_many(&writer(9), 9, 0..50, &payload).await;
     let new = world.location(9, 49).await;
     assert!(world.compact(FreeSpace::PLENTY).await > 2);

@@ -65,3 +65,32 @@ async fn entry_is_unknown_after_an_io_error_and_corrupt_if_its_file_is_lost() {
     let read = world.read(7, 1).await;
     assert!(matches!(read, Err(Refusal::Corrupt(_))), "{read:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn long_batches_are_cached_only_while_there_are_readers() {
+    let world = World::new().await;
+    let add_and_read_without_disk = async |id| {
+        world.add(&writer(1), &entry(7, id, &"x".repeat(40 << 10))).await.unwrap();
+        let segment = world.location(7, id).await.segment.to_string();
+        world.disk.fail_reads(&segment, true);
+        world.read(7, id).await.is_ok()
+    };
+    assert!(!add_and_read_without_disk(0).await);
+    assert!(add_and_read_without_disk(1).await, "an entry was just read");
+    tokio::time::advance(TIMEOUT).await;
+    assert!(!add_and_read_without_disk(2).await);
+    let _tail = world.store.follow(ledger(7)).await.unwrap();
+    tokio::time::advance(TIMEOUT).await;
+    assert!(add_and_read_without_disk(3).await, "a tail waits");
+}
+
+#[tokio::test(start_paused = true)]
+async fn queries_of_the_index_take_a_bounded_number_of_threads() {
+    let world = World::new().await;
+    let executor = Executor::Delayed(|| Duration::from_millis(500));
+    let store = Store { executor, ..world.store.clone() };
+    let start = tokio::time::Instant::now();
+    let unknown = (1..).take(3 * QUERIES_MAX).map(|id| store.status(ledger(id)));
+    futures::future::try_join_all(unknown).await.unwrap();
+    assert_eq!(start.elapsed().as_secs(), 3, "a query takes one second of the paused clock");
+}

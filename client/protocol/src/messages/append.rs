@@ -8,6 +8,10 @@ use crate::{BookieId, EntryId, Fragment, LedgerId, Refusal, Replication, WriterI
 /// The most add sessions that one stream can have at a time.
 pub const SESSIONS_MAX: usize = 1 << 16;
 
+/// The length of an acknowledgement without its optional byte of flags.
+const ADDED_BYTES: usize = 20;
+const FLAG_FOLLOWED: u8 = 1;
+
 impl OpenSession {
     /// Returns the ledger and its writer, or a refusal if they are not valid.
     pub fn parse(&self) -> Result<(LedgerId, Option<WriterId>), Refusal> {
@@ -63,12 +67,25 @@ pub struct Added {
 
 impl Added {
     /// Encodes the body of a [`kind::ADDED`](super::kind::ADDED) frame.
-    pub fn encode(&self) -> [u8; 20] {
-        let mut body = [0; 20];
+    pub fn encode(&self) -> [u8; ADDED_BYTES] {
+        let mut body = [0; ADDED_BYTES];
         body[..4].copy_from_slice(&self.session.to_le_bytes());
         body[4..12].copy_from_slice(&self.first.get().to_le_bytes());
         body[12..].copy_from_slice(&self.last.get().to_le_bytes());
         body
+    }
+
+    /// Encodes the body for a ledger that a tail follows on this bookie. Its writer then sends each last add
+    /// confirmed without delay. Writers of earlier releases ignore the additional byte.
+    pub fn encode_followed(&self) -> [u8; ADDED_BYTES + 1] {
+        let mut body = [FLAG_FOLLOWED; ADDED_BYTES + 1];
+        body[..ADDED_BYTES].copy_from_slice(&self.encode());
+        body
+    }
+
+    /// Returns whether a body says that a tail follows the ledger.
+    pub fn is_followed(body: &[u8]) -> bool {
+        body.get(ADDED_BYTES).is_some_and(|flags| flags & FLAG_FOLLOWED != 0)
     }
 
     /// Decodes the body of a [`kind::ADDED`](super::kind::ADDED) frame. Returns `None` if it is too

@@ -1,14 +1,17 @@
 //! The add sessions that share one stream: their queues, and their entries that the bookie has not
 //! acknowledged yet.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use foldhash::fast::RandomState;
+use indexmap::IndexMap;
 use inkfast_protocol::messages::{OpenSession, SESSIONS_MAX, encode_session, kind};
+use inkfast_protocol::prefetch::{Footprint, LOOKAHEAD};
 use inkfast_protocol::{EntryId, SmallQueue};
-use inkfast_wire::FrameBatch;
+use inkfast_wire::{FRAME_HEADER_BYTES, FrameBatch};
 use prost::Message;
 use tokio::time::Instant;
 
@@ -21,13 +24,13 @@ use crate::bookies::send_queue::{ReplicaQueue, SendBatch};
 pub(super) const STREAM_SESSIONS_MAX: usize = if cfg!(test) { 3 } else { SESSIONS_MAX };
 /// Sessions that are ready wait for the next turn once this many bytes of entries are gathered.
 const GATHERED_BYTES: usize = 256 << 10;
-/// The least memory that is set aside for small frames, which are copied into one piece.
-const COPIED_BYTES_MIN: usize = 16 << 10;
+/// The bytes of the frames around the entries of a session: its number, and the last add confirmed.
+const TURN_BYTES: usize = 2 * FRAME_HEADER_BYTES + size_of::<u32>() + size_of::<u64>();
 
 /// The sessions of one stream, by number.
 #[derive(Default)]
 pub(super) struct Sessions {
-    active: BTreeMap<u32, ActiveSession>,
+    active: IndexMap<u32, ActiveSession, RandomState>,
     /// The requests of sessions that the bookie does not know yet.
     unopened: BTreeMap<u32, OpenSession>,
     /// Sessions that have ended, which the bookie does not know yet.
@@ -35,13 +38,13 @@ pub(super) struct Sessions {
     next_number: u32,
     /// The session of the last entries that were sent. Entries that follow belong to it too.
     current: Option<u32>,
-    /// How many bytes were copied into one piece the last time. The next piece probably gets as
-    /// large.
-    copied_bytes: usize,
+    /// The sessions that were taken from the ready list, and wait for their turn.
+    turns: VecDeque<u32>,
 }
 
 pub(super) struct ActiveSession {
     pub(super) on_event: OnAddEvent,
+    owner: Footprint,
     queue: ReplicaQueue,
     /// The entries that were sent and are not acknowledged, in ascending order, and when each was
     /// sent.
@@ -64,19 +67,19 @@ impl Sessions {
     ) {
         let number = self.next_number;
         self.next_number += 1;
-        let AddSession { request, queue, place, on_event } = session;
+        let AddSession { request, queue, place, on_event, owner } = session;
         self.unopened.insert(number, OpenSession { session: number, ..request });
         let mut flag = ready.flag(number);
         // The bookie has to know at once that the ledger has a writer: it may not append for long.
         flag.set();
         let queue = queue.replica(place, flag, Arc::clone(backlog));
-        let session = ActiveSession { on_event, queue, unacknowledged: SmallQueue::new() };
+        let session = ActiveSession { on_event, owner, queue, unacknowledged: SmallQueue::new() };
         self.active.insert(number, session);
     }
 
     /// Removes a session. The bookie is informed with the next frames.
     pub(super) fn end(&mut self, number: u32) -> Option<ActiveSession> {
-        let session = self.active.remove(&number)?;
+        let session = self.active.swap_remove(&number)?;
         if self.unopened.remove(&number).is_none() {
             self.ended.push(number);
         }
@@ -112,6 +115,14 @@ impl Sessions {
         Some((Arc::clone(&session.on_event), sent_at))
     }
 
+    /// Prefetches the memory that an event of a session uses.
+    pub(super) fn prefetch_owner(&self, number: u32) {
+        if let Some(session) = self.active.get(&number) {
+            Footprint::of_arc(&session.on_event).prefetch();
+            session.owner.prefetch();
+        }
+    }
+
     /// Returns the sessions that wait for the bookie, each with the time since when it does.
     pub(super) fn waiting(&self) -> impl Iterator<Item = (u32, Instant)> {
         self.active.iter().filter_map(|(number, session)| {
@@ -122,41 +133,53 @@ impl Sessions {
     /// Gathers the frames that are sent next: from the sessions that are ready, in their order, and
     /// about which sessions begin and end. There may be none.
     pub(super) fn next_frames(&mut self, ready: &ReadyList) -> Vec<Bytes> {
-        let expected_bytes = self.copied_bytes.next_power_of_two();
-        let expected_bytes = expected_bytes.clamp(COPIED_BYTES_MIN, GATHERED_BYTES);
-        let mut frames = FrameBatch::with_capacity(expected_bytes);
-        let mut batch = SendBatch::default();
-        let mut bytes = 0;
-        let mut copied_bytes = 0;
-        let now = Instant::now();
-        while bytes < GATHERED_BYTES
-            && let Some(number) = ready.pop()
-        {
-            let Some(session) = self.active.get_mut(&number) else { continue };
-            if !session.queue.take(&mut batch) {
-                self.end(number);
-                continue;
+        let (batches, closed) = self.take_batches(ready);
+        let bytes = batches.iter().map(|(_, batch)| TURN_BYTES + batch.copied_bytes()).sum();
+        let mut frames = FrameBatch::with_capacity(bytes);
+        for (index, &(number, ref batch)) in batches.iter().enumerate() {
+            if let Some((_, later)) = batches.get(index + LOOKAHEAD) {
+                later.prefetch();
             }
             open_up_to(number, &mut self.unopened, &mut frames);
-            if batch.is_empty() {
-                continue;
-            }
-            if self.current.replace(number) != Some(number) {
+            if !batch.is_empty() && self.current.replace(number) != Some(number) {
                 frames.push_copy(kind::SESSION, &encode_session(number));
             }
-            session.unacknowledged.extend(batch.entries().map(|entry| (entry, now)));
             batch.write_to(&mut frames);
-            bytes += batch.entry_bytes();
-            copied_bytes += batch.copied_bytes();
-            batch.clear();
+        }
+        // Only now: a session may be opened, send its entries and end in the same frames.
+        for number in closed {
+            self.end(number);
         }
         for number in mem::take(&mut self.ended) {
             frames.push_copy(kind::CLOSE_SESSION, &encode_session(number));
         }
-        if bytes > 0 {
-            self.copied_bytes = copied_bytes;
-        }
         frames.take()
+    }
+
+    /// Takes a batch from each session that is ready, and notes its entries as sent. Also returns the sessions
+    /// whose queues are closed and empty.
+    fn take_batches(&mut self, ready: &ReadyList) -> (Vec<(u32, SendBatch)>, Vec<u32>) {
+        let (mut batches, mut closed) = (Vec::new(), Vec::new());
+        let mut bytes = 0;
+        let now = Instant::now();
+        while bytes < GATHERED_BYTES {
+            if self.turns.is_empty() {
+                ready.move_to(&mut self.turns);
+            }
+            let Some(number) = self.turns.pop_front() else { break };
+            if let Some(later) = self.turns.get(LOOKAHEAD).and_then(|it| self.active.get(it)) {
+                later.queue.prefetch();
+            }
+            let Some(session) = self.active.get_mut(&number) else { continue };
+            let Some(batch) = session.queue.take() else {
+                closed.push(number);
+                continue;
+            };
+            session.unacknowledged.extend(batch.entries().map(|entry| (entry, now)));
+            bytes += batch.entry_bytes();
+            batches.push((number, batch));
+        }
+        (batches, closed)
     }
 }
 
@@ -191,9 +214,7 @@ mod tests {
         /// Opens a session, and returns the queue of its entries.
         fn open(&mut self) -> SendQueue {
             let queue = SendQueue::new(1);
-            let request = OpenSession::default();
-            let session =
-                AddSession { request, queue: &queue, place: 0, on_event: Arc::new(|_| ()) };
+            let session = AddSession::single(OpenSession::default(), &queue, Arc::new(|_| ()));
             let backlog = Arc::new(Backlog::new(&Arc::default()));
             self.sessions.open(session, &self.ready, &backlog);
             queue
@@ -241,6 +262,14 @@ mod tests {
         assert_eq!(stream.next_frames(), expected);
         push(&third);
         assert_eq!(stream.next_frames(), entry_frames(2));
+    }
+
+    #[test]
+    fn a_session_whose_queue_is_closed_at_once_is_opened_for_its_entries() {
+        let mut stream = Stream::new();
+        push(&stream.open());
+        let close = Frame { kind: kind::CLOSE_SESSION, body: encode_session(0).to_vec().into() };
+        assert_eq!(stream.next_frames(), [open_frame(0), entry_frames(0), close.encode()].concat());
     }
 
     #[test]

@@ -1,3 +1,4 @@
+use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
 use inkfast_protocol::{EntryHeader, LedgerId};
@@ -23,12 +24,11 @@ fn places<const N: usize>(places: [usize; N]) -> Places {
 
 /// Takes the next batch of a replica; none if it is empty or the queue has ended.
 fn take(replica: &ReplicaQueue) -> Option<SendBatch> {
-    let mut batch = SendBatch::default();
-    (replica.take(&mut batch) && !batch.is_empty()).then_some(batch)
+    replica.take().filter(|batch| !batch.is_empty())
 }
 
 fn has_ended(replica: &ReplicaQueue) -> bool {
-    !replica.take(&mut SendBatch::default())
+    replica.take().is_none()
 }
 
 fn frames(batch: &SendBatch) -> Vec<Bytes> {
@@ -138,7 +138,11 @@ fn confirmed_entries_that_wait_for_a_bookie_are_its_backlog() {
 fn a_replica_is_ready_once_for_all_that_waits() {
     let queue = SendQueue::new(2);
     let list = Arc::<ReadyList>::default();
-    let ready = || std::iter::from_fn(|| list.pop()).collect::<Vec<_>>();
+    let ready = || {
+        let mut turns = VecDeque::new();
+        list.move_to(&mut turns);
+        turns
+    };
     let replicas = [0, 1]
         .map(|place| queue.replica(place, list.flag(u32::try_from(place).unwrap()), backlog()));
     assert_eq!(ready(), []);

@@ -1,15 +1,19 @@
-//! The driver, with answers that come late.
+//! The driver, with a bookie whose answers the test decides.
 
 use std::future::pending;
+use std::sync::atomic::Ordering;
 
-use inkfast_protocol::Refusal;
-use inkfast_wire::{Peer, Service, Stream};
+use inkfast_protocol::messages::{Added, decode_number, kind};
+use inkfast_protocol::{Entry, Refusal};
+use inkfast_wire::{Frame, Peer, Service, Stream};
 use tokio::sync::watch;
+use tokio::time::{Duration, timeout};
 
 use super::*;
+use crate::bookies::AddEvent;
 use crate::bookies::test_bookie::{self, BOOKIE};
 use crate::catalog::test_ledger;
-use crate::{Budgets, Deadlines};
+use crate::{Budgets, Deadlines, LedgerWriter};
 
 #[derive(Clone)]
 struct SilentBookie;
@@ -43,9 +47,46 @@ async fn late_answers_of_a_replaced_session_confirm_nothing() {
     let current = driver.sessions[0].unwrap();
     assert_ne!(current, replaced);
 
-    let added = || AddEvent::Added { first: EntryId::FIRST, last: EntryId::FIRST };
+    let added =
+        || AddEvent::Added { first: EntryId::FIRST, last: EntryId::FIRST, is_followed: false };
     driver.on_add_event(0, replaced, BOOKIE, added());
     assert_eq!(driver.last_add_confirmed(), None);
     driver.on_add_event(0, current, BOOKIE, added());
     assert_eq!(driver.last_add_confirmed(), Some(EntryId::FIRST));
+}
+
+/// Acknowledges each entry as followed by a tail, and passes on each last add confirmed that arrives by itself.
+#[derive(Clone)]
+struct FollowedBookie(mpsc::Sender<Option<u64>>);
+
+impl Service for FollowedBookie {
+    async fn serve(&self, _: Arc<Peer>, mut stream: Stream) {
+        while let Ok(Some(frame)) = stream.receiver.next().await {
+            if frame.kind == kind::CONFIRMED {
+                self.0.send(decode_number(&frame.body)).await.unwrap();
+            } else if frame.kind == kind::ENTRY {
+                let id = Entry::decode(frame.body).unwrap().id();
+                let body = Added { session: 0, first: id, last: id }.encode_followed().to_vec();
+                stream.sender.send(&Frame { kind: kind::ADDED, body: body.into() }).await.unwrap();
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_tail_does_not_wait_for_the_other_writers_of_the_client() {
+    let (sender, mut announced) = mpsc::channel(1);
+    let deadlines = Deadlines { quorum: Duration::from_secs(3600), ..Deadlines::default() };
+    let (bookies, catalog) =
+        test_bookie::start(FollowedBookie(sender), deadlines, Budgets::default()).await;
+    // Among these, a writer without a tail counts as idle after hours.
+    bookies.active_writers().store(100_000_000, Ordering::Relaxed);
+    let value = test_ledger::open_ledger(LedgerId::new(7).unwrap());
+    let created = VersionedLedger { version: MetadataVersion(1), value };
+    let writer = LedgerWriter::start(&bookies, catalog, created, Vec::new(), false);
+    for entry in 0..20 {
+        writer.append("an entry").await.unwrap().await.unwrap();
+        let confirmed = timeout(Duration::from_secs(30), announced.recv()).await;
+        assert_eq!(confirmed.expect("the bookie is told"), Some(Some(entry)));
+    }
 }

@@ -1,0 +1,101 @@
+//! One add session of a stream: verifies its entries, and makes requests of them.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use inkfast_protocol::gate::AddSource;
+use inkfast_protocol::messages::{FragmentDescriptor, OpenSession};
+use inkfast_protocol::prefetch::Footprint;
+use inkfast_protocol::{ENSEMBLE_MAX, Entry, EntryBatch, EntryId, LedgerId, Refusal};
+use prost::Message;
+
+use crate::directories::LedgerStore;
+use crate::service::bad_request;
+use crate::service::connected::{Connected, Connection};
+use crate::store::AddRequest;
+
+/// Adds to one ledger, by its writer or a recovery.
+pub(super) struct AddSession {
+    pub(super) ledger: LedgerId,
+    source: Arc<AddSource>,
+    /// None for a recovery.
+    _writer: Option<Connection<LedgerId>>,
+    /// None until the store of the ledger is found.
+    pub(super) store: Option<LedgerStore>,
+    /// The requests that wait for the store.
+    pub(super) waiting: Vec<AddRequest>,
+    /// Whether the client has closed the session before the store was found.
+    pub(super) closed: bool,
+    /// The last entry that has arrived.
+    last: Option<EntryId>,
+    /// The last add confirmed that has arrived and is in no request yet.
+    pub(super) confirmed: Option<EntryId>,
+    /// How many entries are in requests.
+    sequence: u64,
+}
+
+impl AddSession {
+    pub(super) fn new(open: &OpenSession, writers: &Connected<LedgerId>) -> Result<Self, Refusal> {
+        let (ledger, writer) = open.parse()?;
+        let connected = writer.map(|_| writers.insert(ledger));
+        let source = match writer {
+            None => AddSource::Recovery,
+            Some(id) => {
+                let fragment = open.fragment.clone().unwrap_or_default();
+                let is_uuid = |id: &Vec<u8>| id.len() == 16;
+                if fragment.ensemble.len() > ENSEMBLE_MAX || !fragment.ensemble.iter().all(is_uuid)
+                {
+                    return Err(bad_request("the fragment's ensemble is not a list of bookies"));
+                }
+                let fragment = FragmentDescriptor::encode_to_vec(&fragment).into();
+                AddSource::Writer { id, fragment }
+            }
+        };
+        Ok(Self {
+            ledger,
+            source: Arc::new(source),
+            _writer: connected,
+            store: None,
+            waiting: Vec::new(),
+            closed: false,
+            last: None,
+            confirmed: None,
+            sequence: 0,
+        })
+    }
+
+    /// Decodes and verifies an entry.
+    pub(super) fn take_entry(&mut self, bytes: Bytes) -> Result<Entry, Refusal> {
+        // For the request that follows.
+        Footprint::of_arc(&self.source).prefetch();
+        let entry = Entry::decode(bytes)
+            .map_err(|error| Refusal::Corrupt(format!("as it arrived: {error}")))?;
+        if entry.header().ledger != self.ledger {
+            return Err(bad_request("the entry is of another ledger than its add session"));
+        }
+        // Acknowledgements cover all entries of the session between two ids.
+        if Some(entry.id()) <= self.last {
+            return Err(bad_request("entries must be sent in ascending order"));
+        }
+        self.last = Some(entry.id());
+        Ok(entry)
+    }
+
+    /// Makes a request of some entries and of the last add confirmed, if there is any.
+    pub(super) fn request(&mut self, number: u32, entries: &mut Vec<Entry>) -> Option<AddRequest> {
+        let confirmed = self.confirmed.take();
+        if entries.is_empty() && confirmed.is_none() {
+            return None;
+        }
+        let sequence = self.sequence;
+        self.sequence += entries.len() as u64;
+        Some(AddRequest {
+            session: number,
+            ledger: self.ledger,
+            source: Arc::clone(&self.source),
+            entries: EntryBatch::new(entries.drain(..)),
+            sequence,
+            confirmed,
+        })
+    }
+}

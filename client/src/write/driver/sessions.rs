@@ -1,0 +1,95 @@
+//! The add sessions of a writer, one for each place, and their events.
+
+use std::sync::Arc;
+
+use inkfast_protocol::messages::{FragmentDescriptor, OpenSession};
+use inkfast_protocol::prefetch::Footprint;
+use inkfast_protocol::{BookieId, LedgerMetadata, Tenure};
+
+use super::{WriterDriver, lock};
+use crate::bookies::{AddEvent, AddSession};
+
+impl WriterDriver {
+    /// Opens the add sessions before there are entries for them. So an idle writer notices when a bookie
+    /// fails, and the bookies know that the ledger has a writer: otherwise they recover it when one of
+    /// them is lost.
+    pub(super) fn open_all_sessions(&mut self) {
+        self.open_sessions(0..self.sessions.len());
+    }
+
+    pub(super) fn open_sessions(&mut self, places: impl Iterator<Item = usize>) {
+        for place in places {
+            if let Some(tenure) = self.writer.tenure(place) {
+                self.open_session(place, tenure);
+            }
+        }
+    }
+
+    /// Opens the add session of a place, unless it is open in this tenure.
+    fn open_session(&mut self, place: usize, tenure: Tenure) {
+        if self.sessions[place].replace(tenure) == Some(tenure) {
+            return;
+        }
+        let metadata = self.writer.metadata();
+        let bookie = metadata.last_fragment().ensemble[place];
+        tracing::debug!(ledger = %metadata.ledger, place, %bookie, "opening an add session");
+        let driver = self.this.clone();
+        let on_event = Arc::new(move |event| {
+            if let Some(driver) = driver.upgrade() {
+                lock(&driver).on_add_event(place, tenure, bookie, event);
+            }
+        });
+        let request = session_request(metadata);
+        let owner = Footprint::of_weak(&self.this);
+        let session = AddSession { request, queue: &self.send_queue, place, on_event, owner };
+        self.bookies.open_session(bookie, session);
+    }
+
+    pub(super) fn on_add_event(
+        &mut self,
+        place: usize,
+        tenure: Tenure,
+        bookie: BookieId,
+        event: AddEvent,
+    ) {
+        match event {
+            AddEvent::Added { first, last, is_followed } => {
+                if !self.in_flight.is_empty() {
+                    self.prefetch_parts();
+                }
+                let before = self.last_add_confirmed();
+                self.confirmations.on_added(first, last, bookie);
+                self.writer.on_added(place, tenure, first, last);
+                if is_followed {
+                    self.followed.insert(place);
+                } else {
+                    self.followed.remove(place);
+                }
+                // An acknowledgement that confirms nothing leads to no action. It may tell of a waiting tail.
+                if self.last_add_confirmed() > before || is_followed {
+                    self.run_actions();
+                }
+            }
+            AddEvent::Ended(refusal) => {
+                let ledger = self.ledger();
+                tracing::info!(%ledger, place, %bookie, %refusal, "bookie takes no more adds");
+                self.counts.bookie_failures += 1;
+                self.writer.on_refused(place, tenure, refusal);
+                // A place that could wait for a resting bookie may need it now.
+                self.choose_soon();
+                self.run_actions();
+            }
+        }
+    }
+}
+
+fn session_request(metadata: &LedgerMetadata) -> OpenSession {
+    let fragment = metadata.last_fragment();
+    let descriptor = FragmentDescriptor::new(metadata.replication, fragment);
+    OpenSession {
+        session: 0,
+        ledger: metadata.ledger.get(),
+        writer: Some(metadata.writer.0.as_bytes().to_vec()),
+        fragment: Some(descriptor),
+    }
+}
