@@ -157,6 +157,10 @@ impl<T> Queue<T> {
         Some(batch)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.state().queued.is_empty()
+    }
+
     /// Returns whether the appender was dropped.
     pub(super) fn is_closed(&self) -> bool {
         self.state().closed

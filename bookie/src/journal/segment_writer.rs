@@ -48,6 +48,7 @@ pub struct SegmentWriter {
     /// The offset in the segment up to which disk space is reserved.
     pub(super) reserved_end: u64,
     memory: BatchMemory,
+    may_have_surplus: bool,
     /// How long each batch takes.
     pub(crate) write_seconds: Histogram,
 }
@@ -71,6 +72,7 @@ impl SegmentWriter {
         next: SegmentNumber,
     ) -> Self {
         Self {
+            may_have_surplus: spares::may_have_surplus(&*disk),
             disk,
             journal: settings.journal,
             segment_bytes_max: settings.segment_bytes_max.min(SEGMENT_BYTES_MAX),
@@ -140,6 +142,20 @@ impl SegmentWriter {
             Err(PrepareError::Retry(error)) => CommitOutcome::Unwritten(error, appends),
             Err(PrepareError::Final(error)) => CommitOutcome::Failed(error),
         }
+    }
+
+    /// Returns whether there may be more spares than are kept.
+    pub(super) const fn may_have_surplus(&self) -> bool {
+        self.may_have_surplus
+    }
+
+    /// Frees a part of the spares that are not kept.
+    pub(super) fn free_surplus(&mut self) {
+        self.may_have_surplus = spares::free_surplus(&*self.disk).unwrap_or_else(|error| {
+            // The next dropped segment, or the next start, tries again.
+            tracing::warn!(%error, "cannot remove a dropped segment");
+            false
+        });
     }
 
     /// Completes appends without records. All batches before them are durable.
@@ -268,6 +284,7 @@ impl SegmentWriter {
 
     fn remove_segment(&mut self, number: SegmentNumber) {
         self.segments.remove(&number);
+        self.may_have_surplus = true;
         if let Err(error) = spares::put(&*self.disk, &number.to_string()) {
             // The next start tries again.
             tracing::warn!(segment = %number, %error, "cannot remove a dropped segment");

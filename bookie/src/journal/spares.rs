@@ -9,11 +9,14 @@ use std::sync::Arc;
 
 use inkfast_disk::{Disk, DiskFile};
 
-use super::limits::segment_bytes;
+use super::limits::{BATCH_BYTES_MAX, segment_bytes};
 use super::position::SegmentNumber;
 
-/// The most spares to keep. Further dropped segments are removed.
+/// The most spares to keep. Further ones are a surplus, which is freed step by step.
 const SPARES_MAX: usize = 2;
+/// The most bytes that one step frees. On a file system that discards freed blocks, the removal of a whole segment
+/// holds up all syncs for a fifth of a second. A step follows each batch, so it frees as much as a batch can take.
+pub(super) const STEP_BYTES: u64 = if cfg!(test) { 16 << 10 } else { BATCH_BYTES_MAX as u64 };
 const PREFIX: &str = "spare-";
 /// The name of a file while it becomes a segment.
 pub(super) const FRESH: &str = "spare-fresh";
@@ -55,12 +58,41 @@ pub(crate) fn discard_all(disk: &dyn Disk) -> io::Result<usize> {
     Ok(discarded)
 }
 
-/// Turns the file of a dropped segment into a spare. Removes it if there are enough spares, or if
-/// it is longer than the segments of this disk.
+pub(super) fn may_have_surplus(disk: &dyn Disk) -> bool {
+    !list(disk).is_ok_and(|names| names.len() <= SPARES_MAX)
+}
+
+/// Frees a part of the surplus. Returns whether there was any. Only the journal's writer may call it: a spare must not
+/// become a segment meanwhile.
+pub(super) fn free_surplus(disk: &dyn Disk) -> io::Result<bool> {
+    let names = list(disk)?;
+    let Some(name) = names.get(SPARES_MAX) else { return Ok(false) };
+    let shorten = || {
+        let file = disk.open(name)?;
+        let rest = file.len_bytes()?.saturating_sub(STEP_BYTES);
+        if rest > 0 {
+            // Otherwise a power loss could give the file its former name back, as a damaged segment.
+            disk.sync_names()?;
+            file.set_len(rest)?;
+        }
+        Ok::<_, io::Error>(rest > 0)
+    };
+    if shorten().unwrap_or(false) {
+        return Ok(true);
+    }
+    match disk.remove(name) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(true),
+    }
+}
+
+/// Turns the file of a dropped segment into a spare. Removes it if it is longer than the segments of this disk, or
+/// if it is a surplus of only one step.
 pub(super) fn put(disk: &dyn Disk, name: &str) -> io::Result<()> {
     let is_wanted = || {
-        let is_short = disk.open(name)?.len_bytes()? <= segment_bytes(disk.space()?).into();
-        Ok::<_, io::Error>(is_short && list(disk)?.len() < SPARES_MAX)
+        let bytes = disk.open(name)?.len_bytes()?;
+        let is_short = bytes <= segment_bytes(disk.space()?).into();
+        Ok::<_, io::Error>(is_short && (bytes > STEP_BYTES || list(disk)?.len() < SPARES_MAX))
     };
     // A process without free file descriptors cannot open the file, but can still remove it.
     if is_wanted().unwrap_or(false) {

@@ -44,7 +44,19 @@ async fn write<T: Send + 'static>(
     executor: Executor,
 ) {
     let _guard = FailUnlessFinished(Arc::clone(&queue));
-    while let Some(mut appends) = queue.next_batch().await {
+    loop {
+        // One step between two batches, and more as long as no append waits.
+        if writer.may_have_surplus() && !queue.is_closed() {
+            let step = move || {
+                writer.free_surplus();
+                writer
+            };
+            writer = executor.run(step).await;
+            if queue.is_empty() {
+                continue;
+            }
+        }
+        let Some(mut appends) = queue.next_batch().await else { return };
         for tries in 1.. {
             // The job gets clones, so that the channel stays open if the job panics: its end would
             // look as if everything had been written.
@@ -102,7 +114,7 @@ fn write_queued<T>(
             return Some(CommitOutcome::Durable(batch));
         }
         committed += 1;
-        if committed == JOB_BATCHES_MAX {
+        if committed == JOB_BATCHES_MAX || writer.may_have_surplus() {
             return None;
         }
         appends = queue.take_batch()?;

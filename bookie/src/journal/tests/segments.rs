@@ -1,5 +1,7 @@
 //! Replays from a later start, and dropped segments.
 
+use std::time::Duration;
+
 use super::*;
 
 /// Returns the start of a replay that shows only records after the present ones.
@@ -200,6 +202,49 @@ fn few_spares_are_kept_and_foreign_files_are_not_touched() {
     commit(&mut writer, &payloads(&["the next"])).unwrap();
     assert_eq!(disk.list().unwrap(), [name(4), name(5), "spare-key".to_owned()]);
     assert_eq!(read(&disk, "spare-key"), b"a key");
+}
+
+/// Returns a journal whose first three segments are dropped. Each takes several steps to free.
+fn with_surplus() -> (MemoryDisk, SegmentWriter) {
+    let (disk, mut writer) = new_journal();
+    for _ in 0..3 {
+        commit(&mut writer, &[vec![1; 100_000]]).unwrap();
+        written(writer.commit(vec![Append::end_segment(())])).unwrap();
+    }
+    written(writer.commit((1..=3).map(dropping).collect())).unwrap();
+    (disk, writer)
+}
+
+#[test]
+fn a_surplus_is_freed_in_steps_and_a_power_loss_between_them_leaves_no_damage() {
+    let (disk, mut writer) = with_surplus();
+    let surplus = format!("spare-{}", name(3));
+    let length = || disk.open(&surplus).map_or(0, |file| file.len_bytes().unwrap());
+    assert!(length() > 100_000);
+    while writer.may_have_surplus() {
+        let before = length();
+        writer.free_surplus();
+        assert_eq!(length(), before.saturating_sub(spares::STEP_BYTES));
+        // The system may write the new length at any time.
+        disk.open(&surplus).iter().for_each(|file| file.sync_data().unwrap());
+        let crashed = disk.copy_after_crash(Unsynced::Lost);
+        assert_eq!(try_open(&crashed, SMALL).unwrap().2, ReplayReport::default());
+    }
+    assert_eq!(spares::discard_all(&disk).unwrap(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn appends_do_not_wait_for_a_surplus_which_is_freed_without_them() {
+    let (disk, writer) = with_surplus();
+    let executor = Executor::Delayed(|| Duration::from_millis(1));
+    let (appender, mut completions) = writer.start(executor);
+    appender.push(Append { kind: 1, payloads: vec!["one".into()].into(), token: () });
+    completions.next().await.unwrap().unwrap();
+    let surplus = format!("spare-{}", name(3));
+    assert!(disk.exists(&surplus).unwrap());
+    // The paused clock gets there only when the writer has nothing to do.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(!disk.exists(&surplus).unwrap());
 }
 
 #[test]
