@@ -58,6 +58,16 @@ impl OsDisk {
     }
 }
 
+impl Drop for OsDisk {
+    fn drop(&mut self) {
+        // To close the files is not enough: a child process that another thread is starting has them open, too.
+        let locked = self.locked.get_mut().unwrap_or_else(PoisonError::into_inner);
+        for file in locked.iter().chain([&self.directory]) {
+            let _ = file.unlock();
+        }
+    }
+}
+
 impl Disk for OsDisk {
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let file = OpenOptions::new().read(true).write(self.writable).open(self.path.join(name))?;
@@ -269,6 +279,17 @@ mod tests {
         assert_eq!(error.kind(), io::ErrorKind::ResourceBusy);
         drop(first);
         OsDisk::open(dir.path()).unwrap();
+    }
+
+    #[test]
+    fn directory_is_free_although_a_child_process_has_its_descriptors() {
+        let dir = tempfile::tempdir().unwrap();
+        let first = OsDisk::open(dir.path()).unwrap();
+        first.lock_file("lock").unwrap();
+        let copy = |file: &File| file.try_clone().unwrap();
+        let _inherited = (copy(&first.directory), copy(&first.locked.lock().unwrap()[0]));
+        drop(first);
+        OsDisk::open(dir.path()).unwrap().lock_file("lock").unwrap();
     }
 
     #[test]
