@@ -42,7 +42,7 @@ pub(crate) struct ReadArgs {
     #[arg(long, value_name = "MIB")]
     fill: Option<u64>,
     /// Asks the kernel to drop this bookie directory from its page cache before the reads; can be
-    /// repeated. The bookie still serves its last 32 MiB from memory
+    /// repeated. The bookie may still serve its last 32 MiB from memory
     #[arg(long, value_name = "DIR")]
     drop_caches: Vec<PathBuf>,
 }

@@ -1,5 +1,6 @@
 //! The times at which the operations of a bench start.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Mutex, mpsc};
@@ -15,6 +16,8 @@ const TICKS_PER_SECOND_MAX: u32 = 1000;
 /// Releases operations, to any number of tasks, until the measurement is over.
 pub(super) struct Schedule {
     end: Instant,
+    /// Set until the first operation, which starts even if the machine has stalled until the end.
+    owes_operation: AtomicBool,
     /// The times at which operations are due. Without a rate, each is due at once.
     due: Option<Mutex<mpsc::Receiver<Instant>>>,
 }
@@ -29,12 +32,18 @@ impl Schedule {
             tokio::task::spawn_blocking(move || run_clock(rate, end, &sender));
             Mutex::new(due)
         });
-        Self { end, due }
+        Self { end, owes_operation: AtomicBool::new(!duration.is_zero()), due }
     }
 
     /// Waits until the next operation is due. Returns the time from which its latency counts, or
     /// `None` when the measurement is over.
     pub(super) async fn next(&self) -> Option<Instant> {
+        let due = self.next_in_time().await;
+        let is_first = self.owes_operation.swap(false, Ordering::Relaxed);
+        due.or_else(|| is_first.then(Instant::now))
+    }
+
+    async fn next_in_time(&self) -> Option<Instant> {
         let due = match &self.due {
             Some(due) => Some(due.lock().await.recv().await?),
             None => None,
@@ -87,6 +96,15 @@ mod tests {
             assert!(due <= Instant::now());
             let expected = Duration::from_secs(1) * count / 70_500;
             assert!((due - first).abs_diff(expected) < Duration::from_micros(10));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_measurement_that_has_missed_its_time_has_one_operation() {
+        for rate in [None, Some(1000)] {
+            let schedule = Schedule::start(Duration::from_nanos(1), rate);
+            assert!(schedule.next().await.is_some());
+            assert_eq!(schedule.next().await, None);
         }
     }
 
