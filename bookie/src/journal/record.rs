@@ -123,9 +123,7 @@ pub(super) fn encode(
     let offset = header.batch.start + length(&batch[..start]);
     let end = start + stored_bytes(payload.len());
     let stored = &mut batch[start..end];
-    let mut fields = &mut stored[..];
-    // In the place of the checksum, which then takes one pass over aligned words.
-    fields.put_u32_le(offset);
+    let mut fields = &mut stored[4..];
     fields.put_u32_le(header.payload_bytes);
     fields.put_u8(header.kind);
     fields.put_u8(header.flags);
@@ -134,7 +132,7 @@ pub(super) fn encode(
     fields.put_u64_le(header.batch.sequence);
     fields.put_slice(payload);
     fields.fill(0);
-    let checksum = crc32c::crc32c_append(seed.0, stored);
+    let checksum = seed.checksum(offset, stored);
     stored[..4].copy_from_slice(&checksum.to_le_bytes());
     end
 }
