@@ -77,8 +77,10 @@ pub(super) fn free_surplus(disk: &dyn Disk) -> io::Result<bool> {
         }
         Ok::<_, io::Error>(rest > 0)
     };
-    if shorten().unwrap_or(false) {
-        return Ok(true);
+    match shorten() {
+        Ok(true) => return Ok(true),
+        Ok(false) => {}
+        Err(error) => tracing::warn!(%name, %error, "cannot shorten a spare, removing it at once"),
     }
     match disk.remove(name) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
