@@ -75,8 +75,8 @@ impl Added {
         body
     }
 
-    /// Encodes the body for a ledger that a tail follows on this bookie. Its writer then sends each last add
-    /// confirmed without delay. Writers of earlier releases ignore the additional byte.
+    /// Encodes the body for a ledger that a tail follows on this bookie. Its writer then sends the last add
+    /// confirmed sooner. Writers of earlier releases ignore the additional byte.
     pub fn encode_followed(&self) -> [u8; ADDED_BYTES + 1] {
         let mut body = [FLAG_FOLLOWED; ADDED_BYTES + 1];
         body[..ADDED_BYTES].copy_from_slice(&self.encode());
