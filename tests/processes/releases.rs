@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 
-use inkfast::{Bytes, Client, CreateOptions, Error, LedgerId};
+use inkfast::{Bytes, Client, LedgerId};
 use inkfast_testing::Cluster;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -18,9 +18,14 @@ use crate::harness::{Cli, Daemon, Library, Process, StartingDaemon, create_certs
 #[path = "../releases/3f0f3a8/program.rs"]
 #[expect(deprecated, reason = "it uses the names of its time")]
 mod program_3f0f3a8;
+#[path = "../releases/b821692/program.rs"]
+mod program_b821692;
 #[path = "../releases/f4f10b6/program.rs"]
 #[expect(deprecated, reason = "it uses the names of its time")]
 mod program_f4f10b6;
+
+mod commands;
+mod library;
 
 /// A ledger with custom metadata and a cursor, which no command writes.
 const NAMESPACE: &str = "library";
@@ -41,6 +46,15 @@ fn assert_data_opens(release: &Path) {
     tar.arg("-xzf").arg(release.join("data.tar.gz")).current_dir(home.path());
     assert!(tar.status().unwrap().success());
     create_certs(home.path(), "certs");
+    if home.path().join("names").exists() {
+        commands::assert_data_opens(home.path());
+    } else {
+        assert_early_data_opens(&home);
+    }
+}
+
+/// Checks the data of 3f0f3a8 and f4f10b6, which has another layout than `scripts/release-data` writes.
+fn assert_early_data_opens(home: &TempDir) {
     let metastore = ["metastore", "--dir", "m", "--certs", "certs"];
     let mut metastore = Daemon::spawn(home.path(), &metastore).wait_ready();
     let bookies = (1..).map(|n| format!("b{n}")).take_while(|dir| home.path().join(dir).is_dir());
@@ -128,29 +142,13 @@ fn assert_lists(cli: &Cli, ledgers: &Value) {
     }
 }
 
-#[test]
-#[ignore = "writes a part of the data of a new release, for scripts/release"]
-fn write_with_the_library() {
-    let written = Runtime::new().unwrap().block_on(async {
-        let client = Client::from_env().await?;
-        let options = CreateOptions::default().with_namespace(NAMESPACE);
-        client
-            .create_ledger(options.with_custom_metadata(custom_metadata()))
-            .await?
-            .close()
-            .await?;
-        let cursor = client.log("orders").cursor(CURSOR.0);
-        cursor.set(CURSOR.1, cursor.get().await?.1).await
-    });
-    written.map_err(|error: Error| error).unwrap();
-}
-
 fn custom_metadata() -> BTreeMap<String, Bytes> {
     BTreeMap::from([("purpose".to_owned(), Bytes::from_static(&[0, 1, 2, 255]))])
 }
 
 #[test]
 fn programs_of_earlier_releases_run() {
+    program_b821692::main().unwrap();
     program_f4f10b6::main().unwrap();
     Runtime::new().unwrap().block_on(async {
         let cluster = Cluster::start(3).await.unwrap();
