@@ -62,6 +62,7 @@ pub mod repair;
 pub mod replication_status;
 pub mod restored;
 pub(crate) mod retention;
+pub mod subscription;
 #[cfg(test)]
 pub(crate) mod test_ledger;
 pub mod watch;

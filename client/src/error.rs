@@ -303,12 +303,6 @@ impl Error {
         }
     }
 
-    /// Returns whether a watch failed because the metastore no longer has all changes since its
-    /// start.
-    pub(crate) const fn is_compacted(&self) -> bool {
-        matches!(self, Self::Metastore(MetastoreError(inkfast_metastore::Error::Compacted)))
-    }
-
     /// Returns whether a lease has ended that was to be used.
     pub(crate) const fn is_lease_ended(&self) -> bool {
         matches!(self, Self::Metastore(MetastoreError(inkfast_metastore::Error::LeaseNotFound)))

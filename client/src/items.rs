@@ -13,7 +13,7 @@ pub struct Items<T>(BoxStream<'static, Result<T, Error>>);
 
 impl<T> Items<T> {
     pub(crate) fn new(items: impl Stream<Item = Result<T, Error>> + Send + 'static) -> Self {
-        Self(items.boxed())
+        Self(items.fuse().boxed())
     }
 
     /// Returns the next item, or none at the end. Dropping the future loses no item.

@@ -157,8 +157,11 @@ impl Log {
         self.take_over().await
     }
 
-    /// Returns the writer of the log, and then each change: a takeover by a writer that announces itself, and
-    /// its end. The stream continues while there is no log, or no metastore.
+    /// Returns the writer of the log, and then each change: a takeover, the beginning or end of an
+    /// announcement, and the deletion of the log. Of changes in quick succession, only the last may be returned.
+    ///
+    /// The stream continues while there is no log, and across outages, restarts and restores of the metastore.
+    /// After a restore, the epoch is that in the backup until the next takeover.
     ///
     /// This is how clients of a service find its leader, and how a standby learns that it is needed:
     /// [`TakeOver`] has an example.

@@ -27,6 +27,7 @@ mod roles;
 mod runtimes;
 mod spans;
 mod tail;
+mod watches;
 mod writers;
 
 /// The longest time that an awaited event may take.

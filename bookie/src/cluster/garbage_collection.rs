@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use inkfast::Error;
 use inkfast::catalog::Catalog;
+use inkfast::catalog::subscription::Update;
 use inkfast::catalog::watch::DeletedLedger;
 use inkfast_metastore::{TRANSACTION_OPERATIONS_MAX, Version};
 use inkfast_protocol::{BookieId, LedgerId, Refusal};
@@ -65,8 +66,28 @@ impl Collector {
         &self,
         collected: &mut Option<(Version, Instant)>,
     ) -> Result<Infallible, String> {
+        let mut deletions = self.catalog.subscribe_to_deletions();
+        loop {
+            match deletions.next().await.map_err(|error| error.to_string())? {
+                Update::Snapshot((page, read_at)) => {
+                    self.collect_from(page, read_at, collected).await?
+                }
+                Update::Changes(deleted) => {
+                    self.collect(&deleted).await?;
+                    self.check_complete()?;
+                }
+            }
+        }
+    }
+
+    /// Collects all deleted ledgers, beginning with their first page, which has the revision `read_at`.
+    async fn collect_from(
+        &self,
+        mut page: Vec<DeletedLedger>,
+        read_at: Version,
+        collected: &mut Option<(Version, Instant)>,
+    ) -> Result<(), String> {
         let error = |error: Error| error.to_string();
-        let (mut page, read_at) = self.catalog.deleted_ledgers(None).await.map_err(error)?;
         while let Some(last) = page.last() {
             let last = last.ledger;
             self.collect(&page).await?;
@@ -78,12 +99,7 @@ impl Collector {
         {
             self.remove_records(upto).await.map_err(error)?;
         }
-        let mut deletions = self.catalog.watch_deletions(read_at).await.map_err(error)?;
-        loop {
-            let deleted = deletions.next().await.map_err(error)?;
-            self.collect(&deleted).await?;
-            self.check_complete()?;
-        }
+        Ok(())
     }
 
     /// Removes the deletion records up to this version that no bookie needs any more.

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use inkfast_protocol::BookieId;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use crate::Error;
-use crate::catalog::{Catalog, RETRY_PAUSE, Registration};
+use crate::catalog::subscription::Update;
+use crate::catalog::{Catalog, Registration};
 use crate::placement::Candidate;
 
 /// How long a bookie that has failed is chosen only if no other is left.
@@ -228,43 +228,26 @@ impl Failure {
     }
 }
 
-/// Watches the registrations until the registry is dropped.
+/// Follows the registrations until the registry is dropped.
 async fn run(registry: Weak<Shared>, catalog: Catalog) {
-    while registry.strong_count() > 0 {
-        if let Err(error) = watch(&registry, &catalog).await {
-            tracing::debug!(%error, "watch on bookie registrations failed, retrying");
-            sleep(RETRY_PAUSE).await;
-        }
-    }
-}
-
-/// Reads all registrations, and then their changes as long as the metastore reports them.
-async fn watch(registry: &Weak<Shared>, catalog: &Catalog) -> Result<(), Error> {
-    let (running, mut watch) = catalog.watch_registrations().await?;
-    let Some(shared) = registry.upgrade() else { return Ok(()) };
-    shared.update(|state| {
-        state.running.clear();
-        state.replaced.clear();
-        state.register(running.into_iter().map(|(bookie, found)| (bookie, Some(found))));
-    });
-    let mut notified = shared.changes.subscribe();
-    // Not held while waiting: its last user ends the watch.
-    drop(shared);
+    // The registry is not held while waiting: its last user ends this task.
+    let Some(mut notified) = registry.upgrade().map(|it| it.changes.subscribe()) else { return };
+    let mut registrations = catalog.subscribe_to_registrations();
     loop {
-        let changes = tokio::select! {
-            changes = watch.next() => changes,
-            () = dropped(&mut notified) => return Ok(()),
+        let update = tokio::select! {
+            update = registrations.next() => update,
+            () = dropped(&mut notified) => return,
         };
-        let changes = match changes {
-            Ok(changes) => changes,
-            Err(error) if error.is_metastore_unavailable() => {
-                tracing::debug!(%error, "metastore unavailable, using the last registrations");
-                continue;
-            }
-            Err(error) => return Err(error),
-        };
-        let Some(shared) = registry.upgrade() else { return Ok(()) };
-        shared.update(|state| state.register(changes));
+        let Some(shared) = registry.upgrade() else { return };
+        match update {
+            Ok(Update::Snapshot(running)) => shared.update(|state| {
+                state.running.clear();
+                state.replaced.clear();
+                state.register(running.into_iter().map(|(bookie, found)| (bookie, Some(found))));
+            }),
+            Ok(Update::Changes(changes)) => shared.update(|state| state.register(changes)),
+            Err(error) => tracing::debug!(%error, "bookie registrations not read, retrying"),
+        }
     }
 }
 

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use inkfast_metastore::{
-    Condition, Error as StoreError, LeaseId, Scan, Transaction, Version, Watch,
-};
+use inkfast_metastore::{Condition, Error as StoreError, LeaseId, Scan, Transaction, Version};
 use inkfast_protocol::LedgerId;
 use prost::Message;
 
+use super::subscription::Subscription;
 use super::{Catalog, LOG_NAME_END, damaged, log_key};
 use crate::Error;
 use crate::proto::AnnouncedLeader;
@@ -22,6 +21,9 @@ pub(crate) struct Announcement {
     /// How long it outlives the writer's process.
     pub(crate) lease: Duration,
 }
+
+/// The epoch of a log's writer and its announcement; none if there is no log.
+pub(crate) type LogLeader = Option<(LedgerId, Option<Bytes>)>;
 
 impl Catalog {
     /// Adds the announcement of a writer to a transaction, under a new lease.
@@ -82,9 +84,37 @@ impl Catalog {
         Ok((leader.transpose()?, page.revision))
     }
 
-    /// Watches the announcements for a log from a revision on.
-    pub(crate) async fn watch_leader(&self, log: &str, revision: Version) -> Result<Watch, Error> {
-        Ok(self.store.watch(&leader_key(log), revision).await?)
+    /// Subscribes to the writer of a log. This takes two watches: a takeover or a deletion may change only
+    /// the log, and an announcement begins and ends without a change of the log.
+    pub(crate) fn subscribe_to_leader(&self, log: &str) -> Subscription<LogLeader> {
+        let keys = vec![leader_key(log), log_key(log)];
+        let log = log.to_owned();
+        let read = move |catalog: Self| {
+            let log = log.clone();
+            async move { catalog.leader_at(&log).await }
+        };
+        self.subscribe(keys, read, |_| None)
+    }
+
+    /// Returns the writer of a log at one revision, and that revision.
+    async fn leader_at(&self, log: &str) -> Result<(LogLeader, Version), Error> {
+        let mut before = self.epoch(log).await?;
+        loop {
+            let (announced, revision) = self.announced_leader(log).await?;
+            let epoch = self.epoch(log).await?;
+            if epoch == before {
+                // The announcement of an earlier writer stays until its lease expires.
+                let announced = announced.filter(|it| Some(it.epoch) == epoch.map(LedgerId::get));
+                let announcement = announced.map(|announced| announced.announcement);
+                return Ok((epoch.map(|epoch| (epoch, announcement)), revision));
+            }
+            before = epoch;
+        }
+    }
+
+    /// Returns the epoch of a log's writer; none if there is no log, or its deletion has begun.
+    async fn epoch(&self, log: &str) -> Result<Option<LedgerId>, Error> {
+        Ok(self.log(log).await?.filter(|log| !log.value.deleting).map(|log| log.value.epoch))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use inkfast_metastore::{Change, Condition, KeyValue, Scan, Transaction, Version, Watch};
+use inkfast_metastore::{Condition, KeyValue, Scan, Transaction, Version};
 use inkfast_protocol::log::{LedgerChange, LogMetadata, LogTransaction, VersionedLog};
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{BookieId, LedgerId};
@@ -10,14 +10,12 @@ use inkfast_protocol::{BookieId, LedgerId};
 use super::away::{self, AwayBookie};
 use super::incomplete::mark_incomplete;
 use super::leaders::Announcement;
+use super::subscription::Subscription;
 use super::{
     Catalog, LOG_NAME_END, LOGS, cas_outcome, ledger_key, log_key, metadata_version,
     with_new_ledger, without_ledger,
 };
 use crate::Error;
-
-/// Reports changes of one log.
-pub struct LogWatch(Watch);
 
 /// What belongs to a change of a log beside its transaction.
 #[derive(Default)]
@@ -52,9 +50,14 @@ impl Catalog {
         Ok((page.entries.first().map(decode).transpose()?, page.revision))
     }
 
-    /// Watches a log from a revision on.
-    pub async fn watch_log(&self, name: &str, revision: Version) -> Result<LogWatch, Error> {
-        Ok(LogWatch(self.store.watch(&log_key(name), revision).await?))
+    /// Subscribes to a log, which is none while it does not exist.
+    pub(crate) fn subscribe_to_log(&self, name: &str) -> Subscription<Option<VersionedLog>> {
+        let (key, name) = (log_key(name), name.to_owned());
+        let read = move |catalog: Self| {
+            let name = name.clone();
+            async move { catalog.log_at(&name).await }
+        };
+        self.subscribe(vec![key], read, |_| None)
     }
 
     /// Returns a page of the logs after `after`, in the order of their names. An empty page is the
@@ -113,16 +116,6 @@ impl Catalog {
             return Err(violation);
         }
         cas_outcome(committed, format_args!("log {name}"))
-    }
-}
-
-impl LogWatch {
-    /// Waits until the log has changed or was deleted.
-    ///
-    /// After an error, read the log and start a new watch.
-    pub async fn changed(&mut self) -> Result<(), Error> {
-        while Vec::<Change>::is_empty(&self.0.next().await?) {}
-        Ok(())
     }
 }
 

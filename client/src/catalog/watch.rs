@@ -1,30 +1,25 @@
-//! Watches on the catalog: for the bookies that run, for one ledger's metadata, and for the ledgers
-//! that are deleted.
+//! Subscriptions to the bookies that run, to one ledger's metadata, and to the ledgers that are deleted.
 
 use std::collections::BTreeSet;
 
 use inkfast_metastore::{
-    Change, Condition, Error as StoreError, KeyValue, Scan, Transaction, Version, Watch,
+    Change, Condition, Error as StoreError, KeyValue, Scan, Transaction, Version,
 };
 use inkfast_protocol::{BookieId, LedgerId};
 
+use super::subscription::{Subscription, Update};
 use super::{
     Catalog, DELETED, REGISTRATIONS, Registration, VersionedLedger, bookie_in, decode, deleted_key,
     id_in, ledger_key,
 };
 use crate::Error;
 
-/// Reports changes of the registrations.
-pub struct RegistrationWatch(Watch);
+/// All registrations, the latest last, or their changes. A bookie without a registration has stopped.
+pub(crate) type RegistrationUpdate =
+    Update<Vec<(BookieId, Registration)>, (BookieId, Option<Registration>)>;
 
-/// Reports changes of one ledger's metadata.
-pub struct LedgerWatch {
-    id: LedgerId,
-    changes: Watch,
-}
-
-/// Reports ledgers that are deleted.
-pub struct DeletionWatch(Watch);
+/// The first page of the [deleted ledgers](Catalog::deleted_ledgers) with its revision, or further deletions.
+pub type DeletionUpdate = Update<(Vec<DeletedLedger>, Version), DeletedLedger>;
 
 /// The record that a ledger was deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,17 +33,23 @@ pub struct DeletedLedger {
 }
 
 impl Catalog {
-    /// Returns the registrations of all running bookies, the latest last, and a watch on them from then on.
-    pub async fn watch_registrations(
-        &self,
-    ) -> Result<(Vec<(BookieId, Registration)>, RegistrationWatch), Error> {
-        let (registrations, revision) = self.registrations_at().await?;
-        let changes = self.store.watch(REGISTRATIONS, revision).await?;
-        Ok((registrations, RegistrationWatch(changes)))
+    /// Subscribes to the registrations of the running bookies.
+    pub(crate) fn subscribe_to_registrations(&self) -> Subscription<RegistrationUpdate> {
+        let read = |catalog: Self| async move {
+            let (registrations, revision) = catalog.registrations_at().await?;
+            Ok((Update::Snapshot(registrations), revision))
+        };
+        self.subscribe(vec![REGISTRATIONS.to_owned()], read, |changes| {
+            let parse = |Change { key, now, .. }: Change| {
+                let registration = now.as_ref().map(Registration::from_stored).transpose();
+                Some((bookie_in(&key).ok()?, registration.ok()?))
+            };
+            changes.into_iter().map(parse).collect::<Option<_>>().map(Update::Changes)
+        })
     }
 
     /// Returns a ledger's metadata, and the revision to watch it from.
-    pub async fn ledger_at(&self, id: LedgerId) -> Result<(VersionedLedger, Version), Error> {
+    async fn ledger_at(&self, id: LedgerId) -> Result<(VersionedLedger, Version), Error> {
         // A scan returns the metastore's revision, and no key of a ledger is a prefix of another's.
         // The version of the key would not do: the metastore can watch only from recent revisions.
         let page = self.store.scan(Scan { limit: 1, ..Scan::new(ledger_key(id)) }).await?;
@@ -58,14 +59,13 @@ impl Catalog {
         }
     }
 
-    /// Watches a ledger's metadata from a revision on.
-    pub async fn watch_ledger(
-        &self,
-        id: LedgerId,
-        revision: Version,
-    ) -> Result<LedgerWatch, Error> {
-        let changes = self.store.watch(&ledger_key(id), revision).await?;
-        Ok(LedgerWatch { id, changes })
+    /// Subscribes to a ledger's metadata. Fails once the ledger does not exist.
+    pub(crate) fn subscribe_to_ledger(&self, id: LedgerId) -> Subscription<VersionedLedger> {
+        let read = move |catalog: Self| async move { catalog.ledger_at(id).await };
+        self.subscribe(vec![ledger_key(id)], read, |mut changes| {
+            let newest = changes.pop()?;
+            decode(&newest.now?).ok()
+        })
     }
 
     /// Returns a page of the deleted ledgers after `after`, in the order of their ids, and the
@@ -80,9 +80,17 @@ impl Catalog {
         Ok((deleted.collect::<Result<_, _>>()?, page.revision))
     }
 
-    /// Watches deletions from a revision on.
-    pub async fn watch_deletions(&self, revision: Version) -> Result<DeletionWatch, Error> {
-        Ok(DeletionWatch(self.store.watch(DELETED, revision).await?))
+    /// Subscribes to the deletions of ledgers.
+    pub fn subscribe_to_deletions(&self) -> Subscription<DeletionUpdate> {
+        let read = |catalog: Self| async move {
+            let (page, revision) = catalog.deleted_ledgers(None).await?;
+            Ok((Update::Snapshot((page, revision)), revision))
+        };
+        self.subscribe(vec![DELETED.to_owned()], read, |changes| {
+            let records = changes.into_iter().filter_map(|change| change.now);
+            let deleted = records.map(|record| DeletedLedger::parse(&record).ok());
+            deleted.collect::<Option<_>>().map(Update::Changes)
+        })
     }
 
     /// Returns which of some ledgers are certainly deleted: at one moment the record of the
@@ -122,52 +130,6 @@ impl Catalog {
             left.retain(|deleted| deleted.ledger != ledger);
         }
         Ok(left.into_iter().map(|deleted| deleted.ledger).collect())
-    }
-}
-
-impl RegistrationWatch {
-    /// Waits for the next changes. A bookie without a registration does not run any more.
-    ///
-    /// May be called again if the error [is that the metastore is
-    /// unavailable](Error::is_metastore_unavailable). After any other error, start a new watch.
-    pub async fn next(&mut self) -> Result<Vec<(BookieId, Option<Registration>)>, Error> {
-        let changes = self.0.next().await?.into_iter();
-        let bookie = |Change { key, now, .. }: Change| {
-            let registration = now.as_ref().map(Registration::from_stored).transpose()?;
-            Ok((bookie_in(&key)?, registration))
-        };
-        changes.map(bookie).collect()
-    }
-}
-
-impl LedgerWatch {
-    /// Waits until the metadata changes, and returns the newest. [`Error::LedgerDeleted`] means
-    /// that the ledger was deleted.
-    ///
-    /// May be called again if the error [is that the metastore is
-    /// unavailable](Error::is_metastore_unavailable). After any other error, read the metadata and
-    /// start a new watch.
-    pub async fn next(&mut self) -> Result<VersionedLedger, Error> {
-        loop {
-            let newest = self.changes.next().await?.pop();
-            match newest {
-                Some(Change { now: Some(now), .. }) => return decode(&now),
-                Some(Change { now: None, .. }) => return Err(Error::LedgerDeleted(self.id)),
-                None => {}
-            }
-        }
-    }
-}
-
-impl DeletionWatch {
-    /// Waits until ledgers are deleted, and returns them.
-    ///
-    /// May be called again if the error [is that the metastore is
-    /// unavailable](Error::is_metastore_unavailable). After any other error, read the deleted
-    /// ledgers and start a new watch.
-    pub async fn next(&mut self) -> Result<Vec<DeletedLedger>, Error> {
-        let changes = self.0.next().await?.into_iter();
-        changes.filter_map(|change| change.now).map(|now| DeletedLedger::parse(&now)).collect()
     }
 }
 
@@ -216,8 +178,8 @@ mod tests {
         let store = Arc::new(MemoryMetastore::new());
         let catalog = Catalog::new(store.clone());
         let ledger = create_ledger(&catalog).await.value.ledger;
-        let (_, revision) = catalog.ledger_at(ledger).await.unwrap();
-        let mut watch = catalog.watch_ledger(ledger, revision).await.unwrap();
+        let mut watch = catalog.subscribe_to_ledger(ledger);
+        watch.next().await.unwrap();
         let key = ledger_key(ledger);
         let written = store.get(&key).await.unwrap().unwrap().value;
         store.commit(Transaction::new().put(key, written)).await.unwrap();

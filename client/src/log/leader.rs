@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
 use futures::stream;
-use inkfast_metastore::Version;
 use inkfast_protocol::LedgerId;
 use inkfast_protocol::log::check_name;
 use tokio::sync::oneshot;
@@ -15,7 +14,8 @@ use tokio::time::{Duration, sleep};
 
 use super::Log;
 use crate::catalog::RETRY_PAUSE;
-use crate::catalog::leaders::Announcement;
+use crate::catalog::leaders::{Announcement, LogLeader};
+use crate::catalog::subscription::Subscription;
 use crate::write::{WriterDriver, lock};
 use crate::{Error, Items};
 
@@ -23,65 +23,39 @@ use crate::{Error, Items};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Leader {
-    /// Its epoch; none if there is no log yet.
+    /// Its epoch; none if there is no log.
     pub epoch: Option<u64>,
     /// What it has [announced](super::TakeOver::announce) about itself; none if it has ended, seems to be
     /// dead, or has announced nothing.
     pub announcement: Option<Bytes>,
 }
 
-/// Returns the writer of a log, and the revision to watch the announcements from.
-pub(super) async fn read(log: &Log) -> Result<(Leader, Version), Error> {
-    check_name(&log.name).map_err(Error::Invalid)?;
-    let catalog = log.client.catalog();
-    // The log first: if there is a takeover in between, its announcement is the newer one of the two.
-    let known = catalog.log(&log.name).await?.filter(|log| !log.value.deleting);
-    let epoch = known.map(|log| log.value.epoch.get());
-    let (announced, revision) = catalog.announced_leader(&log.name).await?;
-    let leader = match announced {
-        Some(announced) if Some(announced.epoch) >= epoch => {
-            Leader { epoch: Some(announced.epoch), announcement: Some(announced.announcement) }
-        }
-        _ => Leader { epoch, announcement: None },
-    };
-    Ok((leader, revision))
-}
-
 /// Returns the writer of a log, and then each change.
 pub(super) fn follow(log: Log) -> Items<Leader> {
-    Items::new(stream::unfold(Some((log, None)), async |following| {
-        let (log, mut known) = following?;
-        let changed = log.client.runtime().run(changed(&log, &mut known)).await;
-        let following = changed.is_ok().then_some((log, known));
+    let leaders = log.client.catalog().subscribe_to_leader(&log.name);
+    Items::new(stream::unfold(Some((log, leaders, None)), async |following| {
+        let (log, mut leaders, known) = following?;
+        let changed = log.client.runtime().run(changed(&log, &mut leaders, known)).await;
+        let following = changed.as_ref().ok().map(|leader| (log, leaders, Some(leader.clone())));
         Some((changed, following))
     }))
 }
 
-/// Waits for a change as [`next`] does, also while the metastore is unavailable.
-async fn changed(log: &Log, known: &mut Option<(Leader, Version)>) -> Result<Leader, Error> {
+/// Waits until the writer differs from the known one.
+async fn changed(
+    log: &Log,
+    leaders: &mut Subscription<LogLeader>,
+    known: Option<Leader>,
+) -> Result<Leader, Error> {
+    check_name(&log.name).map_err(Error::Invalid)?;
     loop {
-        match next(log, known).await {
-            Ok(Some(leader)) => return Ok(leader),
-            Ok(None) => {}
-            Err(error) if error.is_metastore_unavailable() || error.is_compacted() => {
-                tracing::debug!(log = %log.name, %error, "leader not read, retrying");
-                sleep(RETRY_PAUSE).await;
-            }
-            Err(error) => return Err(error),
+        let (epoch, announcement) = leaders.next().await?.unzip();
+        let leader =
+            Leader { epoch: epoch.map(LedgerId::get), announcement: announcement.flatten() };
+        if known.as_ref() != Some(&leader) {
+            return Ok(leader);
         }
     }
-}
-
-/// Waits for a change after what is known, if anything is. Returns none if the writer is the same.
-async fn next(log: &Log, known: &mut Option<(Leader, Version)>) -> Result<Option<Leader>, Error> {
-    if let Some((_, revision)) = known {
-        let mut watch = log.client.catalog().watch_leader(&log.name, *revision).await?;
-        while watch.next().await?.is_empty() {}
-    }
-    let (leader, revision) = read(log).await?;
-    let is_new = known.as_ref().is_none_or(|(known, _)| *known != leader);
-    *known = Some((leader.clone(), revision));
-    Ok(is_new.then_some(leader))
 }
 
 /// Keeps the announcement of a writer until the writer has failed or ended, or is dropped.

@@ -5,9 +5,8 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures::stream::{self, TryStreamExt};
-use inkfast_metastore::Version;
-use inkfast_protocol::log::{LogMetadata, Segment, VersionedLog, check_name};
-use inkfast_protocol::{Entry, EntryId, LedgerId};
+use inkfast_protocol::log::{Segment, VersionedLog, check_name};
+use inkfast_protocol::{Entry, EntryId, LedgerId, MetadataVersion};
 use tokio::time::sleep;
 
 use super::Log;
@@ -76,25 +75,9 @@ async fn end_or_create(log: &Log) -> Result<u64, Error> {
 /// Waits until there is a log.
 pub(super) async fn created(log: &Log) -> Result<(), Error> {
     check_name(&log.name).map_err(Error::Invalid)?;
-    let catalog = log.client.catalog();
-    let look = async || {
-        let (found, revision) = catalog.log_at(&log.name).await?;
-        let exists = found.is_some_and(|log| !log.value.deleting);
-        if !exists {
-            catalog.watch_log(&log.name, revision).await?.changed().await?;
-        }
-        Ok::<_, Error>(exists)
-    };
-    loop {
-        match look().await {
-            Ok(true) => return Ok(()),
-            Ok(false) => {}
-            Err(error) if error.is_metastore_unavailable() || error.is_compacted() => {
-                sleep(RETRY_PAUSE).await;
-            }
-            Err(error) => return Err(error),
-        }
-    }
+    let mut versions = log.client.catalog().subscribe_to_log(&log.name);
+    while versions.next().await?.is_none_or(|log| log.value.deleting) {}
+    Ok(())
 }
 
 fn records(reader: LogReader) -> Records {
@@ -115,8 +98,8 @@ struct LogReader {
     end: Option<u64>,
     /// The id of the log that was found first.
     id: Option<LedgerId>,
-    /// The log as it was last read, and the revision to watch it from.
-    chain: Option<(LogMetadata, Version)>,
+    /// The log as it was last read.
+    chain: Option<VersionedLog>,
     /// The ledger that was found deleted before the log was last read. If the log still has it, it was
     /// deleted without its segment.
     deleted: Option<LedgerId>,
@@ -204,8 +187,10 @@ impl LogReader {
         if is_new {
             self.read_chain().await?;
         }
-        let Some((chain, revision)) = &self.chain else { return Ok(Opened::Nothing) };
-        let revision = *revision;
+        let Some(VersionedLog { version, value: chain }) = &self.chain else {
+            return Ok(Opened::Nothing);
+        };
+        let version = *version;
         let first = chain.first();
         // Nothing is left of a range without a beginning.
         if self.position.is_none() && self.end.is_some_and(|end| 0 < end && end <= first) {
@@ -241,7 +226,7 @@ impl LogReader {
                 Some(to) => Err(Error::Lost { log: self.log.name.to_string(), from, to }),
                 None if self.end.is_none() => {
                     // The next writer adds another segment.
-                    self.wait_for_change(revision).await?;
+                    self.wait_for_change(version).await?;
                     Ok(Opened::Nothing)
                 }
                 None if is_new => Ok(Opened::End),
@@ -261,32 +246,34 @@ impl LogReader {
         }
     }
 
-    /// Reads the log again, which must be the same one as before.
     async fn read_chain(&mut self) -> Result<(), Error> {
+        check_name(&self.log.name).map_err(Error::Invalid)?;
+        let (found, _) = self.log.client.catalog().log_at(&self.log.name).await?;
+        self.set_chain(found)
+    }
+
+    /// Waits until the log has another version, and reads it.
+    async fn wait_for_change(&mut self, known: MetadataVersion) -> Result<(), Error> {
+        let mut versions = self.log.client.catalog().subscribe_to_log(&self.log.name);
+        loop {
+            let found = versions.next().await?;
+            if found.as_ref().is_none_or(|found| found.version != known) {
+                return self.set_chain(found);
+            }
+        }
+    }
+
+    /// Continues with the log that was just read, which must be the same one as before.
+    fn set_chain(&mut self, found: Option<VersionedLog>) -> Result<(), Error> {
         let name = &self.log.name;
-        check_name(name).map_err(Error::Invalid)?;
-        let (found, revision) = self.log.client.catalog().log_at(name).await?;
-        let found = found.map(|found| found.value).filter(|log| !log.deleting);
-        match (found, self.id) {
-            (Some(log), id) if id.is_none_or(|id| id == log.id) => {
-                self.id = Some(log.id);
-                self.chain = Some((log, revision));
+        match (found.filter(|log| !log.value.deleting), self.id) {
+            (Some(log), id) if id.is_none_or(|id| id == log.value.id) => {
+                self.id = Some(log.value.id);
+                self.chain = Some(log);
                 Ok(())
             }
             (_, Some(_)) => Err(Error::LogDeleted(name.to_string())),
             _ => Err(Error::LogNotFound(name.to_string())),
-        }
-    }
-
-    /// Waits until the log has changed since it was read.
-    async fn wait_for_change(&mut self, revision: Version) -> Result<(), Error> {
-        self.chain = None;
-        let catalog = self.log.client.catalog();
-        let changed = async { catalog.watch_log(&self.log.name, revision).await?.changed().await };
-        match changed.await {
-            // It is read again, and then watched from there.
-            Err(error) if error.is_metastore_unavailable() || error.is_compacted() => Ok(()),
-            changed => changed,
         }
     }
 }

@@ -1,12 +1,11 @@
-//! Follows the metadata of one ledger, whatever becomes of the metastore.
+//! Follows the metadata of one ledger in a task of its own.
 
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::{LedgerId, MetadataVersion};
 use tokio::sync::mpsc;
-use tokio::time::sleep;
 
 use crate::Error;
-use crate::catalog::{Catalog, RETRY_PAUSE};
+use crate::catalog::Catalog;
 
 /// Reports newer metadata of a ledger. Dropping it ends the task behind it.
 pub(crate) struct MetadataWatch {
@@ -36,52 +35,25 @@ impl MetadataWatch {
     }
 }
 
-/// Follows the ledger until an error that does not pass.
+/// Reports newer metadata until a read fails, or the watch is dropped.
 async fn run(
     catalog: &Catalog,
     ledger: LedgerId,
     mut known: MetadataVersion,
     change: &mpsc::Sender<Result<VersionedLedger, Error>>,
 ) {
+    let mut versions = catalog.subscribe_to_ledger(ledger);
     loop {
-        match follow(catalog, ledger, &mut known, change).await {
-            Ok(()) => return,
-            Err(error) if error.is_metastore_unavailable() || error.is_compacted() => {
-                tracing::debug!(%ledger, %error, "metadata watch failed, retrying");
-                sleep(RETRY_PAUSE).await;
-            }
-            Err(error) => {
-                // The watch may be dropped by now.
-                let _ = change.send(Err(error)).await;
-                return;
-            }
+        let found = versions.next().await;
+        match &found {
+            Ok(found) if found.version <= known => continue,
+            Ok(found) => known = found.version,
+            Err(_) => {}
         }
-    }
-}
-
-/// Reads the metadata, and then its changes as long as the metastore reports them.
-async fn follow(
-    catalog: &Catalog,
-    ledger: LedgerId,
-    known: &mut MetadataVersion,
-    change: &mpsc::Sender<Result<VersionedLedger, Error>>,
-) -> Result<(), Error> {
-    let (mut found, revision) = catalog.ledger_at(ledger).await?;
-    let mut watch = None;
-    loop {
-        if found.version > *known {
-            *known = found.version;
-            if change.send(Ok(found)).await.is_err() {
-                return Ok(());
-            }
+        let is_last = found.is_err();
+        if change.send(found).await.is_err() || is_last {
+            return;
         }
-        // After the report: the metadata counts even if the metastore cannot watch from this
-        // revision.
-        let watch = match &mut watch {
-            Some(watch) => watch,
-            None => watch.insert(catalog.watch_ledger(ledger, revision).await?),
-        };
-        found = watch.next().await?;
     }
 }
 
@@ -118,9 +90,6 @@ mod tests {
         let found = timeout(PATIENCE, watch.next()).await.unwrap().unwrap();
         assert_eq!(found, VersionedLedger { version: changed, value: metadata.clone() });
 
-        // From there on it can watch, so it need not read again and again.
-        let (_, revision) = catalog.ledger_at(ledger).await.unwrap();
-        catalog.watch_ledger(ledger, revision).await.unwrap();
         let replaced = catalog.replace(&mut known, changed, metadata).await.unwrap();
         let CasOutcome::Won(changed) = replaced else { panic!("{replaced:?}") };
         let found = timeout(PATIENCE, watch.next()).await.unwrap().unwrap();

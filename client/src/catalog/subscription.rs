@@ -1,0 +1,212 @@
+//! Subscriptions: a read of the catalog that a watch keeps up to date.
+//!
+//! This is the only place that starts and restarts watches. After any error of a watch, the subscription
+//! reads again and watches from the revision of that read. So it survives restarts and restores of the
+//! metastore, which forget the changes since older revisions.
+
+use std::time::Duration;
+
+use futures::future::{select_all, try_join_all};
+use futures::stream::{self, BoxStream, StreamExt};
+use inkfast_metastore::{Change, Error as StoreError, Version, Watch};
+use tokio::time::sleep;
+
+use super::{Catalog, RETRY_PAUSE};
+use crate::Error;
+
+/// The longest backoff. A subscription that cannot get its watches, for example because the process has too
+/// many, reads at this interval.
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
+
+/// The result of a read, and then an item whenever it may have changed. It has no end.
+pub struct Subscription<T>(BoxStream<'static, Result<T, Error>>);
+
+/// An item of a subscription to many keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Update<S, C> {
+    /// The result of a read. It replaces all earlier items: changes before it may have been missed.
+    Snapshot(S),
+    /// The changes since the previous item, in their order.
+    Changes(Vec<C>),
+}
+
+/// The state behind a [`Subscription`].
+struct Subscriber<T, R> {
+    catalog: Catalog,
+    prefixes: Vec<String>,
+    read: R,
+    item_of: fn(Vec<Change>) -> Option<T>,
+    step: Step,
+    backoff: Duration,
+}
+
+/// What a subscriber does next.
+enum Step {
+    Read,
+    BackOff,
+    /// Starts watches from the revision of the last read.
+    Watch(Version),
+    Wait(Vec<Watch>),
+}
+
+impl Catalog {
+    /// Subscribes to the result of `read`, which also returns a revision that is not newer than anything it
+    /// has read. `prefixes` must cover every key that the result depends on. Each takes one watch.
+    ///
+    /// `item_of` makes an item of changes. If it returns none, the watches are dropped and `read` makes the
+    /// item.
+    pub(crate) fn subscribe<T, F>(
+        &self,
+        prefixes: Vec<String>,
+        read: impl Fn(Self) -> F + Send + 'static,
+        item_of: fn(Vec<Change>) -> Option<T>,
+    ) -> Subscription<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<(T, Version), Error>> + Send + 'static,
+    {
+        let (catalog, step, backoff) = (self.clone(), Step::Read, RETRY_PAUSE);
+        let subscriber = Subscriber { catalog, prefixes, read, item_of, step, backoff };
+        let items = stream::unfold(subscriber, |mut subscriber| async move {
+            Some((subscriber.next().await, subscriber))
+        });
+        Subscription(items.boxed())
+    }
+}
+
+impl<T> Subscription<T> {
+    /// Waits for the next item, also while the metastore is unavailable. An item may equal the previous one.
+    /// Dropping the future loses nothing: the next call continues its work.
+    ///
+    /// An error is that of a read, and would probably happen again. The next call reads after a backoff.
+    pub async fn next(&mut self) -> Result<T, Error> {
+        self.0.next().await.expect("a subscription has no end")
+    }
+}
+
+impl<T, R, F> Subscriber<T, R>
+where
+    R: Fn(Catalog) -> F,
+    F: Future<Output = Result<(T, Version), Error>>,
+{
+    async fn next(&mut self) -> Result<T, Error> {
+        loop {
+            match &mut self.step {
+                Step::Read => match (self.read)(self.catalog.clone()).await {
+                    Ok((item, revision)) => {
+                        self.step = Step::Watch(revision);
+                        return Ok(item);
+                    }
+                    Err(error) if error.is_metastore_unavailable() => {
+                        tracing::debug!(prefixes = ?self.prefixes, %error, "read failed, retrying");
+                        sleep(RETRY_PAUSE).await;
+                    }
+                    Err(error) => {
+                        self.step = Step::BackOff;
+                        return Err(error);
+                    }
+                },
+                Step::BackOff => {
+                    sleep(self.backoff).await;
+                    self.backoff = BACKOFF_MAX.min(2 * self.backoff);
+                    self.step = Step::Read;
+                }
+                Step::Watch(revision) => {
+                    let (store, revision) = (&self.catalog.store, *revision);
+                    let watches = self.prefixes.iter().map(|prefix| store.watch(prefix, revision));
+                    match try_join_all(watches).await {
+                        Ok(watches) => {
+                            (self.step, self.backoff) = (Step::Wait(watches), RETRY_PAUSE)
+                        }
+                        Err(error) => self.restart(&error),
+                    }
+                }
+                Step::Wait(watches) => match next_changes(watches).await.map(self.item_of) {
+                    Ok(Some(item)) => return Ok(item),
+                    Ok(None) => self.step = Step::Read,
+                    Err(error) => self.restart(&error),
+                },
+            }
+        }
+    }
+
+    fn restart(&mut self, error: &StoreError) {
+        let prefixes = &self.prefixes;
+        if matches!(error, StoreError::BadRequest { .. }) && self.backoff == RETRY_PAUSE {
+            tracing::warn!(?prefixes, %error, "watch refused, polling until it is accepted");
+        } else {
+            tracing::debug!(?prefixes, %error, "watch failed, reading again");
+        }
+        self.step = Step::BackOff;
+    }
+}
+
+/// Waits for the next changes of any of the watches.
+async fn next_changes(watches: &mut [Watch]) -> Result<Vec<Change>, StoreError> {
+    select_all(watches.iter_mut().map(|watch| Box::pin(watch.next()))).await.0
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use futures::FutureExt;
+    use inkfast_metastore::state::RECENT_BYTES_MAX;
+    use inkfast_metastore::{MemoryMetastore, Transaction, VALUE_BYTES_MAX};
+    use tokio::time::{Instant, timeout};
+
+    use super::*;
+
+    /// Subscribes to the number of keys with the prefixes `a/` and `b/`.
+    fn count_keys(catalog: &Catalog) -> Subscription<usize> {
+        let read = |catalog: Catalog| async move {
+            let (first, revision) = catalog.all_under("a/").await?;
+            Ok((first.len() + catalog.all_under("b/").await?.0.len(), revision))
+        };
+        catalog.subscribe(vec!["a/".into(), "b/".into()], read, |_| None)
+    }
+
+    async fn put(catalog: &Catalog, key: &str, bytes: usize) {
+        catalog.store.commit(Transaction::new().put(key, vec![0; bytes])).await.unwrap();
+    }
+
+    async fn next<T>(subscription: &mut Subscription<T>) -> Result<T, Error> {
+        timeout(Duration::from_secs(60), subscription.next()).await.unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_change_under_any_prefix_is_reported_also_after_a_compaction() {
+        let catalog = Catalog::new(Arc::new(MemoryMetastore::new()));
+        let mut keys = count_keys(&catalog);
+        assert_eq!(next(&mut keys).await.unwrap(), 0);
+        put(&catalog, "a/1", 1).await;
+        for _ in 0..=RECENT_BYTES_MAX / VALUE_BYTES_MAX {
+            put(&catalog, "other", VALUE_BYTES_MAX).await;
+        }
+        assert_eq!(next(&mut keys).await.unwrap(), 1);
+        for (key, count) in [("b/1", 2), ("a/2", 3)] {
+            assert!(timeout(10 * BACKOFF_MAX, keys.next()).await.is_err(), "it polls");
+            put(&catalog, key, 1).await;
+            assert_eq!(keys.next().now_or_never().unwrap().unwrap(), count);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refused_watches_and_failed_reads_are_repeated_with_a_backoff() {
+        let catalog = Catalog::new(Arc::new(MemoryMetastore::new()));
+        let reads = AtomicU64::new(0);
+        let read = move |_| {
+            let number = reads.fetch_add(1, Ordering::Relaxed);
+            // The metastore refuses to watch from a revision in the future.
+            let read = Ok((number, Version::new(1000)));
+            async move { if number == 2 { Err(Error::Metadata("corrupt".into())) } else { read } }
+        };
+        let mut numbers = catalog.subscribe(vec!["a/".into()], read, |_| None);
+        for (number, backoff_ms) in (0..).zip([0, 200, 400, 800, 1600, 3200, 5000, 5000]) {
+            let since = Instant::now();
+            assert_eq!(next(&mut numbers).await.ok(), (number != 2).then_some(number));
+            assert_eq!(since.elapsed(), Duration::from_millis(backoff_ms));
+        }
+    }
+}
