@@ -16,6 +16,9 @@ const WINDOW_MAX: usize = 1024;
 /// The most bytes that a window of more than [`WINDOW_MIN`] entries has, if each of them is as large
 /// as the largest so far.
 const WINDOW_BYTES: usize = 8 << 20;
+/// More entries are requested once one of this many parts of the window is free. Each request costs
+/// a bookie a disk read, so a window that is refilled entry by entry advances at the disk's latency.
+const WINDOW_PARTS: usize = 4;
 
 /// Reads always from the ensemble that the metadata named when the round began, even if its bookies
 /// are replaced for write-backs.
@@ -122,7 +125,11 @@ impl ForwardRead {
         while self.pending.len() > window {
             self.pending.pop_last();
         }
-        while self.pending.len() + self.write_backs.unwritten_count() < window {
+        let free = window.saturating_sub(self.pending.len() + self.write_backs.unwritten_count());
+        if free < window / WINDOW_PARTS {
+            return Ok(None);
+        }
+        for _ in 0..free {
             let newest = self.pending.last_key_value().map(|(entry, _)| *entry).or(self.last);
             let entry = EntryId::after(newest);
             let places_to_ask = self.replication.write_set(entry.get()).collect();
@@ -255,6 +262,22 @@ mod tests {
             let written = reading[0]..=reading[reading.len() - 1];
             forward_read.write_backs.on_written(0, Tenure::default(), &written);
         }
+    }
+
+    #[test]
+    fn entries_are_requested_in_batches_even_if_they_are_acknowledged_one_by_one() {
+        let mut forward_read = ForwardRead::new(Round(1), &largest(), None);
+        assert_eq!(find(&mut forward_read, 10_000, b"small"), WINDOW_MAX);
+        let mut requests = 0;
+        for id in forward_read.pending.keys().copied().collect::<Vec<_>>() {
+            forward_read.on_copy(entry(usize::try_from(id.get()).unwrap(), b"small"));
+            forward_read.advance(&mut VecDeque::new()).unwrap();
+            forward_read.write_backs.on_written(0, Tenure::default(), &(id..=id));
+            let mut actions = VecDeque::new();
+            forward_read.advance(&mut actions).unwrap();
+            requests += usize::from(!actions.is_empty());
+        }
+        assert_eq!(requests, WINDOW_PARTS);
     }
 
     #[test]
