@@ -20,6 +20,8 @@ use super::record::{self, HEADER_BYTES, RecordHeader};
 use super::segment::Segment;
 use super::tail_cache::TailCache;
 
+mod urgent;
+
 #[expect(clippy::cast_possible_truncation, reason = "the constant is small")]
 const BLOCK: u32 = BLOCK_BYTES as u32;
 /// Segments that are kept open for reading.
@@ -46,6 +48,7 @@ pub struct Reader {
     tail_cache: Arc<RwLock<TailCache>>,
     executor: Executor,
     disk_reads: Arc<Semaphore>,
+    urgent_reads: Arc<Semaphore>,
     throttle: Arc<ReadThrottle>,
 }
 
@@ -82,6 +85,7 @@ impl Reader {
             tail_cache: Arc::new(RwLock::new(TailCache::new(cache_bytes))),
             executor,
             disk_reads: Arc::new(Semaphore::new(DISK_READS_MAX)),
+            urgent_reads: Arc::new(Semaphore::new(urgent::URGENT_READS_MAX)),
             throttle: Arc::default(),
         }
     }
@@ -92,7 +96,7 @@ impl Reader {
             return Ok(Bytes::copy_from_slice(payload));
         }
         let segments = Arc::clone(&self.segments);
-        let mut read = self.executor.run(move || segments.read_many(&[location], 0)).await;
+        let mut read = self.executor.run(move || segments.read_many(&[location], 0, 0)).await;
         read.pop().expect("each location has a result").map(BytesMut::freeze)
     }
 
@@ -106,23 +110,19 @@ impl Reader {
         locations: Vec<RecordLocation>,
         headroom: usize,
     ) -> Vec<Result<BytesMut, ReadError>> {
-        let mut results = self.read_cached(&locations, headroom);
-        let on_disk = locations.into_iter().zip(&results).filter(|(_, cached)| cached.is_none());
-        let on_disk: Vec<_> = on_disk.map(|(location, _)| location).collect();
-        if !on_disk.is_empty() {
-            let first_access = on_disk[count_adjacent(&on_disk) - 1].end() - on_disk[0].offset;
+        let read = move |on_disk: Vec<RecordLocation>| async move {
+            let last = on_disk[count_adjacent(&on_disk, GAP_BYTES_MAX) - 1];
+            let is_long = last.end() - on_disk[0].offset >= DIRECT_BYTES_MIN;
             let reading = async {
                 // The semaphore is never closed, so there is always a permit in the end.
                 let _permit = self.disk_reads.acquire().await;
                 let segments = Arc::clone(&self.segments);
-                self.executor.run(move || segments.read_many(&on_disk, headroom)).await
+                let read = move || segments.read_many(&on_disk, headroom, GAP_BYTES_MAX);
+                self.executor.run(read).await
             };
-            let is_long = first_access >= DIRECT_BYTES_MIN;
-            let read = if is_long { self.throttle.run(reading).await } else { reading.await };
-            let missing = results.iter_mut().filter(|result| result.is_none());
-            missing.zip(read).for_each(|(missing, read)| *missing = Some(read));
-        }
-        results.into_iter().flatten().collect()
+            if is_long { self.throttle.run(reading).await } else { reading.await }
+        };
+        self.read_cached_or(&locations, headroom, read).await
     }
 
     /// Notes that a batch of clients was written. Long reads give way to the next ones.
@@ -150,6 +150,24 @@ impl Reader {
     /// Returns a segment, which stays open.
     pub(super) fn segment(&self, number: SegmentNumber) -> Result<Arc<Segment>, ReadError> {
         self.segments.get(number)
+    }
+
+    /// Copies the payloads that are in memory, and calls `read` for the others if there are any.
+    async fn read_cached_or<F: Future<Output = Vec<Result<BytesMut, ReadError>>>>(
+        &self,
+        locations: &[RecordLocation],
+        headroom: usize,
+        read: impl FnOnce(Vec<RecordLocation>) -> F,
+    ) -> Vec<Result<BytesMut, ReadError>> {
+        let mut results = self.read_cached(locations, headroom);
+        let on_disk = locations.iter().zip(&results).filter(|(_, cached)| cached.is_none());
+        let on_disk: Vec<_> = on_disk.map(|(location, _)| *location).collect();
+        if !on_disk.is_empty() {
+            let read = read(on_disk).await;
+            let missing = results.iter_mut().filter(|result| result.is_none());
+            missing.zip(read).for_each(|(missing, read)| *missing = Some(read));
+        }
+        results.into_iter().flatten().collect()
     }
 
     /// Copies the payloads that are in memory.
@@ -213,13 +231,14 @@ impl OpenSegments {
         &self,
         locations: &[RecordLocation],
         headroom: usize,
+        gap_bytes_max: u32,
     ) -> Vec<Result<BytesMut, ReadError>> {
         let payloads = locations.iter().map(|location| location.payload_bytes as usize);
         let mut buffer = PayloadBuffer::new(payloads, headroom);
         let mut results = Vec::with_capacity(locations.len());
         let mut rest = locations;
         while !rest.is_empty() {
-            let (adjacent, others) = rest.split_at(count_adjacent(rest));
+            let (adjacent, others) = rest.split_at(count_adjacent(rest, gap_bytes_max));
             self.read_adjacent(adjacent, &mut buffer, &mut results);
             rest = others;
         }
@@ -364,12 +383,12 @@ impl StoredBytes {
 }
 
 /// Returns how many locations, from the first on, can be read with one access.
-fn count_adjacent(locations: &[RecordLocation]) -> usize {
+fn count_adjacent(locations: &[RecordLocation], gap_bytes_max: u32) -> usize {
     let start = locations[0].offset;
     let is_near = |pair: &&[RecordLocation]| {
         let [one, next] = pair else { return false };
         next.segment == one.segment
-            && next.offset.checked_sub(one.end()).is_some_and(|gap| gap <= GAP_BYTES_MAX)
+            && next.offset.checked_sub(one.end()).is_some_and(|gap| gap <= gap_bytes_max)
             && next.end() - start <= ACCESS_BYTES_MAX
     };
     1 + locations.windows(2).take_while(is_near).count()

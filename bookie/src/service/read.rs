@@ -29,6 +29,15 @@ impl Unsent<'_> {
     }
 }
 
+/// A request whose entries were looked up.
+struct LocatedRead {
+    store: LedgerStore,
+    ledger: LedgerId,
+    entries: Vec<LocatedEntry>,
+    /// Only a recovery fences a ledger with its reads.
+    is_recovery: bool,
+}
+
 impl BookieService {
     /// Answers one request after the other, with a frame for each entry in the requested order.
     pub(super) async fn serve_reads(&self, first: Frame, stream: Stream) -> Served {
@@ -64,17 +73,23 @@ impl BookieService {
         // then known without a lookup.
         let mut last_store = None;
         while let Some(frame) = request {
-            let (store, ledger, entries) = match self.locate(&frame).await {
-                Ok(located) => located,
-                Err(refusal) => return Ok(Err(refusal)),
-            };
+            let LocatedRead { store, ledger, entries, is_recovery } =
+                match self.locate(&frame).await {
+                    Ok(located) => located,
+                    Err(refusal) => return Ok(Err(refusal)),
+                };
             let store = last_store.insert(store);
             let mut entries = entries.into_iter().peekable();
             while entries.peek().is_some() {
                 // The sending side ends before this one only with an error, which ends both.
                 let Ok(slot) = ahead.reserve().await else { return Ok(Ok(())) };
-                let (read, budget) =
-                    self.read_entries(store, ledger, next_read(&mut entries)).await;
+                let next = next_read(&mut entries);
+                let (read, budget) = if is_recovery {
+                    let budget = self.reserve_unsent(&next).await;
+                    (store.read_urgently(ledger, next).await, budget)
+                } else {
+                    self.read_entries(store, ledger, next).await
+                };
                 slot.send(Unsent { frames: answer(read), budget });
             }
             request = receiver.next().await?;
@@ -82,10 +97,7 @@ impl BookieService {
         Ok(Ok(()))
     }
 
-    async fn locate(
-        &self,
-        request: &Frame,
-    ) -> Result<(LedgerStore, LedgerId, Vec<LocatedEntry>), Refusal> {
+    async fn locate(&self, request: &Frame) -> Result<LocatedRead, Refusal> {
         if request.kind != kind::READ {
             return Err(bad_request("only reads use a stream of reads"));
         }
@@ -93,8 +105,8 @@ impl BookieService {
         let ledger = request.parse()?;
         let store = self.store_to_read(ledger, request.fence).await?;
         let entries = request.entries.into_iter().map(EntryId::new).collect();
-        let located = store.locate(ledger, entries).await?;
-        Ok((store, ledger, located))
+        let entries = store.locate(ledger, entries).await?;
+        Ok(LocatedRead { store, ledger, entries, is_recovery: request.fence })
     }
 
     /// Reads entries as [`Store::read`] does, once the connection has memory budget for them. Hold
@@ -105,11 +117,16 @@ impl BookieService {
         ledger: LedgerId,
         entries: Vec<LocatedEntry>,
     ) -> (Vec<Result<BytesMut, Refusal>>, Option<SemaphorePermit<'_>>) {
+        let budget = self.reserve_unsent(&entries).await;
+        (store.read(ledger, entries).await, budget)
+    }
+
+    /// Waits until the connection has memory budget for entries.
+    async fn reserve_unsent(&self, entries: &[LocatedEntry]) -> Option<SemaphorePermit<'_>> {
         let bytes: usize = entries.iter().map(entry_bytes).sum();
         let bytes = u32::try_from(bytes.min(UNSENT_BYTES_MAX)).unwrap_or(u32::MAX);
         // It fails only if the semaphore is closed, which it never is.
-        let budget = self.unsent.acquire_many(bytes).await.ok();
-        (store.read(ledger, entries).await, budget)
+        self.unsent.acquire_many(bytes).await.ok()
     }
 }
 

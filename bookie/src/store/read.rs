@@ -66,8 +66,29 @@ impl Store {
         entries: Vec<LocatedEntry>,
     ) -> Vec<Result<BytesMut, Refusal>> {
         let _timer = Timer::start(&self.metrics.read_seconds);
-        let locations = entries.iter().filter_map(|(_, location)| location.as_ref().ok().copied());
-        let read = self.reader.read_many(locations.collect(), FRAME_HEADER_BYTES).await;
+        let read = self.reader.read_many(locations(&entries), FRAME_HEADER_BYTES).await;
+        self.assemble(ledger, entries, read).await
+    }
+
+    /// Reads entries as [`read`](Self::read) does, for a recovery: the next writer waits for them.
+    pub(crate) async fn read_urgently(
+        &self,
+        ledger: LedgerId,
+        entries: Vec<LocatedEntry>,
+    ) -> Vec<Result<BytesMut, Refusal>> {
+        let _timer = Timer::start(&self.metrics.read_seconds);
+        let locations = locations(&entries);
+        let read = self.reader.read_urgently(&locations, FRAME_HEADER_BYTES, |_, read| read).await;
+        self.assemble(ledger, entries, read).await
+    }
+
+    /// Returns a result for each entry, given what was read at the locations.
+    async fn assemble(
+        &self,
+        ledger: LedgerId,
+        entries: Vec<LocatedEntry>,
+        read: Vec<Result<BytesMut, ReadError>>,
+    ) -> Vec<Result<BytesMut, Refusal>> {
         let mut read: VecDeque<_> = read.into();
         let mut results = Vec::with_capacity(entries.len());
         for (entry, location) in entries {
@@ -111,13 +132,19 @@ impl Store {
     }
 }
 
-/// Compares an entry with its copy on disk.
-pub(super) async fn compare(reader: &Reader, entry: &Entry, location: RecordLocation) -> Stored {
-    match reader.read(location).await {
-        Ok(bytes) if bytes == *entry.bytes() => Stored::Same,
+fn locations(entries: &[LocatedEntry]) -> Vec<RecordLocation> {
+    entries.iter().filter_map(|(_, location)| location.as_ref().ok().copied()).collect()
+}
+
+/// Compares entries with their copies on disk, and returns a result for each, in order.
+pub(super) async fn compare(reader: &Reader, copies: &[(&Entry, RecordLocation)]) -> Vec<Stored> {
+    let compare = |index: usize, read: Result<BytesMut, ReadError>| match read {
+        Ok(bytes) if bytes == *copies[index].0.bytes() => Stored::Same,
         Ok(_) => Stored::Other,
         Err(error) => Stored::Unreadable(unreadable(error)),
-    }
+    };
+    let locations: Vec<_> = copies.iter().map(|(_, location)| *location).collect();
+    reader.read_urgently(&locations, 0, compare).await
 }
 
 /// Returns the refusal for a copy that cannot be read. It is never "absent": the entry was stored.

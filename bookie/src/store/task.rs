@@ -24,7 +24,10 @@ use super::replay::OpenedStore;
 use crate::index::{IndexError, IndexGap};
 use crate::journal::{Appender, Completions, DurableAppend, DurableBatch, Reader};
 
+use comparisons::{Comparisons, Queued};
+
 mod adds;
+mod comparisons;
 
 /// How long the next checkpoint waits while the index is being rebuilt.
 const REBUILD_TURN: Duration = Duration::from_secs(1);
@@ -40,6 +43,7 @@ pub(super) struct StoreTask {
     index: StoreIndex,
     journal: Appender<PendingWrite>,
     requests: PendingRequests,
+    comparisons: Comparisons,
     reader: Reader,
     followers: Followers,
     maintenance: Maintenance,
@@ -78,6 +82,7 @@ impl StoreTask {
             index: StoreIndex::new(opened.index, opened.durable, segment_bytes_max, executor),
             journal,
             requests: PendingRequests::default(),
+            comparisons: Comparisons::default(),
             rebuild: Rebuild::new(reader.clone(), executor),
             reader,
             followers: Followers::default(),
@@ -121,6 +126,7 @@ impl StoreTask {
                     }
                 },
                 ended = self.index.checkpoint_ended() => self.on_checkpoint_ended(ended),
+                (ledger, queue) = self.comparisons.next() => self.on_queue(ledger, queue).await,
                 // Not during a checkpoint: the next one has to take these records first, or they
                 // would pile up in memory.
                 part = self.rebuild.next_part(), if writable && !self.index.is_checkpointing() => {
@@ -149,6 +155,7 @@ impl StoreTask {
     /// Refuses all pending requests, and waits until the journal has written its queue.
     async fn give_up(mut self, mut completions: Completions<PendingWrite>) {
         self.fail(REOPENING);
+        self.finish_comparisons().await;
         drop(self);
         while let Ok(Some(_)) = completions.next().await {}
     }
@@ -156,6 +163,7 @@ impl StoreTask {
     /// Waits until all pending requests are answered, and makes a last checkpoint, so that the next
     /// start has nothing to replay.
     async fn finish(mut self, mut completions: Completions<PendingWrite>) {
+        self.finish_comparisons().await;
         while !self.requests.is_empty() {
             match completions.next().await {
                 Ok(Some(batch)) => self.on_durable(Some(batch)),
@@ -225,6 +233,10 @@ impl StoreTask {
         }
         // A fence that is on disk already needs no write.
         let is_fenced = self.ledgers.get(ledger).is_some_and(|ledger| ledger.gate.is_fenced());
+        // The adds that arrived before it go first.
+        if !is_fenced && let Some(queue) = self.comparisons.queue(ledger) {
+            return queue.push_back(Queued::Fence(reply));
+        }
         match &self.failed {
             Some(why) if !is_fenced => reply.send(Answer::Refused(Refusal::ReadOnly(why.clone()))),
             _ => self.ask_gate(ledger, reply, Gate::on_fence),

@@ -8,12 +8,11 @@ use inkfast_protocol::prefetch::LOOKAHEAD;
 use inkfast_protocol::{Entry, EntryBatch, EntryId, LedgerId, Refusal};
 
 use super::StoreTask;
-use crate::journal::RecordLocation;
+use super::comparisons::{Found, PendingAdd, Queue, Queued};
 use crate::store::commands::{AddRequest, BudgetPermit, Outcomes, Written};
 use crate::store::gate_actions::Reply;
 use crate::store::index_unreadable;
 use crate::store::ledgers::Ledger;
-use crate::store::read::compare;
 
 impl StoreTask {
     /// Adds the requests that have arrived together. Their ledgers are loaded in one turn of the executor.
@@ -38,24 +37,73 @@ impl StoreTask {
                 Ok(()) if !are_loaded => self.load(add.ledger).await,
                 admitted => admitted,
             };
-            self.on_add(add, admitted, outcomes, budget).await;
+            let ledger = add.ledger;
+            let pending = |add| Queued::Add(PendingAdd::new(add, outcomes.clone(), budget.clone()));
+            match (&add.entries, admitted) {
+                (Some(entries), Ok(())) => match self.comparisons.queue(ledger) {
+                    Some(queue) => queue.push_back(pending(add)),
+                    // The usual case: a writer appends, so the index need not be read.
+                    None if self.ledgers.get(ledger).and_then(Ledger::last)
+                        < Some(entries.first().id()) =>
+                    {
+                        self.on_add(add, Ok(Vec::new()), outcomes, budget);
+                    }
+                    None => self.on_queue(ledger, Queue::from([pending(add)])).await,
+                },
+                (_, admitted) => self.on_add(add, admitted.map(|()| Vec::new()), outcomes, budget),
+            }
         }
     }
 
-    /// Adds the entries of one request, and takes its last add confirmed.
-    async fn on_add(
+    /// Takes the requests of a ledger without a running comparison to its gate, in order. The first
+    /// add whose copies were not compared yet begins a comparison, for all that are left.
+    pub(super) async fn on_queue(&mut self, ledger: LedgerId, mut queue: Queue) {
+        // It stays true until this function returns: no completed write is applied meanwhile.
+        let found = self.find_stored(ledger, &queue).await;
+        while let Some(queued) = queue.pop_front() {
+            let add = match queued {
+                Queued::Add(add) => add,
+                Queued::Fence(reply) => {
+                    self.on_fence(ledger, reply).await;
+                    continue;
+                }
+            };
+            // Again: the store may have failed, or fenced the writer, during a comparison.
+            let admitted = self.admit(ledger, &add.request.source);
+            let stored = match admitted.and_then(|()| found.as_ref().map_err(Refusal::clone)) {
+                Err(refusal) => Err(refusal),
+                Ok(found) => match add.stored(found) {
+                    Some(stored) => Ok(stored),
+                    None => {
+                        queue.push_front(Queued::Add(add));
+                        let reader = self.reader.clone();
+                        return self.comparisons.begin(reader, ledger, queue, found.clone());
+                    }
+                },
+            };
+            self.on_add(add.request, stored, &add.outcomes, &add.budget);
+        }
+    }
+
+    /// Waits until all requests that wait for comparisons were taken to their gates.
+    pub(super) async fn finish_comparisons(&mut self) {
+        while !self.comparisons.is_empty() {
+            let (ledger, queue) = self.comparisons.next().await;
+            self.on_queue(ledger, queue).await;
+        }
+    }
+
+    /// Adds the entries of one request, and takes its last add confirmed. `stored` has what is on
+    /// disk for each entry, and may be empty if nothing is.
+    fn on_add(
         &mut self,
         add: AddRequest,
-        admitted: Result<(), Refusal>,
+        stored: Result<Vec<Stored>, Refusal>,
         outcomes: &Outcomes,
         budget: &BudgetPermit,
     ) {
         let AddRequest { session, ledger, source, entries, mut sequence, confirmed } = add;
         if let Some(entries) = entries {
-            let stored = match admitted {
-                Ok(()) => self.find_stored(ledger, &entries).await,
-                Err(refusal) => Err(refusal),
-            };
             let is_followed = self.followers.contains(ledger);
             let mut reply = |batch: &EntryBatch| {
                 let sequences = sequence..sequence + batch.entries().len() as u64;
@@ -67,19 +115,15 @@ impl StoreTask {
             };
             match stored {
                 Err(refusal) => reply(&entries).send(Answer::Refused(refusal)),
-                Ok(None) => {
+                Ok(stored) if stored.iter().all(|stored| *stored == Stored::Nothing) => {
                     let reply = reply(&entries);
                     self.ask_gate(ledger, reply, |gate, request| {
                         gate.on_add(request, &source, entries, Stored::Nothing);
                     });
                 }
                 // Some entries are on disk already, so the gate decides on each one by itself.
-                Ok(Some(locations)) => {
-                    for (entry, location) in entries.entries().iter().zip(locations) {
-                        let stored = match location {
-                            None => Stored::Nothing,
-                            Some(location) => compare(&self.reader, entry, location).await,
-                        };
+                Ok(stored) => {
+                    for (entry, stored) in entries.entries().iter().zip(stored) {
                         let entry = EntryBatch::from(entry.clone());
                         let reply = reply(&entry);
                         self.ask_gate(ledger, reply, |gate, request| {
@@ -116,24 +160,25 @@ impl StoreTask {
         }
     }
 
-    /// Returns the locations of the entries that are on disk already, or none if no entry is. The
-    /// ledger is in memory.
-    async fn find_stored(
-        &self,
-        ledger: LedgerId,
-        entries: &EntryBatch,
-    ) -> Result<Option<Vec<Option<RecordLocation>>>, Refusal> {
-        let known = self.ledgers.get(ledger);
-        // The usual case: a writer appends, so the index need not be read.
-        if known.and_then(Ledger::last) < Some(entries.first().id()) {
-            return Ok(None);
+    /// Gets a ledger into memory, and finds the entries in a queue that are on disk already.
+    async fn find_stored(&mut self, ledger: LedgerId, queue: &Queue) -> Result<Found, Refusal> {
+        self.load(ledger).await?;
+        let mut found = Found::new();
+        let Some(known) = self.ledgers.get(ledger) else { return Ok(found) };
+        let ids = queue.iter().flat_map(Queued::entries).map(Entry::id);
+        let mut indexed: Vec<EntryId> = Vec::new();
+        for id in ids.filter(|id| Some(*id) <= known.last()) {
+            match known.find(id) {
+                Some(location) => drop(found.insert(id, location)),
+                None => indexed.push(id),
+            }
         }
-        let ids: Vec<EntryId> = entries.entries().iter().map(Entry::id).collect();
-        let indexed = self.index.find(ledger, ids.clone()).await.map_err(index_unreadable)?;
-        let in_memory = |entry| known.and_then(|known| known.find(entry));
-        let locations = ids.into_iter().zip(indexed);
-        let locations: Vec<Option<RecordLocation>> =
-            locations.map(|(entry, indexed)| in_memory(entry).or(indexed)).collect();
-        Ok(locations.iter().any(Option::is_some).then_some(locations))
+        if !indexed.is_empty() {
+            indexed.sort_unstable();
+            let locations = self.index.find(ledger, indexed.clone()).await;
+            let locations = indexed.into_iter().zip(locations.map_err(index_unreadable)?);
+            found.extend(locations.filter_map(|(id, location)| Some((id, location?))));
+        }
+        Ok(found)
     }
 }

@@ -2,6 +2,8 @@
 
 use super::*;
 
+mod repeated_adds;
+
 /// Adds entries, and reopens the store, so that none of them is in memory.
 async fn reopened(entries: u64) -> World {
     let world = World::new().await;
