@@ -40,7 +40,8 @@ pub trait Guard: Debug + Send + Sync {
         Ok(Verdict::Allowed)
     }
 
-    /// Returns why the servers refuse all connections of a process, if they do.
+    /// Returns why the servers refuse all connections of a process, if they do. A server asks before the first
+    /// request of a connection, and then every few seconds. It does not ask about other members.
     fn block(&self, _caller: &PeerName, _read: &ReadKey<'_>) -> Result<Option<String>, StateError> {
         Ok(None)
     }

@@ -102,3 +102,56 @@ fn a_blocked_client_is_shut_out_at_once() {
     cluster.cli.run(&["access", "unblock", "thief"]).expect_success();
     assert_eq!(thief.run(&["log", "read", "orders"]).expect_success(), b"a record\na record\n");
 }
+
+#[test]
+fn a_blocked_client_deletes_nothing_on_new_connections_or_after_a_restart() {
+    let mut cluster = Cluster::start(3);
+    let thief = client(&cluster, "thief").with_deadlines(&[("metastore", "3s")]);
+    let mut writer = write(&thief, "orders");
+    writer.end_input();
+    writer.wait().expect_success();
+    cluster.cli.run(&["access", "block", "thief"]).expect_success();
+    for _ in 0..2 {
+        let attempts = [
+            &["log", "delete", "orders", "--yes"][..],
+            &["log", "retain", "orders", "--age", "1s"],
+            &["log", "list"],
+        ];
+        for attempt in attempts.map(|args| thief.start(args)) {
+            let error = attempt.wait().expect_failure(1);
+            assert!(error.contains("the certificate 'thief' is blocked"), "{error}");
+        }
+        cluster.metastore.kill();
+        cluster.metastore.restart();
+    }
+    assert_eq!(cluster.cli.run(&["log", "read", "orders"]).expect_success(), b"a record\n");
+}
+
+#[test]
+fn a_retention_policy_needs_the_permission_to_delete_and_is_audited() {
+    let mut cluster = Cluster::start(3);
+    let [shop, owner] = ["shop", "owner"].map(|name| client(&cluster, name));
+    for args in [
+        &["grant", "shop", "orders", "--write"][..],
+        &["grant", "owner", "orders", "--write", "--delete"],
+        &["close", "--force"],
+    ] {
+        cluster.cli.run(&[&["access"], args].concat()).expect_success();
+    }
+    let mut writer = write(&shop, "orders");
+    writer.end_input();
+    writer.wait().expect_success();
+    let retain = |cli: &Cli, args: &[&str]| cli.run(&[&["log", "retain", "orders"], args].concat());
+    retain(&owner, &["--age", "30d"]).expect_success();
+    for args in [&["--age", "1s", "--ignore-cursors"][..], &["--forever"]] {
+        let error = retain(&shop, args).expect_failure(1);
+        assert!(error.contains("'shop' may not delete log 'orders'"), "{error}");
+    }
+    assert!(String::from_utf8(retain(&shop, &[]).expect_success()).unwrap().contains("30d"));
+    retain(&owner, &["--forever"]).expect_success();
+    retain(&owner, &["--bytes", "1GiB"]).expect_success();
+    owner.run(&["log", "delete", "orders", "--yes"]).expect_success();
+    for event in ["set the retention policy of", "remove the retention policy of", "delete"] {
+        cluster.metastore.process().wait_for_log(&format!("{event} log orders"));
+    }
+}

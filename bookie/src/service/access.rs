@@ -104,7 +104,8 @@ impl LedgerAccess {
         RuleChanges(rules.map(|rules| rules.current.subscribe()))
     }
 
-    /// Waits until the client is blocked, and returns why.
+    /// Waits until the client is blocked, and returns why. Ready at once if it is blocked already, so that none
+    /// of its requests is served.
     pub(super) async fn blocked(&self) -> String {
         if let (Some(rules), Some(client)) = (&self.rules, &self.client)
             && rules.current.subscribe().wait_for(|rules| rules.is_blocked(client)).await.is_ok()
@@ -114,10 +115,11 @@ impl LedgerAccess {
         pending().await
     }
 
-    /// Returns the rules and the name of the client if it may do only what is granted.
+    /// Returns the rules and the name of the client if it is blocked, or may do only what is granted.
     fn restricted(&self) -> Option<(&Rules, &str)> {
         let (rules, client) = (self.rules.as_deref()?, self.client.as_deref()?);
-        rules.current.borrow().needs_grants().then_some((rules, client))
+        let current = rules.current.borrow();
+        (current.needs_grants() || current.is_blocked(client)).then_some((rules, client))
     }
 }
 

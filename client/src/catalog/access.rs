@@ -80,22 +80,25 @@ impl fmt::Display for Right {
 }
 
 impl Grant {
+    const fn has(&self, right: Right) -> bool {
+        match right {
+            // A writer reads the end of a log that it takes over.
+            Right::Read => self.read || self.write,
+            Right::Write => self.write,
+            Right::Delete => self.delete,
+        }
+    }
+
     fn allows(&self, right: Right, subject: &Subject) -> bool {
         let (name, is_namespace) = match subject {
             Subject::Log(name) => (name, false),
             Subject::Namespace(name) => (name, true),
         };
-        let has_right = match right {
-            // A writer reads the end of a log that it takes over.
-            Right::Read => self.read || self.write,
-            Right::Write => self.write,
-            Right::Delete => self.delete,
-        };
         let matches = match self.pattern.strip_suffix('*') {
             Some(start) => name.starts_with(start),
             None => *name == self.pattern,
         };
-        has_right && matches && is_namespace == self.is_namespace
+        self.has(right) && matches && is_namespace == self.is_namespace
     }
 }
 
@@ -129,6 +132,11 @@ impl AccessRules {
         self.clients.get(client).is_some_and(|client| client.is_blocked)
     }
 
+    /// Fails if a client is blocked. The error says how an admin can change that.
+    pub(crate) fn check_unblocked(&self, client: &str) -> Result<(), String> {
+        if self.is_blocked(client) { Err(blocked(client)) } else { Ok(()) }
+    }
+
     /// Returns whether something is granted to a client, also while grants are not needed.
     pub fn has_grants(&self, client: &str) -> bool {
         self.grants(client).next().is_some()
@@ -139,13 +147,14 @@ impl AccessRules {
         self.check_any(client, &[right], subject)
     }
 
-    /// Fails if a client has none of these rights.
+    /// Fails if a client is blocked, or has none of these rights.
     pub(crate) fn check_any(
         &self,
         client: &str,
         rights: &[Right],
         subject: &Subject,
     ) -> Result<(), String> {
+        self.check_unblocked(client)?;
         let has = |right| self.grants(client).any(|grant| grant.allows(right, subject));
         if !self.needs_grants() || rights.iter().any(|right| has(*right)) {
             return Ok(());
@@ -159,6 +168,13 @@ impl AccessRules {
             "the client '{client}' may not {right} {subject}: an admin can allow it with `inkfast access grant \
              {client} '{name}'{option} --{right}`"
         ))
+    }
+
+    /// Returns the names and patterns of the logs for which a client is granted one of these rights.
+    pub(crate) fn log_patterns(&self, client: &str, rights: &[Right]) -> Vec<&str> {
+        let matches =
+            |grant: &&Grant| !grant.is_namespace && rights.iter().any(|it| grant.has(*it));
+        self.grants(client).filter(matches).map(|grant| grant.pattern.as_str()).collect()
     }
 
     fn grants(&self, client: &str) -> impl Iterator<Item = &Grant> {
@@ -235,7 +251,7 @@ impl AccessWatch {
     /// unavailable](Error::is_metastore_unavailable). After any other error, start a new watch.
     pub async fn next(&mut self) -> Result<AccessRules, Error> {
         for Change { key, now, .. } in self.changes.next().await? {
-            let name = key.trim_start_matches(ACCESS);
+            let name = &key[ACCESS.len()..];
             match now {
                 Some(now) => self.rules.set(name, &now.value),
                 None => {
@@ -245,6 +261,13 @@ impl AccessWatch {
         }
         Ok(self.rules.clone())
     }
+}
+
+/// Says why all servers refuse a client.
+pub fn blocked(client: &str) -> String {
+    format!(
+        "the certificate '{client}' is blocked: an admin can change that with `inkfast access unblock {client}`"
+    )
 }
 
 fn key(client: &str) -> String {

@@ -8,18 +8,23 @@ use std::collections::BTreeSet;
 use inkfast_metastore::guard::{Guard, ReadKey, Verdict};
 use inkfast_metastore::state::StateError;
 use inkfast_metastore::{Condition, KeyValue, Transaction, Write};
-use inkfast_protocol::log::LogMetadata;
+use inkfast_protocol::log::{LogMetadata, check_name};
 use inkfast_protocol::{BookieId, LedgerMetadata};
 use inkfast_wire::{PeerName, Role};
 use prost::Message;
 use uuid::Uuid;
 
+pub use super::access::blocked;
 use super::access::{AccessRules, Right, Subject};
-use super::{Cookie, LEDGER_IDS, LEDGERS, LOG_NAME_END, LOGS, Registration, cookie_key, log_key};
+use super::{
+    Cookie, LEDGER_IDS, LEDGERS, LOG_NAME_END, LOGS, Registration, cookie_key, log_key, retention,
+};
 use crate::proto::{AnnouncedLeader, DirectoryState, LogRetention, MissingEntries};
 use ledgers::LedgerChanges;
+use policies::CURSORS;
 
 mod ledgers;
+mod policies;
 
 /// How a role may write the keys of a kind.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,12 +41,12 @@ enum Access {
     Log,
     /// Removes segments of logs.
     Trim,
-    /// In a transaction with a condition on the log.
-    OfLog,
-    /// Always.
-    Any,
-    /// Deletes the keys.
-    Delete,
+    /// With the permission to write the log, in a transaction with a condition on it.
+    Leader,
+    /// With the permission to read or delete the log.
+    Cursor,
+    /// With the permission to delete the log. Bookies only remove the policies of deleted logs.
+    Policy,
     /// Creates the keys, with the name of its certificate.
     Cookie,
     /// Those of the bookies whose cookies have the name of its certificate.
@@ -76,9 +81,9 @@ const RULES: [Rule; 14] = [
     rule("holdings/",      Access::Ledger, Access::LedgerOrOwn,    is_message::<MissingEntries>),
     rule("deleted/",       Access::Ledger, Access::LedgerOrDelete, is_ledger),
     rule(LOGS,             Access::Log,    Access::Trim,           is_log),
-    rule(LEADERS,          Access::OfLog,  Access::No,             is_message::<AnnouncedLeader>),
-    rule("cursors/",       Access::Any,    Access::No,             is_number),
-    rule("retention/",     Access::Any,    Access::Delete,         is_message::<LogRetention>),
+    rule(LEADERS,          Access::Leader, Access::No,             is_message::<AnnouncedLeader>),
+    rule(CURSORS,          Access::Cursor, Access::No,             is_number),
+    rule(POLICIES,         Access::Policy, Access::Policy,         is_message::<LogRetention>),
     rule("bookies/",       Access::No,     Access::Cookie,         is_message::<Cookie>),
     rule("registrations/", Access::No,     Access::Own,            is_message::<Registration>),
     rule("places/",        Access::No,     Access::Own,            is_message::<Registration>),
@@ -87,6 +92,7 @@ const RULES: [Rule; 14] = [
 ];
 
 const LEADERS: &str = "leaders/";
+const POLICIES: &str = retention::PREFIX;
 
 /// Lets clients and bookies make the transactions of the catalog, and no others.
 #[derive(Clone, Copy, Debug, Default)]
@@ -105,11 +111,14 @@ impl Guard for CatalogGuard {
         transaction: &Transaction,
         read: &ReadKey<'_>,
     ) -> Result<Verdict, StateError> {
+        if let Some(why) = self.block(caller, read)? {
+            return Ok(Verdict::Refused(why));
+        }
         let conditions = transaction.conditions.iter().map(Condition::key).collect();
         let change = Change { caller, transaction, conditions, read };
         match change.check() {
-            Ok(deletions) if deletions.is_empty() => Ok(Verdict::Allowed),
-            Ok(deletions) => Ok(Verdict::Notable(format!("delete {}", deletions.join(", ")))),
+            Ok(notes) if notes.is_empty() => Ok(Verdict::Allowed),
+            Ok(notes) => Ok(Verdict::Notable(notes.join("; "))),
             Err(Objection::Refused(why)) => Ok(Verdict::Refused(why)),
             Err(Objection::Unreadable(error)) => Err(error),
         }
@@ -124,8 +133,11 @@ impl Guard for CatalogGuard {
         if caller.role != Role::Client {
             return Ok(Verdict::Allowed);
         }
-        let subject = match found.key.strip_prefix(LOGS) {
-            Some(log) => Subject::Log(log.trim_end_matches(LOG_NAME_END).to_owned()),
+        if let Some(why) = self.block(caller, read)? {
+            return Ok(Verdict::Refused(why));
+        }
+        let subject = match log_name(&found.key) {
+            Some(log) => Subject::Log(log.to_owned()),
             None if found.key.starts_with(LEDGERS) => match LedgerMetadata::decode(&found.value) {
                 Ok(ledger) => Subject::of(&ledger),
                 Err(_) => return Ok(Verdict::Allowed),
@@ -139,9 +151,10 @@ impl Guard for CatalogGuard {
     }
 
     fn block(&self, caller: &PeerName, read: &ReadKey<'_>) -> Result<Option<String>, StateError> {
-        let is_blocked = caller.role == Role::Client
-            && AccessRules::for_client(&caller.name, read)?.is_blocked(&caller.name);
-        Ok(is_blocked.then(|| blocked(&caller.name)))
+        if caller.role != Role::Client {
+            return Ok(None);
+        }
+        Ok(AccessRules::for_client(&caller.name, read)?.check_unblocked(&caller.name).err())
     }
 
     fn judge_sequence(&self, caller: &PeerName, name: &str) -> Verdict {
@@ -162,29 +175,34 @@ struct Change<'a> {
 }
 
 impl Change<'_> {
-    /// Returns the ledgers and logs that the transaction deletes.
+    /// Returns what the audit log says of the transaction: its deletions and retention policies.
     fn check(&self) -> Result<Vec<String>, Objection> {
         let mut ledgers = LedgerChanges::read(self)?;
         let mut deletions = ledgers.deletions();
+        let mut notes = Vec::new();
         for write in &self.transaction.writes {
             let rule = RULES.iter().find(|rule| write.key().starts_with(rule.prefix));
             let access = rule.map_or(Access::No, |rule| rule.access(self.caller.role));
             let is_deletion = matches!(write, Write::Delete { .. });
+            // The expiry of a lease deletes its keys, and the guard is not asked.
+            let is_leased = matches!(write, Write::Put { lease: Some(_), .. });
             let is_allowed = match access {
                 Access::No => false,
-                Access::Any => true,
+                Access::Own => self.check_own(write)?,
+                Access::Leader => self.check_announcement(write)?,
+                _ if is_leased => false,
                 Access::Ledger => ledgers.includes(write),
                 Access::LedgerOrDelete => ledgers.includes(write) || is_deletion,
                 Access::LedgerOrOwn => {
                     ledgers.includes(write)
                         || (self.conditions.contains(write.key()) && self.check_own(write)?)
                 }
-                Access::Delete => is_deletion,
                 Access::Cookie => !is_deletion && self.check_own(write)?,
-                Access::Own => self.check_own(write)?,
-                Access::OfLog => {
-                    let log = write.key().replacen(LEADERS, LOGS, 1);
-                    self.conditions.contains(&log[..])
+                Access::Cursor => self.check_cursor(write)?,
+                Access::Policy => {
+                    let (is_allowed, note) = self.check_retention(write)?;
+                    notes.extend(note);
+                    is_allowed
                 }
                 Access::Log | Access::Trim => {
                     let (is_allowed, deleted) = self.check_log(write, access)?;
@@ -201,7 +219,17 @@ impl Change<'_> {
             }
         }
         ledgers.check_complete()?;
-        Ok(deletions)
+        if !deletions.is_empty() {
+            notes.push(format!("delete {}", deletions.join(", ")));
+        }
+        Ok(notes)
+    }
+
+    /// Returns whether an announcement depends on its log. Fails if the caller may not write that log.
+    fn check_announcement(&self, write: &Write) -> Result<bool, Objection> {
+        let Some(name) = name_in(write.key(), LEADERS) else { return Ok(false) };
+        self.check_rights(&[Right::Write], &Subject::Log(name.to_owned()))?;
+        Ok(self.conditions.contains(&log_key(name)[..]))
     }
 
     /// Returns whether the transaction also changes the log that a ledger belongs to.
@@ -256,12 +284,12 @@ impl Change<'_> {
             Write::Put { value, .. } => LogMetadata::decode(value).ok(),
             Write::Delete { .. } => None,
         };
-        let name = write.key().trim_start_matches(LOGS).trim_end_matches(LOG_NAME_END);
+        let Some(name) = log_name(write.key()) else { return Ok((false, None)) };
         let right = match (&before, &after) {
             (_, None) => Right::Delete,
             (_, Some(after)) if after.deleting => Right::Delete,
             (Some(before), Some(after))
-                if before.id == after.id && before.first() < after.first() =>
+                if before.id != after.id || before.first() < after.first() =>
             {
                 Right::Delete
             }
@@ -270,8 +298,8 @@ impl Change<'_> {
         self.check_rights(&[right], &Subject::Log(name.to_owned()))?;
         let writer = |log: &Option<LogMetadata>| log.as_ref().map(|log| (log.id, log.epoch));
         let is_trim = before.is_some() && writer(&before) == writer(&after);
-        let exists = |log: Option<LogMetadata>| log.is_some_and(|log| !log.deleting);
-        let is_deleted = exists(before) && !exists(after);
+        let existing = |log: Option<LogMetadata>| log.filter(|log| !log.deleting).map(|log| log.id);
+        let is_deleted = existing(before).is_some_and(|id| existing(after) != Some(id));
         let is_allowed = access == Access::Log || (is_trim && !is_deleted);
         Ok((is_allowed, is_deleted.then(|| format!("log {name}"))))
     }
@@ -321,11 +349,14 @@ impl From<StateError> for Objection {
     }
 }
 
-/// Says why all servers refuse a client.
-pub fn blocked(client: &str) -> String {
-    format!(
-        "the certificate '{client}' is blocked: an admin can change that with `inkfast access unblock {client}`"
-    )
+/// Returns the name in the key of a log.
+fn log_name(key: &str) -> Option<&str> {
+    name_in(key, LOGS)
+}
+
+/// Returns the name of a log in a key with this prefix; none if no log can have the name.
+fn name_in<'a>(key: &'a str, prefix: &str) -> Option<&'a str> {
+    key.strip_prefix(prefix)?.strip_suffix(LOG_NAME_END).filter(|name| check_name(name).is_ok())
 }
 
 /// Says which role may do something, and which one the caller has.

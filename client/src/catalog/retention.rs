@@ -12,7 +12,7 @@ use super::{Catalog, damaged, log_key};
 use crate::Error;
 pub(crate) use crate::proto::LogRetention;
 
-const PREFIX: &str = "retention/";
+pub(super) const PREFIX: &str = "retention/";
 
 impl Catalog {
     pub(crate) async fn retention(&self, log: LedgerId) -> Result<Option<LogRetention>, Error> {
@@ -44,20 +44,46 @@ impl Catalog {
         Ok(())
     }
 
-    /// Returns the logs that do not keep their records for ever.
+    /// Returns the logs that do not keep their records for ever. A corrupt policy is skipped, so that it does
+    /// not stop the retention of other logs.
     pub(crate) async fn all_retentions(&self) -> Result<Vec<(LedgerId, LogRetention)>, Error> {
         let (found, _) = self.all_under(PREFIX).await?;
         let parse = |found: KeyValue| {
-            let log = found.key.strip_prefix(PREFIX).and_then(|id| id.parse().ok());
-            let log = log.and_then(LedgerId::new);
-            let log = log.ok_or_else(|| Error::Invalid(format!("damaged key {}", found.key)))?;
-            let retention = LogRetention::decode(found.value);
-            Ok((log, retention.map_err(|error| damaged(&found.key, &error))?))
+            let policy = log_of(&found.key).zip(LogRetention::decode(found.value).ok());
+            if policy.is_none() {
+                tracing::warn!(key = found.key, "corrupt retention policy ignored");
+            }
+            policy
         };
-        found.into_iter().map(parse).collect()
+        Ok(found.into_iter().filter_map(parse).collect())
     }
 }
 
-fn key(log: LedgerId) -> String {
+/// Returns the id in the key of a policy; none if [`key`] does not produce that key.
+pub(super) fn log_of(found: &str) -> Option<LedgerId> {
+    let log = LedgerId::new(found.strip_prefix(PREFIX)?.parse().ok()?)?;
+    (key(log) == found).then_some(log)
+}
+
+pub(super) fn key(log: LedgerId) -> String {
     format!("{PREFIX}{:016}", log.get())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use inkfast_metastore::{MemoryMetastore, Metastore};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn corrupt_policies_do_not_hide_the_others() {
+        let store = Arc::new(MemoryMetastore::new());
+        let [corrupt, valid] = [1, 2].map(|id| LedgerId::new(id).unwrap());
+        let keys = Transaction::new().put("retention/x", "").put("retention/3", "");
+        store.commit(keys.put(key(corrupt), vec![0xff]).put(key(valid), "")).await.unwrap();
+        let found = Catalog::new(store).all_retentions().await.unwrap();
+        assert_eq!(found, [(valid, LogRetention::default())]);
+    }
 }

@@ -21,7 +21,9 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use uuid::Uuid;
 
+mod divergence;
 pub(crate) mod log_purge;
+mod majority;
 pub(crate) mod network;
 mod other_members;
 mod peer_requests;
@@ -36,12 +38,12 @@ use network::Network;
 use other_members::{OtherMembers, ask_other_members};
 use peer_requests::SnapshotReceiver;
 use read_index::{CONFIRMING_MAX, Confirmation, confirm_in_rounds};
-use rollback::{ROLLED_BACK, RollbackCheck};
+use rollback::RollbackCheck;
 use state_machine::{Raft, StateMachine};
 use transport::{KIND_REPORT, PeerTransport};
 
 use crate::raft::timing::Timing;
-use crate::raft::types::{Address, Data, NodeId, Outcome, Types};
+use crate::raft::types::{Address, Data, Membership, NodeId, Outcome, Types};
 use crate::storage::Storage;
 use crate::storage::state_store::StateStore;
 
@@ -102,7 +104,7 @@ impl Consensus {
         let id = storage.identity.id;
         let timing = storage.timing;
         let config = Arc::new(config(storage.log_limits.snapshot_entries, timing)?);
-        let network = Network::new(transport, timing);
+        let network = Network::new(transport, timing, storage.log.clone());
         let state_machine_ended = state_machine.ended();
         let log = storage.log.clone();
         let raft = Raft::new(NodeId(id), config, network.clone(), log, state_machine);
@@ -117,6 +119,7 @@ impl Consensus {
         let mut tasks = JoinSet::new();
         tasks.spawn(confirm_in_rounds(raft.clone(), confirmations));
         tasks.spawn(purge_log(raft.clone(), storage.clone(), network.clone()));
+        tasks.spawn(divergence::record_applied(raft.clone(), storage.log.clone()));
         let changes = Arc::clone(&reconfiguring);
         tasks.spawn(reconfiguration::finish_joint_changes(raft.clone(), changes));
         tasks.spawn(snapshots.clone().drop_idle());
@@ -131,7 +134,7 @@ impl Consensus {
             confirming,
             reconfiguring,
             snapshots,
-            rollback: RollbackCheck::new(storage.log.clone()),
+            rollback: RollbackCheck::new(id, storage.log.clone()),
             others,
             store: storage.store.clone(),
             state_machine: state_machine_ended,
@@ -173,6 +176,13 @@ impl Consensus {
         (metrics.state == ServerState::Leader).then_some(metrics.current_term)
     }
 
+    /// Returns whether this member has applied an entry of the present term, and so all earlier ones.
+    pub(crate) fn has_applied_earlier_terms(&self) -> bool {
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.last_applied.is_some_and(|id| id.leader_id.term == metrics.current_term)
+    }
+
     /// Returns an [`Error::NotLeader`] with the address of the leader, if this member knows it.
     pub(crate) fn not_leader(&self) -> Error {
         not_leader(self.leader_address())
@@ -206,14 +216,14 @@ impl Consensus {
 
     /// Returns the reason when this member cannot take part any more: the core of openraft, the state
     /// machine or the task that confirms reads has ended, by an error, a panic or a stop, or its directory
-    /// is an older copy.
+    /// is an older copy or has diverged.
     pub(crate) async fn failed(&self) -> String {
         let mut core = pin!(self.core_ended());
         let mut state_machine = self.0.state_machine.clone();
         tokio::select! {
             biased;
             why = &mut core => return why,
-            () = self.0.rollback.failed() => return ROLLED_BACK.to_owned(),
+            why = self.0.rollback.failed() => return why,
             // The channel only ever closes, with the state machine.
             _ = state_machine.changed() => {}
             () = self.0.confirming.closed() => {}
@@ -241,6 +251,10 @@ impl Consensus {
         if let Err(error) = self.0.raft.shutdown().await {
             tracing::warn!(%error, "stopping the consensus failed");
         }
+    }
+
+    fn membership(&self) -> Membership {
+        self.metrics().membership_config.membership().clone()
     }
 
     fn metrics(&self) -> RaftMetrics<Types> {

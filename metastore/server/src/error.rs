@@ -50,6 +50,17 @@ pub enum Error {
         /// The id of the member.
         member: Uuid,
     },
+    /// The member has applied changes that the leader lacks.
+    #[error(
+        "the history of member {member} has diverged: it has applied confirmed changes that the leader \
+         lacks, probably because another member was started from a disk snapshot. Save them with `inkfast \
+         metastore backup FILE --dir DIR`. Then restore that backup, or accept their loss and join again \
+         with an empty directory"
+    )]
+    Diverged {
+        /// The id of the member.
+        member: Uuid,
+    },
     /// A backup cannot be read or written.
     #[error("the backup {} cannot be used: {why}; name another file", path.display())]
     Backup {

@@ -56,7 +56,11 @@
 //! The identity of a member is created with its directory, and the others verify it with every
 //! connection. So a lost directory comes back as another member, and never votes twice in the name of
 //! the first. A new member starts as a learner, and becomes a voter once it has caught up. Changes of
-//! the membership are made one at a time, by joint consensus.
+//! the membership are made one at a time, by joint consensus, and only if the members that respond are a
+//! majority before and after. A new member replaces a silent one at the same address.
+//!
+//! A member stops permanently if it has forgotten entries that it had acknowledged, or has applied entries
+//! that the leader lacks. Both mean that a directory was replaced by an older copy.
 //!
 //! A disk error stops the member: a failed sync is never retried. [`MetastoreServer::failed`] reports
 //! it, and the other members continue.

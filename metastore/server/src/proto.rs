@@ -7,6 +7,17 @@ pub struct LogId {
     #[prost(uint64, tag = "2")]
     pub index: u64,
 }
+/// An entry that identifies a history: the first or last entry of a term, or its first command.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Landmark {
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    /// CRC32C of the command.
+    #[prost(fixed32, optional, tag = "3")]
+    pub checksum: ::core::option::Option<u32>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Vote {
     #[prost(uint64, tag = "1")]
@@ -99,6 +110,9 @@ pub struct AppendRequest {
     /// The index of the last entry that the receiver has acknowledged in this term.
     #[prost(uint64, optional, tag = "5")]
     pub acknowledged: ::core::option::Option<u64>,
+    /// The landmarks of the leader's log after the acknowledged entry.
+    #[prost(message, repeated, tag = "6")]
+    pub landmarks: ::prost::alloc::vec::Vec<Landmark>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendResponse {
@@ -164,6 +178,9 @@ pub struct SnapshotChunk {
     /// Only at the end, which has no data.
     #[prost(message, optional, tag = "5")]
     pub meta: ::core::option::Option<SnapshotMeta>,
+    /// The landmarks of the leader's log. Only at the end.
+    #[prost(message, repeated, tag = "6")]
+    pub landmarks: ::prost::alloc::vec::Vec<Landmark>,
 }
 /// Asks a member how it is, and how far it is from others.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -204,6 +221,15 @@ pub struct StoredIdentity {
     /// Whether this member has forgotten entries that it had acknowledged.
     #[prost(bool, tag = "10")]
     pub is_rolled_back: bool,
+    /// Whether this member has applied entries that a leader lacks.
+    #[prost(bool, tag = "11")]
+    pub is_diverged: bool,
+}
+/// The landmarks of the committed entries, and then the last committed entry.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StoredLandmarks {
+    #[prost(message, repeated, tag = "1")]
+    pub committed: ::prost::alloc::vec::Vec<Landmark>,
 }
 /// Rows of the state, in order. A snapshot consists of chunks, and a backup contains a snapshot.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -3,5 +3,6 @@
 //! Nothing here knows a file or a connection.
 
 pub(crate) mod codec;
+pub(crate) mod landmarks;
 pub(crate) mod timing;
 pub(crate) mod types;

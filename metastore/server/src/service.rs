@@ -116,9 +116,9 @@ impl MetastoreService {
     /// Answers a request that needs no stream of its own.
     pub(crate) async fn answer(&self, caller: &Caller, request: Result<Request, Error>) -> Outcome {
         let request = request?;
-        let note = caller.check(&request)?;
+        let audit = caller.audit(caller.check(&request)?);
         let outcome = self.answer_allowed(caller, request).await;
-        caller.audit(note, &outcome);
+        audit.finish(&outcome);
         outcome
     }
 
@@ -132,9 +132,7 @@ impl MetastoreService {
             Request::Scan { scan, stale } => {
                 check_scan(&scan)?;
                 self.confirm_unless(stale).await?;
-                let _permit = self.reads.acquire().await;
-                let page = self.store.read(move |rows| state::scan(rows, &scan)).await?;
-                Ok(Answer::Page(page))
+                self.scan_for(caller, scan).await
             }
             Request::KeepAlive(lease) => self.keep_alive(caller, lease).await,
             Request::Watch { .. } | Request::More | Request::Backup => {

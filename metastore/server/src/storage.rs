@@ -2,7 +2,7 @@
 //!
 //! | file | contents | synced |
 //! |---|---|---|
-//! | `log.redb` | the member's identity, its vote, and its log ([`log_file`]) | before any answer that depends on it |
+//! | `log.redb` | the member's identity, its vote, its log and its landmarks ([`log_file`]) | before any answer that depends on it |
 //! | `state.redb` | the rows that commands change, and the last entry applied ([`state_store`]) | now and then, and before the log is purged |
 //!
 //! After a crash, the state is behind the log, and the missing entries are applied again.
@@ -75,6 +75,9 @@ impl Storage {
     ) -> Result<Self, Error> {
         create_member(&*disk, bootstrap)?;
         let (file, recovered) = LogFile::open(&*disk)?;
+        if recovered.is_diverged {
+            return Err(Error::Diverged { member: recovered.identity.id });
+        }
         if recovered.is_rolled_back {
             return Err(Error::RolledBack { member: recovered.identity.id });
         }

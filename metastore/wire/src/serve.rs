@@ -1,6 +1,11 @@
 //! Accepts connections and serves their streams.
 
-use std::{future::pending, pin::pin, sync::Arc, time::Duration};
+use std::{
+    future::{pending, ready},
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
 
 use tokio::{
     sync::OwnedSemaphorePermit,
@@ -39,8 +44,14 @@ pub trait Service: Clone + Send + Sync + 'static {
     /// task.
     fn serve(&self, peer: Arc<Peer>, stream: Stream) -> impl Future<Output = ()> + Send;
 
+    /// Decides whether a peer is served, before the first stream of its connection is accepted. An error closes
+    /// the connection for that reason. By default every peer is served.
+    fn admit(&self, _peer: &Peer) -> impl Future<Output = Result<(), String>> + Send {
+        ready(Ok(()))
+    }
+
     /// Accompanies a connection as long as it lives. When the future ends, the connection is closed for the reason
-    /// that it returns. By default it never ends.
+    /// that it returns. No stream is accepted while the future is ready. By default it never ends.
     fn accompany(&self, _peer: Arc<Peer>) -> impl Future<Output = String> + Send {
         pending()
     }
@@ -119,6 +130,17 @@ async fn serve_connection<S: Service>(
         }
     };
     drop(handshake);
+    let refuse = |why: String| {
+        quinn.close(CLOSE_REFUSED, why.as_bytes());
+        refusals.log(address, &why);
+    };
+    tokio::select! {
+        biased;
+        admitted = service.admit(&peer) => if let Err(why) = admitted {
+            return refuse(why);
+        },
+        _ = quinn.closed() => return,
+    }
     tracing::debug!(%address, peer = %peer.name, "connection accepted");
     let frames = limits.frame_budget(&peer.name);
     let mut streams = JoinSet::new();
@@ -126,6 +148,9 @@ async fn serve_connection<S: Service>(
     let mut accompanying = pin!(service.accompany(peer.clone()));
     let error = loop {
         tokio::select! {
+            biased;
+            why = &mut accompanying => return refuse(why),
+            Some(_) = streams.join_next() => {}
             stream = quinn.accept_bi() => match stream {
                 Ok(stream) => {
                     let service = service.clone();
@@ -140,11 +165,6 @@ async fn serve_connection<S: Service>(
                 }
                 Err(error) => break error,
             },
-            Some(_) = streams.join_next() => {}
-            why = &mut accompanying => {
-                quinn.close(CLOSE_REFUSED, why.as_bytes());
-                return refusals.log(address, &why);
-            }
         }
     };
     tracing::debug!(%address, peer = %peer.name, %error, "connection ended");

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use inkfast_metastore::Transaction;
+
 use crate::harness::{
     Counters, LedgerCreations, LedgerLoad, MetastoreCluster, UNSTRIPED, assert_ledgers_exist,
     lines, rounds, wait_until,
@@ -108,4 +110,18 @@ fn two_of_five_members_can_be_lost() {
     cluster.wait_all_healthy();
     counters.stop();
     assert_ledgers_exist(&library, &creations.stop());
+}
+
+#[test]
+fn a_change_is_audited_although_its_connection_ends_first() {
+    let mut cluster = MetastoreCluster::start(3, 0);
+    let library = cluster.library();
+    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let store = library.store_of(&[cluster.members[leader].address], Duration::from_secs(2));
+    let put = |key| library.run(store.commit(Transaction::new().put(key, "")));
+    wait_until("the client is connected", || put("first").is_ok());
+    followers.iter().for_each(|&follower| cluster.members[follower].kill());
+    put("unconfirmed").unwrap_err();
+    drop(store);
+    cluster.members[leader].process().wait_for_log("write 'unconfirmed'");
 }

@@ -41,6 +41,21 @@ fn a_killed_member_cannot_lead() {
 }
 
 #[test]
+fn a_removal_that_would_destroy_the_majority_is_refused() {
+    let mut cluster = MetastoreCluster::start(3, 3);
+    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let (dead, alive) = (followers[0], followers[1]);
+    cluster.members[dead].kill();
+    for member in [alive, leader] {
+        let error = cluster.metastore_command("remove-member", member).expect_failure(1);
+        let silent = cluster.members[dead].address.to_string();
+        assert!(error.contains(&silent) && error.contains("remove them first"), "{error}");
+    }
+    cluster.metastore_command("remove-member", dead).expect_success();
+    assert_unharmed(&cluster, &[leader, alive]);
+}
+
+#[test]
 fn the_last_member_cannot_be_removed() {
     let mut cluster = MetastoreCluster::start_first(1, 3);
     let error = cluster.metastore_command("remove-member", 0).expect_failure(1);

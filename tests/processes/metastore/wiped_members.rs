@@ -1,11 +1,15 @@
-//! A member that lost its data is a new member, also at the same address.
+//! A member that lost its data is a new member, also at the same address. One that lost a part is detected.
 
 use std::fs;
+use std::time::{Duration, Instant};
+
+use inkfast_metastore::Transaction;
 
 use crate::harness::{
-    Counters, LedgerCreations, LedgerLoad, MetastoreCluster, MetastoreStatus, UNSTRIPED,
+    Counters, LedgerCreations, LedgerLoad, MetastoreCluster, MetastoreStatus, Process, UNSTRIPED,
     assert_ledgers_exist, lines, wait_until,
 };
+use crate::restarts::copy_dir;
 
 #[test]
 fn a_wiped_member_has_no_vote() {
@@ -66,46 +70,61 @@ fn a_founder_that_lost_its_disk_does_not_replace_its_cluster() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn a_wiped_member_joins_as_a_new_one() {
+fn a_wiped_member_replaces_the_one_at_its_address() {
     let mut cluster = MetastoreCluster::start(3, 3);
     let library = cluster.library();
-    let creations = LedgerCreations::start(&library, 2);
-    let counters = Counters::start(&library, 2);
-    let before = cluster.wait_all_healthy();
-    let wiped = cluster.followers()[0];
-    let address = cluster.members[wiped].address;
-    let old = before.at(address).id.clone();
-    cluster.members[wiped].kill();
-    fs::remove_dir_all(cluster.members[wiped].dir()).unwrap();
-    cluster.join(wiped);
-
-    let status = MetastoreStatus::ask(&cluster.cli).expect("the cluster is reachable");
-    assert_eq!(status.members.len(), 4, "{status:?}");
-    let (past, present): (Vec<_>, Vec<_>) = status
-        .members
-        .iter()
-        .filter(|member| member.address == address)
-        .partition(|member| member.id == old);
-    assert!(past.len() == 1 && present.len() == 1, "{status:?}");
-    assert!(!past[0].reachable && present[0].reachable, "{status:?}");
-    creations.wait_for_more(20);
-
-    // The address belongs to two members.
-    for command in ["remove-member", "transfer-leader"] {
-        let error = cluster.metastore_command(command, wiped).expect_failure(1);
-        let new = &present[0].id;
-        assert!(error.contains(&format!("{old} (unreachable)")), "{error}");
-        assert!(error.contains(&format!("{new} (reachable)")), "{error}");
+    let creations = LedgerCreations::start(&library, 1);
+    let counters = Counters::start(&library, 1);
+    for wiped in [cluster.followers()[0], cluster.leader()] {
+        let address = cluster.members[wiped].address;
+        let old = cluster.wait_all_healthy().at(address).id.clone();
+        cluster.members[wiped].kill();
+        fs::remove_dir_all(cluster.members[wiped].dir()).unwrap();
+        cluster.join(wiped);
+        let after = cluster.wait_all_healthy();
+        assert_eq!(after.members.len(), 3, "{after:?}");
+        assert_ne!(after.at(address).id, old);
+        creations.wait_for_more(20);
     }
-    assert_eq!(MetastoreStatus::ask(&cluster.cli).map(|status| status.members.len()), Some(4));
-
-    cluster.cli.run(&["metastore", "remove-member", &old]).expect_success();
-    let after = cluster.wait_all_healthy();
-    assert_ne!(after.at(address).id, old);
-    cluster.cli.run(&["metastore", "remove-member", &old]).expect_failure(1);
     counters.stop();
     assert_ledgers_exist(&library, &creations.stop());
+}
+
+#[test]
+fn a_member_stops_if_the_leader_lacks_what_it_has_applied() {
+    let mut cluster = MetastoreCluster::start(3, 0);
+    let library = cluster.library();
+    let write = |key| library.run(library.store().commit(Transaction::new().put(key, ""))).unwrap();
+    let (witness, followers) = (cluster.leader(), cluster.followers());
+    let (restored, behind) = (followers[0], followers[1]);
+    cluster.members[behind].kill();
+    cluster.members[restored].kill();
+    copy_dir(&cluster.members[restored].dir(), &cluster.home().join("snapshot"));
+    cluster.members[restored].restart();
+    write("confirmed");
+    // The state is not synced, and a member records what it has applied within 100 ms.
+    let since = Instant::now();
+    while since.elapsed() < Duration::from_secs(1) {
+        write("confirmed");
+    }
+    cluster.members[witness].kill();
+    cluster.members[restored].kill();
+
+    cluster.members[restored].use_dir("snapshot");
+    cluster.members[restored].restart();
+    cluster.members[behind].restart();
+    write("after the rollback");
+    for _ in 0..2 {
+        cluster.members[witness].respawn();
+        let error = cluster.members[witness].wait().expect_failure(1);
+        assert!(error.contains("has diverged") && error.contains("--dir"), "{error}");
+    }
+    let dir = format!("metastore-{witness}");
+    let backup = ["metastore", "backup", "saved", "--dir", &dir];
+    Process::start(cluster.home(), None, &backup).wait().expect_success();
+    fs::remove_dir_all(cluster.members[witness].dir()).unwrap();
+    cluster.join(witness);
+    cluster.wait_all_healthy();
 }
 
 #[test]

@@ -32,6 +32,8 @@ pub(crate) enum MetastoreCommand {
         address: String,
     },
     /// Removes a member: a follower or the leader, running or dead, but not the last member
+    ///
+    /// Fails if the members that respond would be no majority afterwards.
     RemoveMember {
         /// The member's id, or its address if no other member has used the same
         #[arg(value_name = "ID-OR-ADDR")]

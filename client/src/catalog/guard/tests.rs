@@ -1,10 +1,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use inkfast_metastore::{KeyValue, Version};
+use inkfast_metastore::{KeyValue, LeaseId, Version};
 use inkfast_protocol::{EntryId, ForcedEnd, LedgerId, LedgerState, MetadataVersion};
 
 use super::*;
+use crate::catalog::access::{ClientAccess, Grant};
 use crate::catalog::{LOG_NAME_END, log_key, test_ledger, with_new_ledger, without_ledger};
 
 const VERSION: MetadataVersion = MetadataVersion(3);
@@ -150,4 +151,105 @@ fn operators_write_all_other_keys() {
 fn values_that_cannot_be_read_are_refused() {
     let cursor = Transaction::new().put("cursors/0000000000000001/billing", "soon");
     assert_refused(Role::Client, &cursor, &Keys::new(), "otherwise than the catalog does");
+}
+
+/// Returns a closed cluster with the logs `orders` (id 7) and `logs/own` (id 8). The caller has one grant.
+fn closed(pattern: &str, right: Right) -> Keys {
+    let [read, write, delete] = [Right::Read, Right::Write, Right::Delete].map(|it| it == right);
+    let grant = Grant { pattern: pattern.into(), is_namespace: false, read, write, delete };
+    let own = ClientAccess { grants: vec![grant], ..ClientAccess::default() };
+    let all = ClientAccess { needs_grants: true, ..ClientAccess::default() };
+    Keys::from([
+        ("access/own".to_owned(), own.encode_to_vec().into()),
+        ("access/*".to_owned(), all.encode_to_vec().into()),
+        (log_key("orders"), log(7)),
+        (log_key("logs/own"), log(8)),
+    ])
+}
+
+fn log(id: u64) -> Bytes {
+    LogMetadata::new(&test_ledger::open_ledger(LedgerId::new(id).unwrap())).encode().unwrap().into()
+}
+
+fn policy(log: &str) -> Bytes {
+    let policy = LogRetention { log: log.into(), age_ms: Some(1), ..LogRetention::default() };
+    policy.encode_to_vec().into()
+}
+
+const POLICY: &str = "retention/0000000000000007";
+const CURSOR: &str = "cursors/0000000000000007/billing";
+
+#[test]
+fn a_blocked_client_changes_nothing_in_an_open_cluster() {
+    let access = ClientAccess { is_blocked: true, ..ClientAccess::default() };
+    let keys = Keys::from([("access/own".to_owned(), access.encode_to_vec().into())]);
+    let created = with_new_ledger(Transaction::new(), &ledger()).unwrap();
+    for transaction in [created, Transaction::new().delete(CURSOR)] {
+        assert_refused(Role::Client, &transaction, &keys, "is blocked");
+    }
+}
+
+#[test]
+fn a_policy_needs_the_permission_to_delete_the_log_that_it_affects() {
+    let put = |key: &str, log| Transaction::new().put(key, policy(log));
+    let set = Verdict::Notable("set the retention policy of log orders (age 1 ms)".into());
+    assert_eq!(judge(Role::Client, &put(POLICY, "orders"), &closed("orders", Right::Delete)), set);
+    assert_refused(
+        Role::Bookie,
+        &put(POLICY, "orders"),
+        &closed("*", Right::Delete),
+        "only the role",
+    );
+    for right in [Right::Read, Right::Write] {
+        assert_refused(Role::Client, &put(POLICY, "orders"), &closed("*", right), "may not delete");
+    }
+    let mut keys = closed("logs/own", Right::Delete);
+    assert_refused(Role::Client, &put("retention/0000000000000008", "orders"), &keys, "may not");
+    for key in [POLICY, "retention/0000000000000009", "retention/8", "retention/x"] {
+        assert_refused(Role::Client, &put(key, "logs/own"), &keys, "otherwise than the catalog");
+    }
+
+    keys.insert(POLICY.to_owned(), policy("orders"));
+    let remove = Transaction::new().delete(POLICY);
+    assert_refused(Role::Client, &remove, &keys, "may not delete log 'orders'");
+    assert_refused(Role::Bookie, &remove, &keys, "only the role");
+    // A log with a forged id does not help.
+    keys.insert(log_key("logs/own"), log(7));
+    assert_refused(Role::Client, &put(POLICY, "logs/own"), &keys, "may not delete log 'orders'");
+    keys.insert(log_key("orders"), log(9));
+    assert_eq!(judge(Role::Bookie, &remove, &keys), Verdict::Allowed, "its log was deleted");
+}
+
+#[test]
+fn a_cursor_needs_a_permission_for_its_log() {
+    for change in [Transaction::new().put(CURSOR, vec![0; 8]), Transaction::new().delete(CURSOR)] {
+        for (pattern, has_policy, is_allowed) in [
+            ("orders", false, true),
+            ("ord*", false, true),
+            ("ord*", true, true),
+            ("logs/own", false, false),
+            ("logs/*", true, false),
+        ] {
+            let mut keys = closed(pattern, Right::Read);
+            keys.insert(CURSOR.to_owned(), vec![0; 8].into());
+            keys.extend(has_policy.then(|| (POLICY.to_owned(), policy("orders"))));
+            let verdict = judge(Role::Client, &change, &keys);
+            assert_eq!(verdict == Verdict::Allowed, is_allowed, "{pattern}: {verdict:?}");
+        }
+    }
+}
+
+#[test]
+fn a_log_is_deleted_only_with_the_permission_for_its_whole_name() {
+    let (key, version) = (log_key("logs/own"), Version::new(VERSION.0));
+    let remove = Transaction::new().remove(&*key, version);
+    assert_refused(Role::Client, &remove, &closed("own", Right::Delete), "log 'logs/own'");
+    let keys = closed("logs/own", Right::Write);
+    let keep = Transaction::new().replace(&*key, version, log(8));
+    assert_eq!(judge(Role::Client, &keep, &keys), Verdict::Allowed);
+    let replace = Transaction::new().replace(&*key, version, log(9));
+    assert_refused(Role::Client, &replace, &keys, "may not delete");
+    let leased = Transaction::new().put_leased(key, log(8), LeaseId::new(1));
+    let leased = Transaction { conditions: keep.conditions, ..leased };
+    assert_refused(Role::Client, &leased, &keys, "otherwise than the catalog");
 }

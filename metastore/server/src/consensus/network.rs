@@ -26,6 +26,7 @@ use crate::proto::{self, SnapshotChunk};
 use crate::raft::codec::Coded;
 use crate::raft::timing::Timing;
 use crate::raft::types::{Address, Entry, NodeId, Types, Vote, entry_bytes};
+use crate::storage::log::Log;
 use crate::storage::snapshot::{SnapshotData, SnapshotView};
 
 /// The most bytes of entries in one request. A larger entry is sent alone.
@@ -46,16 +47,18 @@ pub(crate) struct Network {
     /// The members to which the next request with entries fails.
     interrupted: Arc<Mutex<BTreeSet<NodeId>>>,
     acknowledged: Acknowledged,
+    log: Log,
 }
 
 impl Network {
-    pub(crate) fn new(transport: Arc<dyn PeerTransport>, timing: Timing) -> Self {
+    pub(crate) fn new(transport: Arc<dyn PeerTransport>, timing: Timing, log: Log) -> Self {
         Self {
             transport,
             timing,
             addresses: Arc::default(),
             interrupted: Arc::default(),
             acknowledged: Acknowledged::default(),
+            log,
         }
     }
 
@@ -139,7 +142,8 @@ impl PeerClient {
             view.keep_log();
             chunk.number += 1;
         }
-        let end = SnapshotChunk { data: Bytes::new(), meta: Some(meta), ..chunk };
+        let landmarks = self.network.log.landmarks_after(None);
+        let end = SnapshotChunk { data: Bytes::new(), meta: Some(meta), landmarks, ..chunk };
         let body = self.send(KIND_SNAPSHOT_END, end.encode_to_vec(), INSTALL_DEADLINE).await?;
         SnapshotResponse::decode(body).map_err(|error| PeerError(error.to_string()))
     }
@@ -177,9 +181,10 @@ impl RaftNetworkV2<Types> for PeerClient {
             false => self.network.timing.append_deadline(),
         };
         let term = rpc.vote.leader_id.term;
-        let Network { acknowledged, .. } = &self.network;
+        let Network { acknowledged, log, .. } = &self.network;
         let mut request = rpc.to_message();
         request.acknowledged = acknowledged.index(self.target, term);
+        request.landmarks = log.landmarks_after(request.acknowledged);
         let body = self.send(KIND_APPEND, request.encode_to_vec(), deadline).await?;
         let answer =
             AppendEntriesResponse::decode(body).map_err(|error| PeerError(error.to_string()))?;

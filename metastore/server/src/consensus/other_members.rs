@@ -171,7 +171,7 @@ impl Network {
         found
     }
 
-    async fn report(
+    pub(super) async fn report(
         &self,
         id: Uuid,
         address: &str,

@@ -1,14 +1,18 @@
 //! Answers the requests of other members.
 
+use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use inkfast_wire::Frame;
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use prost::Message;
 use tokio::time::{Instant, sleep};
 
+use super::divergence::LeaderHistory;
 use super::rollback::RollbackCheck;
 use super::state_machine::{Raft, Snapshot};
 use super::transport::{
@@ -17,6 +21,7 @@ use super::transport::{
 };
 use crate::proto::{self, SnapshotChunk};
 use crate::raft::codec::Coded;
+use crate::raft::landmarks::Landmark;
 use crate::raft::types::{SnapshotMeta, Vote};
 use crate::storage::snapshot::{IncomingSnapshot, SnapshotData};
 use crate::storage::state_store::StateStore;
@@ -130,7 +135,7 @@ pub(super) async fn answer(
             Ok(chunk) => snapshots.add(chunk).await.map(|()| Vec::new()),
             Err(error) => Err(error.to_string()),
         },
-        KIND_SNAPSHOT_END => install_snapshot(raft, snapshots, body).await,
+        KIND_SNAPSHOT_END => install_snapshot(raft, snapshots, rollback, body).await,
         _ => Err(format!("unknown frame kind {kind}")),
     };
     match answered {
@@ -140,10 +145,18 @@ pub(super) async fn answer(
 }
 
 async fn append(raft: &Raft, rollback: &RollbackCheck, body: Bytes) -> Result<Vec<u8>, String> {
-    let message = proto::AppendRequest::decode(body).map_err(|error| error.to_string())?;
+    let mut message = proto::AppendRequest::decode(body).map_err(|error| error.to_string())?;
     let acknowledged = message.acknowledged;
+    let mut landmarks = mem::take(&mut message.landmarks);
     let request = AppendEntriesRequest::from_message(message).map_err(|error| error.to_string())?;
     let previous = request.prev_log_id;
+    // Leaders of earlier releases send no landmarks.
+    let ends = [request.entries.first(), request.entries.last()].map(|it| it.map(|it| it.log_id));
+    let ids = [previous, request.leader_commit].into_iter().chain(ends).flatten();
+    landmarks.extend(ids.map(Landmark::of));
+    let committed = request.leader_commit.map(|id| id.index);
+    let leader = LeaderHistory { vote: request.vote, landmarks, committed };
+    rollback.check_leader(&leader, is_leading(raft)).await?;
     let answer = raft.append_entries(request).await.map_err(|error| error.to_string())?;
     rollback.check(previous, acknowledged, &answer).await?;
     Ok(answer.encode())
@@ -161,6 +174,7 @@ async fn transfer_leader(raft: &Raft, body: Bytes) -> Result<Vec<u8>, String> {
 async fn install_snapshot(
     raft: &Raft,
     snapshots: &SnapshotReceiver,
+    rollback: &RollbackCheck,
     body: Bytes,
 ) -> Result<Vec<u8>, String> {
     let end = SnapshotChunk::decode(body).map_err(|error| error.to_string())?;
@@ -168,9 +182,16 @@ async fn install_snapshot(
     let transfer = snapshots.take_expected(&end)?;
     let meta = SnapshotMeta::from_message(end.meta.unwrap_or_default());
     let meta = meta.map_err(|error| error.to_string())?;
+    let landmarks = end.landmarks.into_iter().chain(meta.last_log_id.map(Landmark::of)).collect();
+    let committed = meta.last_log_id.map(|id| id.index);
+    rollback.check_leader(&LeaderHistory { vote, landmarks, committed }, is_leading(raft)).await?;
     let received = transfer.incoming.finish().await.map_err(|error| error.to_string())?;
     let snapshot = Snapshot { meta, snapshot: SnapshotData::Received(received) };
     encoded(raft.install_full_snapshot(vote, snapshot).await)
+}
+
+fn is_leading(raft: &Raft) -> bool {
+    raft.metrics().borrow_watched().state == ServerState::Leader
 }
 
 fn encoded(answer: Result<impl Coded, impl ToString>) -> Result<Vec<u8>, String> {

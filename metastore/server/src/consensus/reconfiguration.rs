@@ -14,6 +14,7 @@ use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use uuid::Uuid;
 
+use super::majority::Members;
 use super::state_machine::Raft;
 use super::{Consensus, not_leader, stopping, unknown_outcome};
 use crate::raft::types::{Address, LogId, Membership, NodeId, Types};
@@ -39,7 +40,8 @@ const LAG_MAX: u64 = 1000;
 pub(super) type MembershipChange = ChangeMembers<NodeId, Address>;
 
 impl Consensus {
-    /// Adds a member as a learner, and makes it a voter once it has caught up.
+    /// Adds a member as a learner, and makes it a voter once it has caught up. It replaces the members at the
+    /// same address that do not respond: their directories are gone.
     ///
     /// After an [`Error::Unavailable`] the member is still a learner and keeps catching up. The
     /// same call continues there.
@@ -48,19 +50,20 @@ impl Consensus {
         let node = NodeId(id);
         let address = Address(address.to_owned());
         let guard = self.begin_change(deadline).await?;
+        let replaced = self.silent_at(&address, node).await;
         let membership = self.membership();
         if membership.get_node(&node).is_some() {
-            self.set_address(node, address, deadline).await?;
-        } else if membership.nodes().count() >= MEMBERS_MAX {
+            self.set_address(node, address.clone(), deadline).await?;
+        } else if membership.nodes().count() >= MEMBERS_MAX + replaced.len() {
             let why = format!("there are {MEMBERS_MAX} members already: remove one first");
             return Err(Error::bad_request(why));
         } else {
             // First, because the commit of the change may need this member.
             self.0.network.set_address(node, &address);
-            let learner = BTreeMap::from([(node, address)]);
+            let learner = BTreeMap::from([(node, address.clone())]);
             self.change(MembershipChange::AddNodes(learner), deadline).await?;
         }
-        if membership.voter_ids().any(|voter| voter == node) && !is_joint(&membership) {
+        if voters(&membership).contains(&node) && !is_joint(&membership) && replaced.is_empty() {
             return Ok(());
         }
         // Catching up may take long. Others may change the membership meanwhile.
@@ -71,7 +74,43 @@ impl Consensus {
             return Err(Error::unavailable(format!("{node} at {address} {why}")));
         }
         let _guard = self.begin_change(deadline).await?;
-        self.change(MembershipChange::AddVoterIds(BTreeSet::from([node])), deadline).await
+        // A silent member may have announced another address meanwhile.
+        let replaced = &replaced & &self.others_at(&address, node);
+        self.promote(node, replaced, deadline).await
+    }
+
+    /// Makes a member a voter in the place of the `replaced` ones, in one change of the voters.
+    async fn promote(
+        &self,
+        node: NodeId,
+        replaced: Members,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let mut after = &voters(&self.membership()) - &replaced;
+        after.insert(node);
+        // The new member retries.
+        self.check_majority(&after).await.map_err(Error::unavailable)?;
+        self.change(MembershipChange::ReplaceAllVoters(after), deadline).await?;
+        let learners: Members = self.membership().learner_ids().collect();
+        if !learners.is_disjoint(&replaced) {
+            self.change(MembershipChange::RemoveNodes(&learners & &replaced), deadline).await?;
+        }
+        for old in replaced {
+            tracing::warn!(%old, new = %node, "silent member replaced by a new one at its address");
+        }
+        Ok(())
+    }
+
+    /// Returns the members other than `node` that have this address and do not respond.
+    async fn silent_at(&self, address: &Address, node: NodeId) -> Members {
+        let others = self.others_at(address, node);
+        &others - &self.responding(&others, |_| false).await
+    }
+
+    fn others_at(&self, address: &Address, node: NodeId) -> Members {
+        let membership = self.membership();
+        let others = membership.nodes().filter(|(id, at)| **id != node && *at == address);
+        others.map(|(id, _)| *id).collect()
     }
 
     /// Changes the address of a member. Fails for a member that was removed.
@@ -113,6 +152,8 @@ impl Consensus {
 
     /// Removes a member, running or not. If it is this one, which leads, makes another member lead
     /// first and returns an [`Error::NotLeader`] with its address.
+    ///
+    /// Fails if the responding voters would be no majority afterwards.
     pub(crate) async fn remove_member(&self, id: Uuid) -> Result<(), Error> {
         let deadline = Instant::now() + CHANGE_DEADLINE;
         let guard = self.begin_change(deadline).await?;
@@ -121,15 +162,18 @@ impl Consensus {
         if membership.get_node(&node).is_none() {
             return Err(unknown_member(id));
         }
-        let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
-        if voters == BTreeSet::from([node]) {
+        let mut after = voters(&membership);
+        after.remove(&node);
+        if after.is_empty() {
             return Err(only_voter());
         }
+        let refused = |why| Error::bad_request(format!("cannot remove member {id}: {why}"));
+        self.check_majority(&after).await.map_err(refused)?;
         if id == self.0.id {
             drop(guard);
             return Err(not_leader(self.hand_over().await));
         }
-        let change = if voters.contains(&node) {
+        let change = if membership.voter_ids().any(|voter| voter == node) {
             MembershipChange::RemoveVoters(BTreeSet::from([node]))
         } else {
             MembershipChange::RemoveNodes(BTreeSet::from([node]))
@@ -233,10 +277,6 @@ impl Consensus {
         Error::bad_request(format!("{id} at {address} has not {done}: does it answer?"))
     }
 
-    fn membership(&self) -> Membership {
-        self.metrics().membership_config.membership().clone()
-    }
-
     /// Commits a change after those in progress, and returns when [`Consensus::membership`] shows it.
     /// If an earlier change stopped between its two steps, this one completes it.
     async fn change(&self, change: MembershipChange, deadline: Instant) -> Result<(), Error> {
@@ -307,6 +347,11 @@ pub(super) async fn finish_joint_changes(raft: Raft, reconfiguring: Arc<Mutex<()
             Err(_) => tracing::info!("completing a change of members timed out, retrying"),
         }
     }
+}
+
+/// Returns the voters, as they will be when the change in progress is complete.
+fn voters(membership: &Membership) -> Members {
+    membership.get_joint_config().last().cloned().unwrap_or_default()
 }
 
 /// Returns whether a change of voters is between its two steps.

@@ -3,14 +3,20 @@
 //!
 //! Nothing in the directory shows that. But a leader remembers what each member has acknowledged in its
 //! term, and says so with every request. A member that lacks such an entry stops, and does not start again.
-//! What it had acknowledged to earlier leaders cannot be checked.
+//! What it had acknowledged to earlier leaders cannot be checked: [another member](super::divergence) detects
+//! that loss.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use openraft::raft::AppendEntriesResponse;
 use tokio::sync::SetOnce;
+use uuid::Uuid;
 
+use super::divergence::{LeaderHistory, OwnHistory, has_diverged};
+use crate::error::Error;
 use crate::raft::types::{LogId, NodeId, Types};
 use crate::storage::log::Log;
 
@@ -38,15 +44,34 @@ impl Acknowledged {
     }
 }
 
-/// Checks the requests of leaders for entries that this member has forgotten.
+/// Checks the requests of leaders for entries that this member has forgotten, or that the leader lacks.
 pub(super) struct RollbackCheck {
+    id: Uuid,
     log: Log,
-    rolled_back: SetOnce<()>,
+    /// Whether this member has accepted a request of a leader since its start.
+    has_followed: AtomicBool,
+    /// Why this member stops.
+    failure: SetOnce<String>,
 }
 
 impl RollbackCheck {
-    pub(super) fn new(log: Log) -> Self {
-        Self { log, rolled_back: SetOnce::new() }
+    pub(super) fn new(id: Uuid, log: Log) -> Self {
+        Self { id, log, has_followed: AtomicBool::new(false), failure: SetOnce::new() }
+    }
+
+    /// Fails if a leader [lacks entries](super::divergence) that this member has applied.
+    pub(super) async fn check_leader(
+        &self,
+        leader: &LeaderHistory,
+        is_leading: bool,
+    ) -> Result<(), String> {
+        let (vote, committed) = self.log.committed();
+        let is_returning = !is_leading && !self.has_followed.load(Ordering::Relaxed);
+        if has_diverged(&OwnHistory { vote, committed, is_returning }, leader) {
+            let why = Error::Diverged { member: self.id }.to_string();
+            self.fail(why, self.log.note_diverged().await);
+        }
+        self.failure.get().cloned().map_or(Ok(()), Err)
     }
 
     /// Fails if this member's answer to a request with entries after the `previous` one shows that it lacks
@@ -57,22 +82,32 @@ impl RollbackCheck {
         acknowledged: Option<u64>,
         answer: &AppendEntriesResponse<Types>,
     ) -> Result<(), String> {
+        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+            self.has_followed.store(true, Ordering::Relaxed);
+        }
         let lacks = matches!(answer, AppendEntriesResponse::Conflict)
             && previous.is_some_and(|previous| Some(previous.index) <= acknowledged);
         if !lacks {
             return Ok(());
         }
-        if self.rolled_back.set(()).is_ok() {
-            tracing::error!("this member stops for good: {ROLLED_BACK}");
-            if let Err(error) = self.log.note_rolled_back().await {
-                tracing::error!(%error, "noting that in its directory failed");
-            }
-        }
+        self.fail(ROLLED_BACK.to_owned(), self.log.note_rolled_back().await);
         Err(ROLLED_BACK.to_owned())
     }
 
-    /// Waits until this member is found to lack entries.
-    pub(super) async fn failed(&self) {
-        self.rolled_back.wait().await;
+    /// Waits until this member has to stop, and returns why.
+    pub(super) async fn failed(&self) -> String {
+        self.failure.wait().await.clone()
+    }
+
+    /// Stops this member, after the reason was `noted` in its directory: the process may exit at once.
+    fn fail(&self, why: String, noted: io::Result<()>) {
+        if let Err(error) = noted {
+            tracing::error!(%error, "recording the failure in the directory failed");
+        }
+        if !self.failure.initialized() {
+            tracing::error!("this member stops permanently: {why}");
+            // Another request may have been first.
+            let _ = self.failure.set(why);
+        }
     }
 }

@@ -12,6 +12,7 @@ use prost::Message;
 use tokio::time::sleep;
 
 use super::log_purge::{PURGE_INTERVAL, SNAPSHOT_DEADLINE};
+use super::rollback::ROLLED_BACK;
 use super::transport::{KIND_APPEND, KIND_SNAPSHOT_CHUNK};
 use super::*;
 use crate::options::LogLimits;

@@ -197,6 +197,7 @@ impl Coded for AppendEntriesRequest<Types> {
             commit: log_id_message(self.leader_commit),
             entries: self.entries.iter().map(Coded::to_message).collect(),
             acknowledged: None,
+            landmarks: Vec::new(),
         }
     }
 

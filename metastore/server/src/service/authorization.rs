@@ -11,16 +11,15 @@
 //! target `inkfast_audit`.
 
 use std::collections::BTreeSet;
-use std::future::pending;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use inkfast_metastore::guard::{Guard, Verdict};
 use inkfast_metastore::messages::Request;
 use inkfast_metastore::state::{self, Answer, Operation, Rows, StateError};
-use inkfast_metastore::{Condition, Error, LeaseId, Transaction, Version, Write};
+use inkfast_metastore::{Condition, Error, LeaseId, Scan, Transaction, Version, Write};
 use inkfast_wire::{Peer, PeerName, Role, Stream};
-use tokio::time::{Instant, interval};
+use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::MetastoreService;
@@ -43,6 +42,13 @@ pub(crate) struct Caller {
     name: PeerName,
     instance: Uuid,
     address: Option<SocketAddr>,
+}
+
+/// The audit event of a change. It is logged when it is dropped, so also if the connection ends first.
+pub(super) struct AuditEvent<'a> {
+    caller: &'a Caller,
+    what: Option<String>,
+    is_certain: bool,
 }
 
 /// What is to be done with a change.
@@ -88,16 +94,9 @@ impl Caller {
         )))
     }
 
-    /// Notes a change in the audit log, unless it has certainly failed.
-    pub(super) fn audit<T>(&self, what: Option<String>, outcome: &Result<T, Error>) {
-        let Some(what) = what else { return };
-        let Self { name: PeerName { name, role, .. }, address, .. } = self;
-        let is_certain = match outcome {
-            Ok(_) => true,
-            Err(Error::TimedOut { .. }) => false,
-            Err(_) => return,
-        };
-        tracing::info!(target: AUDIT, name, %role, address = address.map(tracing::field::display), is_certain, "{what}");
+    /// Begins the audit event of a change. Call it before the change is proposed.
+    pub(super) const fn audit(&self, what: Option<String>) -> AuditEvent<'_> {
+        AuditEvent { caller: self, what, is_certain: false }
     }
 
     /// Notes a refusal in the audit log, and returns its error.
@@ -105,6 +104,26 @@ impl Caller {
         let Self { name: PeerName { name, role, .. }, address, .. } = self;
         tracing::warn!(target: AUDIT, name, %role, address = address.map(tracing::field::display), "refused: {why}");
         Error::bad_request(why)
+    }
+}
+
+impl AuditEvent<'_> {
+    /// Logs the change, unless it has certainly failed.
+    pub(super) fn finish<T>(mut self, outcome: &Result<T, Error>) {
+        match outcome {
+            Ok(_) => self.is_certain = true,
+            Err(Error::TimedOut { .. }) => {}
+            Err(_) => self.what = None,
+        }
+    }
+}
+
+impl Drop for AuditEvent<'_> {
+    fn drop(&mut self) {
+        let Some(what) = &self.what else { return };
+        let Caller { name: PeerName { name, role, .. }, address, .. } = self.caller;
+        let is_certain = self.is_certain;
+        tracing::info!(target: AUDIT, name, %role, address = address.map(tracing::field::display), is_certain, "{what}");
     }
 }
 
@@ -126,16 +145,21 @@ impl MetastoreService {
             };
             return self.change(request, grant).await;
         }
+        if !self.consensus.has_applied_earlier_terms() {
+            // The state may lack a block or a revocation, above all after a restart.
+            self.consensus.confirm().await?;
+        }
         let (mut operation, mut judgement) = self.judge(caller, request, operation).await?;
         if !matches!(judgement, Judgement::Allowed(_)) {
-            // A new leader may not have applied yet what was committed before.
+            // Another leader may have been elected, with a newer state.
             self.consensus.confirm().await?;
             (operation, judgement) = self.judge(caller, request, operation).await?;
         }
         match judgement {
             Judgement::Allowed(note) => {
+                let audit = caller.audit(note);
                 let outcome = self.change(request, operation).await;
-                caller.audit(note, &outcome);
+                audit.finish(&outcome);
                 outcome
             }
             Judgement::Answered(outcome) => outcome,
@@ -166,18 +190,37 @@ impl MetastoreService {
         }
     }
 
+    /// Reads a page of keys unless the caller is blocked.
+    pub(super) async fn scan_for(&self, caller: &Caller, scan: Scan) -> Outcome {
+        let (guard, name) = (self.guard, caller.name.clone());
+        let _permit = self.reads.acquire().await;
+        let read = self.store.read(move |rows| match block(rows, guard, &name)? {
+            Some(why) => Ok(Err(why)),
+            None => state::scan(rows, &scan).map(Ok),
+        });
+        read.await?.map(Answer::Page).map_err(|why| caller.refuse(&why))
+    }
+
+    /// Fails if the guard blocks a process.
+    pub(super) async fn check_unblocked(&self, name: &PeerName) -> Result<(), String> {
+        // Members connect to each other while their disks are slow.
+        let guard = self.guard.filter(|_| !matches!(name.role, Role::Admin | Role::Metastore));
+        while guard.is_some() {
+            let name = name.clone();
+            match self.store.read(move |rows| block(rows, guard, &name)).await {
+                Ok(why) => return why.map_or(Ok(()), Err),
+                // The state cannot be read while the member stops, which ends the connection.
+                Err(_) => sleep(BLOCK_CHECK_INTERVAL).await,
+            }
+        }
+        Ok(())
+    }
+
     /// Waits until the guard blocks a process, and returns why.
     pub(super) async fn blocked(&self, name: &PeerName) -> String {
-        let Some(guard) = self.guard.filter(|_| name.role != Role::Admin) else {
-            return pending().await;
-        };
-        let mut interval = interval(BLOCK_CHECK_INTERVAL);
         loop {
-            interval.tick().await;
-            let name = name.clone();
-            let why = self.store.read(move |rows| guard.block(&name, &|key| state::get(rows, key)));
-            // The state cannot be read while the member stops.
-            if let Ok(Some(why)) = why.await {
+            sleep(BLOCK_CHECK_INTERVAL).await;
+            if let Err(why) = self.check_unblocked(name).await {
                 return why;
             }
         }
@@ -231,6 +274,18 @@ impl MetastoreService {
     }
 }
 
+/// Returns why the guard blocks a process, if it does.
+fn block(
+    rows: &impl Rows,
+    guard: Option<&dyn Guard>,
+    caller: &PeerName,
+) -> Result<Option<String>, StateError> {
+    match guard.filter(|_| caller.role != Role::Admin) {
+        Some(guard) => guard.block(caller, &|key| state::get(rows, key)),
+        None => Ok(None),
+    }
+}
+
 /// Judges a change by a state.
 fn judge(
     rows: &impl Rows,
@@ -281,7 +336,8 @@ fn judge(
             return Ok(may_use(*lease)?.unwrap_or(Judgement::Allowed(note)));
         }
         Operation::NextSequence { name, .. } => match guard {
-            Some(guard) if caller.role != Role::Admin => guard.judge_sequence(caller, name),
+            Some(guard) if caller.role != Role::Admin => block(rows, Some(guard), caller)?
+                .map_or_else(|| guard.judge_sequence(caller, name), Verdict::Refused),
             _ => Verdict::Allowed,
         },
         Operation::GrantLease { .. } | Operation::GrantOwnedLease { .. } => Verdict::Allowed,

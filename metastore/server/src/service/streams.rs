@@ -26,6 +26,10 @@ impl Service for MetastoreService {
         }
     }
 
+    async fn admit(&self, peer: &Peer) -> Result<(), String> {
+        self.check_unblocked(&peer.name).await
+    }
+
     async fn accompany(&self, peer: Arc<Peer>) -> String {
         self.blocked(&peer.name).await
     }
@@ -52,7 +56,7 @@ impl MetastoreService {
                     }
                     Ok(request @ Request::Backup) => match caller.check(&request) {
                         Ok(note) => {
-                            caller.audit(note, &Ok(()));
+                            caller.audit(note).finish(&Ok(()));
                             return self.serve_backup(stream).await;
                         }
                         Err(error) => answer_frame(&Err(error)),

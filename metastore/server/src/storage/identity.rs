@@ -47,6 +47,7 @@ impl StoredIdentity {
             is_founder,
             must_join: false,
             is_rolled_back: false,
+            is_diverged: false,
         }
     }
 

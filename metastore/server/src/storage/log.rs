@@ -17,6 +17,7 @@ use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::raft::landmarks::Landmark;
 use crate::raft::types::{Entry, LogId, Types, Vote, entry_bytes};
 use crate::storage::log_file::{LogChange, LogFile, ReadEntries, RecoveredLog};
 
@@ -69,6 +70,31 @@ impl Log {
     /// Notes durably that this member has forgotten entries that it had acknowledged.
     pub(crate) async fn note_rolled_back(&self) -> io::Result<()> {
         self.change(|_| Ok(LogChange::RolledBack)).await
+    }
+
+    /// Notes durably that this member has applied entries that a leader lacks.
+    pub(crate) async fn note_diverged(&self) -> io::Result<()> {
+        self.change(|_| Ok(LogChange::Diverged)).await
+    }
+
+    /// Notes durably that an entry is committed.
+    pub(crate) async fn note_committed(&self, id: LogId) -> io::Result<()> {
+        self.change(|log| {
+            log.landmarks.on_commit(id, log.last);
+            Ok(LogChange::Committed(log.landmarks.committed()))
+        })
+        .await
+    }
+
+    /// Returns the vote, and the landmarks of the entries that were known to be committed at that time.
+    pub(crate) fn committed(&self) -> (Option<Vote>, Vec<Landmark>) {
+        let log = self.shared.log();
+        (log.vote, log.landmarks.committed())
+    }
+
+    /// Returns the landmarks after an index, or all of them.
+    pub(crate) fn landmarks_after(&self, index: Option<u64>) -> Vec<Landmark> {
+        self.shared.log().landmarks.since(index.map_or(0, |index| index + 1))
     }
 
     /// Closes the file after all queued changes. Later calls fail. If the disk does not answer, the

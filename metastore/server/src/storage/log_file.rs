@@ -18,8 +18,9 @@ use redb::{
 use super::database::{self, META, seal, unseal};
 use super::directory::LOG;
 use crate::error::Error;
-use crate::proto::StoredIdentity;
+use crate::proto::{StoredIdentity, StoredLandmarks};
 use crate::raft::codec::Coded;
+use crate::raft::landmarks::{Landmark, Landmarks};
 use crate::raft::types::{Entry, LogId, Vote};
 use crate::storage::identity::MemberIdentity;
 
@@ -30,6 +31,7 @@ const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("entries")
 const META_MEMBER: &str = "member";
 const META_VOTE: &str = "vote";
 const META_PURGED: &str = "purged";
+const META_LANDMARKS: &str = "landmarks";
 
 /// The open file.
 pub(crate) struct LogFile(Database);
@@ -44,6 +46,9 @@ pub(crate) struct RecoveredLog {
     pub(crate) must_join: bool,
     /// Whether this member has forgotten entries that it had acknowledged.
     pub(crate) is_rolled_back: bool,
+    /// Whether this member has applied entries that a leader lacks.
+    pub(crate) is_diverged: bool,
+    pub(crate) landmarks: Landmarks,
     pub(crate) vote: Option<Vote>,
     /// The last purged entry.
     pub(crate) purged: Option<LogId>,
@@ -65,6 +70,10 @@ pub(crate) enum LogChange {
     Joined,
     /// Notes that the member has forgotten entries that it had acknowledged.
     RolledBack,
+    /// Notes that the member has applied entries that a leader lacks.
+    Diverged,
+    /// Replaces the landmarks of the committed entries.
+    Committed(Vec<Landmark>),
 }
 
 /// Entries that were read.
@@ -104,6 +113,9 @@ impl LogFile {
         let vote = value(&meta, META_VOTE)?.map(Vote::decode).transpose().map_err(damaged)?;
         let purged = value(&meta, META_PURGED)?.map(LogId::decode).transpose().map_err(damaged)?;
         let first = purged.map_or(0, |purged| purged.index + 1);
+        let landmarks = value(&meta, META_LANDMARKS)?.map(StoredLandmarks::decode);
+        let landmarks = landmarks.transpose().map_err(damaged)?.unwrap_or_default();
+        let mut landmarks = Landmarks::from_committed(landmarks.committed);
         let mut last = purged;
         let mut next = first;
         let entries = transaction.open_table(ENTRIES).map_err(damaged)?;
@@ -116,6 +128,7 @@ impl LogFile {
             if last.is_some_and(|last| entry.log_id.leader_id < last.leader_id) {
                 return Err(damaged(format!("the term of entry {next} is lower than that before")));
             }
+            landmarks.on_append(last, &entry);
             last = Some(entry.log_id);
             next += 1;
         }
@@ -125,6 +138,8 @@ impl LogFile {
             is_founder: stored.is_founder,
             must_join: stored.must_join,
             is_rolled_back: stored.is_rolled_back,
+            is_diverged: stored.is_diverged,
+            landmarks,
             vote,
             purged,
             last,
@@ -191,10 +206,18 @@ fn write_all(transaction: &WriteTransaction, changes: &[LogChange]) -> Result<()
                 set(&mut meta, META_PURGED, &upto.encode())?;
             }
             LogChange::Vote(vote) => set(&mut meta, META_VOTE, &vote.encode())?,
-            LogChange::Joined | LogChange::RolledBack => {
+            LogChange::Committed(committed) => {
+                let landmarks = StoredLandmarks { committed: committed.clone() };
+                set(&mut meta, META_LANDMARKS, &landmarks.encode_to_vec())?;
+            }
+            LogChange::Joined | LogChange::RolledBack | LogChange::Diverged => {
                 let mut identity = stored_identity(&meta).map_err(io::Error::other)?;
                 match change {
                     LogChange::Joined => identity.must_join = false,
+                    // Earlier releases know only the second flag.
+                    LogChange::Diverged => {
+                        (identity.is_diverged, identity.is_rolled_back) = (true, true)
+                    }
                     _ => identity.is_rolled_back = true,
                 }
                 set(&mut meta, META_MEMBER, &identity.encode_to_vec())?;

@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use inkfast_metastore::state::StateError;
 
+use crate::raft::landmarks::Landmarks;
 use crate::raft::types::{Entry, LogId, Vote, entry_bytes};
 use crate::storage::log_file::{LogChange, RecoveredLog};
 
@@ -22,6 +23,7 @@ pub(super) struct InMemoryLog {
     pub(super) last: Option<LogId>,
     /// The indexes of the entries.
     pub(super) entries: Range<u64>,
+    pub(super) landmarks: Landmarks,
     /// The last entries: all that are not on disk, and some that are.
     pub(super) recent: VecDeque<RecentEntry>,
     recent_bytes: usize,
@@ -58,6 +60,7 @@ impl InMemoryLog {
             purged: recovered.purged,
             last: recovered.last,
             entries: recovered.entries,
+            landmarks: recovered.landmarks,
             recent: VecDeque::new(),
             recent_bytes: 0,
             grown_bytes: 0,
@@ -86,6 +89,7 @@ impl InMemoryLog {
                 self.entries.start = index;
             }
             self.entries.end = index + 1;
+            self.landmarks.on_append(self.last, entry);
             self.last = Some(entry.log_id);
             let bytes = entry_bytes(entry);
             self.recent_bytes += bytes;
@@ -99,6 +103,7 @@ impl InMemoryLog {
     /// Removes the entries after `last`.
     pub(super) fn truncate(&mut self, last: Option<LogId>) -> LogChange {
         let from = last.map_or(0, |last| last.index + 1);
+        self.landmarks.on_truncate(from);
         if from < self.entries.end {
             self.removals += 1;
             self.entries.end = from.max(self.entries.start);
@@ -115,6 +120,7 @@ impl InMemoryLog {
     /// Removes the entries up to and including `upto`.
     pub(super) fn purge(&mut self, upto: LogId) -> LogChange {
         let first = upto.index + 1;
+        self.landmarks.on_commit(upto, self.last);
         self.removals += 1;
         self.grown_bytes = 0;
         self.purged = self.purged.max(Some(upto));

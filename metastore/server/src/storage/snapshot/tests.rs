@@ -82,7 +82,7 @@ fn chunks(rows: &MemoryRows) -> Vec<usize> {
             snapshot: Bytes::copy_from_slice(Uuid::max().as_bytes()),
             number: u64::MAX,
             data: data.clone(),
-            meta: None,
+            ..SnapshotChunk::default()
         };
         assert!(message.encoded_len() <= FRAME_BYTES_MAX, "{} bytes", message.encoded_len());
         let chunk = Chunk::decode(data).unwrap();

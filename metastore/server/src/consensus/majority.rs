@@ -1,0 +1,81 @@
+//! Refuses changes of the membership after which the responding voters would be no majority.
+//!
+//! Such a change takes effect as soon as it is in the leader's log, can never be committed, and blocks all
+//! later changes. The members are asked for each change: a heartbeat may be from before a crash.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::Consensus;
+use crate::proto::ReportRequest;
+use crate::raft::types::NodeId;
+
+/// How long a member may take to respond, with a new connection.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The backoff after a failed request: the connection may be from before a restart of the member.
+const PROBE_BACKOFF: Duration = Duration::from_millis(100);
+
+pub(super) type Members = BTreeSet<NodeId>;
+
+impl Consensus {
+    /// Fails unless the responding members are a majority of the present voters and of those `after` a change.
+    /// The error names the others, and says what to do.
+    pub(super) async fn check_majority(&self, after: &Members) -> Result<(), String> {
+        let mut configs = self.membership().get_joint_config().clone();
+        configs.push(after.clone());
+        let all = configs.iter().flatten().copied().collect();
+        let is_enough = |responding: &Members| without_majority(&configs, responding).is_none();
+        let responding = self.responding(&all, is_enough).await;
+        let Some(voters) = without_majority(&configs, &responding) else { return Ok(()) };
+        let describe = |id: &NodeId| format!("{id} at {}", self.0.network.address(*id));
+        let silent: Vec<_> = voters.difference(&responding).map(describe).collect();
+        let (count, silent) = (voters.len() - silent.len(), silent.join(", "));
+        let advice = match without_majority(&configs[..configs.len() - 1], &responding) {
+            Some(_) => "start them again; if their directories are lost, restore the metastore",
+            None => {
+                "start them again, or remove them first with `inkfast metastore remove-member ID`"
+            }
+        };
+        Err(format!(
+            "the change needs a majority of {} voters, and only {count} of them responded. No response from \
+             {silent}: {advice}",
+            voters.len()
+        ))
+    }
+
+    /// Asks members, and returns those that respond: in time, or until that `is_enough`.
+    pub(super) async fn responding(
+        &self,
+        members: &Members,
+        is_enough: impl Fn(&Members) -> bool,
+    ) -> Members {
+        let deadline = Instant::now() + PROBE_TIMEOUT;
+        let mut probes: FuturesUnordered<_> = members.iter().map(|id| self.probe(*id)).collect();
+        let mut responding = Members::new();
+        while !is_enough(&responding)
+            && let Ok(Some(id)) = timeout_at(deadline, probes.next()).await
+        {
+            responding.insert(id);
+        }
+        responding
+    }
+
+    /// Waits until a member responds, and returns it.
+    async fn probe(&self, id: NodeId) -> NodeId {
+        let (network, request) = (&self.0.network, ReportRequest::default());
+        while id.0 != self.0.id
+            && network.report(id.0, &network.address(id), &request, PROBE_TIMEOUT).await.is_err()
+        {
+            sleep(PROBE_BACKOFF).await;
+        }
+        id
+    }
+}
+
+/// Returns a set of voters in which the responding members are no majority.
+fn without_majority<'a>(configs: &'a [Members], responding: &Members) -> Option<&'a Members> {
+    configs.iter().find(|voters| voters.intersection(responding).count() * 2 <= voters.len())
+}
