@@ -74,7 +74,9 @@ impl Run {
         self.wait("the end of all servers", STOP_TIMEOUT, |cluster| {
             cluster.shape.servers().all(|server| cluster.has_ended(server))
         });
-        Some(())
+        self.is_sound().then_some(())?;
+        let administered = metastore::administration::run(&mut self.cluster);
+        administered.map_err(|violation| self.oracle.violation(violation)).ok()
     }
 
     /// Checks that bookies complete their copies, and those of a lost bookie if there is another one that

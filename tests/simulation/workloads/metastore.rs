@@ -9,6 +9,7 @@ use inkfast_metastore_testing::history::History;
 use inkfast_wire::Endpoint;
 use uuid::Uuid;
 
+pub(crate) mod administration;
 pub(crate) mod check;
 pub(super) mod leases;
 pub(crate) mod operate;

@@ -1,0 +1,82 @@
+//! Members are stopped, started and removed, and lose their volumes. After each step the metastore must accept
+//! writes, and have one voter at each address.
+
+use std::collections::BTreeSet;
+
+use tokio::time::sleep;
+
+use super::{Admin, Violation};
+use crate::workloads::RETRY_PAUSE;
+use crate::workloads::metastore::{leader_status, operate};
+
+const STEPS: usize = 5;
+
+impl Admin<'_> {
+    pub(super) fn change_members(&mut self) -> Result<(), Violation> {
+        let members = self.cluster.shape.metastores;
+        let mut down = BTreeSet::new();
+        for _ in 0..STEPS {
+            // The step follows the failure at once, while the last heartbeats are recent.
+            let toggled = self.random.usize(..members);
+            if down.remove(&toggled) {
+                self.cluster.start(toggled);
+            } else if down.len() < members / 2 {
+                self.crash(toggled);
+                down.insert(toggled);
+            }
+            let member = self.random.usize(..members);
+            let may_be_lost = down.contains(&member) || down.len() < members / 2;
+            let is_replaced = if may_be_lost && self.random.u8(..3) > 0 {
+                self.cluster.count_operation("member volumes lost");
+                true
+            } else {
+                self.remove(member)?
+            };
+            if is_replaced {
+                down.remove(&member);
+                self.replace(member)?;
+            }
+        }
+        down.into_iter().for_each(|member| self.cluster.start(member));
+        Ok(())
+    }
+
+    /// Requests the removal of a member, whatever the others do. Returns whether it was removed.
+    fn remove(&mut self, member: usize) -> Result<bool, Violation> {
+        let address = self.cluster.address(member);
+        let removed = address.clone();
+        let removal = self.cluster.operate(|store| operate::remove_member(store, removed));
+        self.finish("a removal", removal)?;
+        self.write("after a removal", 1)?;
+        let is_member = self.cluster.operate(|store| operate::has_member(store, address));
+        let is_member = self.finish("a list of members", is_member)?;
+        self.cluster.count_operation(if is_member {
+            "removals refused"
+        } else {
+            "members removed"
+        });
+        Ok(!is_member)
+    }
+
+    /// Starts a member with an empty volume, and waits until it is the only one at its address.
+    fn replace(&mut self, member: usize) -> Result<(), Violation> {
+        self.cluster.replace_member(member);
+        let (address, count) = (self.cluster.address(member), self.cluster.shape.metastores);
+        let replaced = self.cluster.operate(async move |store| {
+            loop {
+                let mut statuses = store.status().await.into_iter();
+                let new = statuses.find(|(at, _)| *at == address).and_then(|(_, it)| it.ok());
+                if let (Some(new), Some(leader)) = (new, leader_status(&store).await)
+                    && leader.members.len() == count
+                    && leader.members.iter().any(|it| it.id == new.id && it.voter)
+                    && new.members == leader.members
+                {
+                    return true;
+                }
+                sleep(RETRY_PAUSE).await;
+            }
+        });
+        self.finish("the replacement of a member by a new one at its address", replaced)?;
+        self.write("after a replacement", 1)
+    }
+}
