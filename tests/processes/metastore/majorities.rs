@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use inkfast_metastore::Transaction;
+use inkfast_metastore::{Error, Transaction};
 
 use crate::harness::{
     Counters, LedgerCreations, LedgerLoad, MetastoreCluster, UNSTRIPED, assert_ledgers_exist,
@@ -114,14 +114,23 @@ fn two_of_five_members_can_be_lost() {
 
 #[test]
 fn a_change_is_audited_although_its_connection_ends_first() {
-    let mut cluster = MetastoreCluster::start(3, 0);
+    let mut cluster = MetastoreCluster::start(2, 0);
     let library = cluster.library();
-    let (leader, followers) = (cluster.leader(), cluster.followers());
-    let store = library.store_of(&[cluster.members[leader].address], Duration::from_secs(2));
-    let put = |key| library.run(store.commit(Transaction::new().put(key, "")));
-    wait_until("the client is connected", || put("first").is_ok());
-    followers.iter().for_each(|&follower| cluster.members[follower].kill());
-    put("unconfirmed").unwrap_err();
-    drop(store);
-    cluster.members[leader].process().wait_for_log("write 'unconfirmed'");
+    // A leader proposes nothing once it has missed its majority for half a second.
+    wait_until("a change is proposed without a majority", || {
+        let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+        let store = library.store_of(&[cluster.members[leader].address], Duration::from_secs(2));
+        let put = |key| library.run(store.commit(Transaction::new().put(key, "")));
+        if put("first").is_err() {
+            return false;
+        }
+        cluster.members[follower].kill();
+        let is_proposed = matches!(put("unconfirmed"), Err(Error::TimedOut { .. }));
+        drop(store);
+        match is_proposed {
+            true => cluster.members[leader].process().wait_for_log("write 'unconfirmed'"),
+            false => cluster.members[follower].restart(),
+        }
+        is_proposed
+    });
 }
