@@ -43,7 +43,7 @@ type Workload = fn(Session) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Each workload, and how many of 100 clients run it: in most runs, and in those that are about the
 /// metastore.
-const ALL: [(Workload, u8, u8); 21] = [
+const ALL: [(Workload, u8, u8); 22] = [
     (|session| Box::pin(write::run(session)), 100, 100),
     (|session| Box::pin(write::run(session)), 50, 0),
     (|session| Box::pin(write::run_many(session)), 25, 0),
@@ -57,6 +57,7 @@ const ALL: [(Workload, u8, u8); 21] = [
     (|session| Box::pin(logs::follow(session)), 30, 10),
     (|session| Box::pin(logs::consume(session)), 30, 10),
     (|session| Box::pin(logs::delete(session)), 20, 10),
+    (|session| Box::pin(logs::stand_by(session)), 60, 60),
     (|session| Box::pin(tail::run(session)), 50, 10),
     (|session| Box::pin(delete::run(session)), 20, 10),
     (|session| Box::pin(flood::run(session)), 20, 10),

@@ -1,5 +1,5 @@
 //! Named logs: clients take them over from each other, write, read, follow, trim and
-//! delete them.
+//! delete them, and stand by for their leaders.
 
 use std::time::Duration;
 
@@ -15,11 +15,13 @@ pub(crate) mod check;
 mod cursors;
 mod delete;
 mod read;
+mod standbys;
 mod write;
 
 pub(super) use cursors::consume;
 pub(super) use delete::delete;
 pub(super) use read::{follow, read};
+pub(super) use standbys::stand_by;
 pub(super) use write::write;
 
 /// Few, so that clients meet.
