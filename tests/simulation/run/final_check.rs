@@ -16,6 +16,8 @@ use crate::faults::{Fault, lost_disk};
 use crate::workloads::old_writers::{self, OldWriter};
 use crate::workloads::{Session, check, flood, logs, metastore, repair_delay, tail};
 
+mod takeover;
+
 /// How long each part of the check may take.
 const PART_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long bookies may take to complete their copies, and those of a lost bookie.
@@ -48,6 +50,7 @@ impl Run {
     pub(super) fn check(&mut self, unlucky_bookie: usize) -> Option<()> {
         self.cluster.set_client_program(Box::new(|_, _| pending().boxed()));
         self.cluster.start(self.cluster.shape.clients().start);
+        self.check_takeover()?;
         let mut writers = self.recover_without_a_bookie(unlucky_bookie, None)?;
         if self.cluster.shape.may_lose_data {
             for loss in [Loss::SinceAnEarlierStart, Loss::SinceItsStart, Loss::All] {

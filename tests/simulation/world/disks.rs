@@ -12,8 +12,19 @@ use inkfast_disk::{Disk, DiskFactory, MemoryDisk, Unsynced};
 use super::uncounted_disk::UncountedDisk;
 
 thread_local! {
-    /// How many times slower than usual the disks of the current machine are.
-    static SLOWNESS: Cell<u32> = const { Cell::new(1) };
+    /// How slow the disks of the current machine are.
+    static SLOWNESS: Cell<Slowness> = Cell::default();
+    /// The reads of the current machine that no delay has included yet.
+    static READS: Cell<u32> = const { Cell::new(0) };
+}
+
+/// How slow the disks of a machine are.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Slowness {
+    /// How many times slower than usual they are, if they are slow.
+    factor: Option<u32>,
+    /// How long each read takes in addition. There is no page cache.
+    read_latency: Duration,
 }
 
 /// The disks of a machine, one for each directory. Clones share them.
@@ -23,8 +34,7 @@ pub(crate) struct MachineDisks(Arc<Mutex<State>>);
 #[derive(Default)]
 struct State {
     by_path: BTreeMap<PathBuf, MemoryDisk>,
-    /// How many times slower than usual they are, if they are slow.
-    slowness: Option<u32>,
+    slowness: Slowness,
 }
 
 impl MachineDisks {
@@ -40,11 +50,16 @@ impl MachineDisks {
 
     /// Makes all disks this many times slower, or as fast as before.
     pub(crate) fn set_slowness(&self, slowness: Option<u32>) {
-        self.state().slowness = slowness;
+        self.state().slowness.factor = slowness;
     }
 
-    pub(super) fn slowness(&self) -> u32 {
-        self.state().slowness.unwrap_or(1)
+    /// Makes each read of all disks take this much longer.
+    pub(crate) fn set_read_latency(&self, latency: Duration) {
+        self.state().slowness.read_latency = latency;
+    }
+
+    pub(super) fn slowness(&self) -> Slowness {
+        self.state().slowness
     }
 
     /// Runs `work` while every call of the disks fails.
@@ -72,13 +87,21 @@ impl DiskFactory for MachineDisks {
     }
 }
 
-pub(super) fn set_slowness(slowness: u32) {
+/// Sets how slow the disks are of the machine that runs next.
+pub(super) fn set_slowness(slowness: Slowness) {
     SLOWNESS.set(slowness);
+    READS.set(0);
+}
+
+/// Notes a read of the current machine. The delay after its blocking work includes it.
+pub(super) fn count_read() {
+    READS.set(READS.get() + 1);
 }
 
 /// Returns how long the next access to a disk of the current machine takes: mostly less than the
 /// smallest step of the clock.
 pub(super) fn next_delay() -> Duration {
+    let Slowness { factor, read_latency } = SLOWNESS.get();
     let delay_ms = fastrand::u64(..8).saturating_sub(5);
-    Duration::from_millis(delay_ms) * SLOWNESS.get()
+    Duration::from_millis(delay_ms) * factor.unwrap_or(1) + read_latency * READS.take()
 }

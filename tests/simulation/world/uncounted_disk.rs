@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use inkfast_disk::{Disk, DiskFile, MemoryDisk, Space};
 
+use super::disks::count_read;
 use super::memory::Owner;
 
 pub(super) struct UncountedDisk(pub(super) MemoryDisk);
@@ -51,10 +52,12 @@ impl Disk for UncountedDisk {
 
 impl DiskFile for UncountedFile {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        count_read();
         self.0.read_at(offset, buffer)
     }
 
     fn read_blocks(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        count_read();
         self.0.read_blocks(offset, buffer)
     }
 
