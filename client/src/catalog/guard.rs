@@ -17,7 +17,8 @@ use uuid::Uuid;
 pub use super::access::blocked;
 use super::access::{AccessRules, Right, Subject};
 use super::{
-    Cookie, LEDGER_IDS, LEDGERS, LOG_NAME_END, LOGS, Registration, cookie_key, log_key, retention,
+    Cookie, LEDGER_IDS, LEDGERS, LOG_NAME_END, LOGS, Registration, cookie_key, ledger_key, log_key,
+    retention,
 };
 use crate::proto::{AnnouncedLeader, DirectoryState, LogRetention, MissingEntries};
 use ledgers::LedgerChanges;
@@ -296,12 +297,37 @@ impl Change<'_> {
             _ => Right::Write,
         };
         self.check_rights(&[right], &Subject::Log(name.to_owned()))?;
+        if let Some(after) = &after
+            && !self.creates_new_segments(before.as_ref(), after)?
+        {
+            return Ok((false, None));
+        }
         let writer = |log: &Option<LogMetadata>| log.as_ref().map(|log| (log.id, log.epoch));
         let is_trim = before.is_some() && writer(&before) == writer(&after);
         let existing = |log: Option<LogMetadata>| log.filter(|log| !log.deleting).map(|log| log.id);
         let is_deleted = existing(before).is_some_and(|id| existing(after) != Some(id));
         let is_allowed = access == Access::Log || (is_trim && !is_deleted);
         Ok((is_allowed, is_deleted.then(|| format!("log {name}"))))
+    }
+
+    /// Returns whether the transaction creates the ledgers that a log gains. Otherwise a log could adopt a
+    /// foreign ledger, and its retention policy would delete that.
+    fn creates_new_segments(
+        &self,
+        before: Option<&LogMetadata>,
+        after: &LogMetadata,
+    ) -> Result<bool, Objection> {
+        let old = before.map_or(&[][..], |log| &log.segments);
+        let ledgers = after.segments.iter().map(|segment| segment.ledger);
+        for new in ledgers.filter(|id| old.binary_search_by_key(id, |it| it.ledger).is_err()) {
+            let key = ledger_key(new);
+            let is_put = |write: &Write| matches!(write, Write::Put { .. }) && write.key() == key;
+            if !self.transaction.writes.iter().any(is_put) || (self.read)(&key)?.is_some() {
+                return Ok(false);
+            }
+        }
+        // Policies and cursors belong to the id of a log, which is that of its first ledger.
+        Ok(before.is_some_and(|log| log.id == after.id) || after.id == after.segments[0].ledger)
     }
 
     /// Fails if a client has none of these rights.

@@ -253,3 +253,15 @@ fn a_log_is_deleted_only_with_the_permission_for_its_whole_name() {
     let leased = Transaction { conditions: keep.conditions, ..leased };
     assert_refused(Role::Client, &leased, &keys, "otherwise than the catalog");
 }
+
+#[test]
+fn a_log_adopts_no_foreign_ledger() {
+    let mut keys = closed("logs/*", Right::Write);
+    let segment = LedgerMetadata { log: Some("logs/new".into()), ..ledger() };
+    let adopted = Transaction::new().create(log_key("logs/new"), log(7));
+    assert_refused(Role::Client, &adopted, &keys, "otherwise than the catalog");
+    let created = with_new_ledger(adopted.clone(), &segment).unwrap();
+    assert_eq!(judge(Role::Client, &created, &keys), Verdict::Allowed);
+    keys.extend(existing(&ledger()));
+    assert_refused(Role::Client, &adopted, &keys, "otherwise than the catalog");
+}
