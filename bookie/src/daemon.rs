@@ -1,5 +1,6 @@
 //! The bookie as a process: starts its parts in order, and stops them.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
@@ -22,17 +23,19 @@ use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use crate::Error;
-use crate::cluster::garbage_collection;
-use crate::cluster::own_copies::OwnCopies;
+use crate::cluster::own_replicas::OwnReplicas;
 use crate::cluster::registration::{DEFAULT_LEASE, Registrar};
 use crate::cluster::repair::Repairs;
-use crate::cluster::{retention, stale_directories, unneeded_copies};
+use crate::cluster::{
+    garbage_collection, replica_checks, retention, stale_directories, unneeded_copies,
+};
 use crate::directories::identity::BookieIdentity;
 use crate::directories::ownership::ClaimedDirectories;
 use crate::directories::{LedgerDirectories, OpenedDirectories};
 use crate::memory_budget::{DEFAULT_BYTES, MIN_BYTES};
 use crate::service::BookieService;
 use crate::service::access::LedgerAccess;
+use crate::service::writers::Writers;
 use crate::store::NewLedgerId;
 use crate::store::maintenance::{compaction, scrub};
 
@@ -190,14 +193,17 @@ impl Bookie {
         let endpoint = listen(&config, &bookie).await?;
         let address = endpoint.local_addr();
         // Before the first stream is served.
-        let states = check_history(&remote, predecessor, process, &directories).await?;
+        let (states, admission) =
+            check_history(&remote, predecessor, process, &directories).await?;
+        let writers = Writers::new(catalog.clone(), admission);
         unneeded_copies::remove(&catalog, bookie.id, &directories).await;
         let mut maintenance =
             start_maintenance(&directories, catalog.clone(), bookie.id, config.scrub_rate);
         let client = repair_client(&metastore, &catalog, &config.identity);
-        maintenance.extend(start_repairs(&directories, client, &catalog, bookie.id, process));
+        maintenance.extend(start_repairs(&directories, client, &writers, bookie.id, process));
         let (access, max_clients) = (catalog.clone(), options.max_clients);
-        let service = serve_clients(endpoint.clone(), directories.clone(), access, max_clients);
+        let service =
+            serve_clients(endpoint.clone(), directories.clone(), writers, access, max_clients);
         let service = Task::new("service", tokio::spawn(service));
         let registrar = Registrar {
             metastore: remote,
@@ -292,12 +298,14 @@ impl Bookie {
 async fn serve_clients(
     endpoint: Endpoint,
     directories: LedgerDirectories,
+    writers: Writers,
     catalog: Catalog,
     max_clients: usize,
 ) {
     let (access, follow) = LedgerAccess::load(catalog).await;
+    let service = BookieService::new(directories, access).with_writers(writers);
     tokio::select! {
-        () = serve_with(endpoint, BookieService::new(directories, access), max_clients) => {}
+        () = serve_with(endpoint, service, max_clients) => {}
         () = follow => {}
     }
 }
@@ -421,30 +429,31 @@ fn repair_client(metastore: &Endpoint, catalog: &Catalog, identity: &Identity) -
     )
 }
 
-/// Starts the repair of this bookie's copies, that of the ledgers of lost bookies, and the retention of logs.
+/// Starts the repair of this bookie's replicas, that of the ledgers of lost bookies, and the retention of logs.
 fn start_repairs(
     directories: &LedgerDirectories,
     client: Client,
-    catalog: &Catalog,
+    writers: &Writers,
     bookie: BookieId,
     process: Uuid,
 ) -> [Task; 4] {
-    let repairer = client.repairer();
-    let own_copies = OwnCopies {
-        catalog: catalog.clone(),
+    let (repairer, catalog) = (client.repairer(), client.catalog().clone());
+    let replicas = OwnReplicas {
+        client: client.clone(),
         repairer: repairer.clone(),
         bookie,
         process,
         directories: directories.clone(),
-        awaiting_end: watch::Sender::default(),
+        writers: writers.clone(),
     };
-    let awaiting_end = own_copies.awaiting_end.subscribe();
+    let (awaiting, awaiting_end) = watch::channel(BTreeSet::new());
+    let checks = replica_checks::run(replicas.clone(), awaiting);
     let retention = retention::run(client.clone(), bookie);
-    let (catalog, directories) = (catalog.clone(), directories.clone());
+    let directories = directories.clone();
     let repairs = Repairs { client, repairer, catalog, bookie, directories, awaiting_end };
     [
-        Task::new("completion of copies", tokio::spawn(own_copies.clone().complete_missing())),
-        Task::new("replacement of damaged copies", tokio::spawn(own_copies.replace_damaged())),
+        Task::new("checks of replicas", tokio::spawn(checks)),
+        Task::new("replacement of corrupt entries", tokio::spawn(replicas.replace_corrupt())),
         Task::new("repairs", tokio::spawn(repairs.run())),
         Task::new("retention of logs", tokio::spawn(retention)),
     ]

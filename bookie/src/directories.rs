@@ -25,7 +25,8 @@ use crate::store::maintenance::compaction::FreeSpace;
 use crate::store::{NewLedgerId, Store};
 
 use assignment::{Assignment, Assignments, choose, find_ledger};
-use health::{BY_OPERATOR, HealthMonitor, why_read_only};
+pub(crate) use health::BY_OPERATOR;
+use health::{HealthMonitor, why_read_only};
 use open_directory::OpenDirectory;
 use ownership::Directory;
 
@@ -220,6 +221,11 @@ impl LedgerDirectories {
     /// Sets whether writers are refused because an operator wants that.
     pub(crate) fn set_read_only(&self, read_only: bool) {
         self.0.by_operator.send_if_modified(|sent| mem::replace(sent, read_only) != read_only);
+    }
+
+    /// Watches whether writers are refused because an operator wants that.
+    pub(crate) fn read_only_by_operator(&self) -> watch::Receiver<bool> {
+        self.0.by_operator.subscribe()
     }
 
     /// Returns why the bookie takes no new ledgers; none if it takes them.

@@ -28,7 +28,7 @@ mod report;
 #[cfg(test)]
 mod tests;
 
-pub use listing::{ListedRecord, RecordContent, dump, records};
+pub use listing::{ListedRecord, RecordContent, dump, entries_on, records};
 use offline_directory::{INDEX_CACHE_BYTES, OfflineDirectory};
 pub use report::{IndexReport, Problem, Report, SegmentReport};
 

@@ -72,9 +72,12 @@
 //! The bookies repair ledgers without a coordinator:
 //! * A bookie that has been away for too long is *lost*, and its ledgers are divided among the others. Each
 //!   copies the entries to new bookies, and then names these in the metadata.
-//! * Each bookie compares its entries with the metadata, and gets the missing ones.
-//! * A directory that is older than the metastore knows was rolled back. It is in *limbo*: the bookie
-//!   refuses the writers of all ledgers that existed then, and calls no entry of them absent.
+//! * Each bookie compares its replicas with the metadata, fetches missing entries, and records the result:
+//!   `cluster/replica_checks` decides when, and `cluster/own_replicas` does it.
+//! * A directory that is older than the metastore knows was rolled back. It is in *limbo* until it is refilled: the
+//!   bookie calls no entry absent of the ledgers that existed then.
+//! * Fences are not refilled. After each start, `service/writers` checks in the metastore that an earlier ledger is
+//!   open before it admits the writer.
 //!
 //! # Promises
 //! * Entries that were acknowledged are on disk, and survive a power loss.

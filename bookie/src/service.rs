@@ -16,6 +16,7 @@ use crate::directories::{LedgerDirectories, LedgerStore};
 
 use access::LedgerAccess;
 use connected::Connected;
+use writers::Writers;
 
 pub(crate) mod access;
 mod append;
@@ -24,7 +25,9 @@ mod holdings;
 mod load;
 mod outcomes;
 mod read;
+mod replicas;
 mod tail;
+pub(crate) mod writers;
 
 /// The most bytes of entries that were read for one connection and are not sent yet. Each
 /// connection has a budget of its own, so that a slow client delays only itself.
@@ -37,8 +40,7 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone)]
 pub(crate) struct BookieService {
     directories: LedgerDirectories,
-    /// The ledgers whose writers are connected. Repairs leave their last entries alone.
-    writers: Connected<LedgerId>,
+    writers: Writers,
     /// The names of the connected clients.
     clients: Connected<String>,
     access: LedgerAccess,
@@ -60,6 +62,7 @@ impl Service for BookieService {
                 kind::FENCE => bookie.serve_fence(&frame, stream).await,
                 kind::OPEN_TAIL => bookie.serve_tail(&frame, stream).await,
                 kind::LIST_HOLDINGS => bookie.serve_holdings(&frame, stream).await,
+                kind::CHECK_REPLICAS => bookie.serve_replicas(&frame, stream).await,
                 kind::GET_LOAD => bookie.serve_load(stream).await,
                 other => {
                     let refusal =
@@ -93,6 +96,11 @@ impl BookieService {
         Self { directories, writers, clients, access, unsent }
     }
 
+    /// Sets the writers, which the bookie's repairs also look at.
+    pub(crate) fn with_writers(self, writers: Writers) -> Self {
+        Self { writers, ..self }
+    }
+
     async fn serve_fence(&self, request: &Frame, mut stream: Stream) -> Served {
         match self.fence(request).await {
             Ok(status) => {
@@ -111,7 +119,7 @@ impl BookieService {
         let status = store.status(ledger).await?;
         tracing::debug!(%ledger, fenced = status.fenced, "ledger status read");
         let last_add_confirmed = status.last_add_confirmed.map(EntryId::get);
-        let has_writer = self.writers.contains(&ledger);
+        let has_writer = self.writers.is_connected(ledger);
         Ok(FenceStatus {
             last_add_confirmed,
             fenced: status.fenced,

@@ -24,6 +24,7 @@ use crate::memory_budget::MemoryBudget;
 use crate::metrics::DirectoryMetrics;
 
 use commands::{Command, REOPENING, StatusSender};
+use inventory::Prefixes;
 use maintenance::scrub::DamagedSegments;
 use supervisor::Supervisor;
 
@@ -31,6 +32,7 @@ use supervisor::Supervisor;
 pub(crate) use commands::Written;
 pub(crate) use commands::{AddRequest, Outcome, Outcomes, Presence};
 pub(crate) use holdings::HOLDINGS_MAX;
+pub(crate) use inventory::STEP_ENTRIES;
 pub(crate) use ledgers::LedgerStatus;
 pub(crate) use progress::Progress;
 pub(crate) use read::LocatedEntry;
@@ -38,6 +40,7 @@ pub(crate) use read::LocatedEntry;
 mod commands;
 mod gate_actions;
 mod holdings;
+mod inventory;
 mod ledgers;
 mod locations;
 pub(crate) mod maintenance;
@@ -84,6 +87,7 @@ pub(crate) struct Store {
     durable_batch: Arc<AtomicU64>,
     /// The damage that the scrub has found.
     damage: Arc<DamagedSegments>,
+    prefixes: Arc<Prefixes>,
     metrics: DirectoryMetrics,
 }
 
@@ -165,6 +169,7 @@ impl Store {
             durable_batch,
             queries: Arc::new(Semaphore::new(QUERIES_MAX)),
             damage: Arc::default(),
+            prefixes: Arc::default(),
             metrics,
         };
         Ok((store, report, task))
@@ -244,8 +249,8 @@ impl Store {
         self.ask(|reply| Command::Follow { ledger, reply }).await?
     }
 
-    /// Notes that the store may lack records of all ledgers below this id: their writers are refused
-    /// as fenced, and entries that are not found are unknown.
+    /// Notes that the store may lack records of all ledgers below this id: entries that are not found
+    /// are unknown.
     pub(crate) fn enter_limbo(&self, complete_from: LedgerId) {
         self.limbo_below.store(complete_from.get(), Ordering::Relaxed);
     }
@@ -253,6 +258,16 @@ impl Store {
     /// Notes that the store has all records again.
     pub(crate) fn leave_limbo(&self) {
         self.limbo_below.store(0, Ordering::Relaxed);
+    }
+
+    /// Returns the first ledger that cannot have lost records; none if the store is not in limbo.
+    pub(crate) fn limbo_end(&self) -> Option<LedgerId> {
+        LedgerId::new(self.limbo_below.load(Ordering::Relaxed)).filter(|end| end.get() > 0)
+    }
+
+    /// Returns whether the store may have lost records of a ledger.
+    pub(crate) fn is_in_limbo(&self, ledger: LedgerId) -> bool {
+        Some(ledger) < self.limbo_end()
     }
 
     /// Returns the sequence number of the last batch of the journal that is on disk.

@@ -319,17 +319,31 @@ impl Catalog {
 
     /// Returns all keys with a prefix, and the revision to watch them from. Use it only where they are few.
     async fn all_under(&self, prefix: &str) -> Result<(Vec<KeyValue>, Version), Error> {
-        let mut found = Vec::new();
+        let mut all = Vec::new();
+        let mut push = |found: &KeyValue| {
+            all.push(found.clone());
+            Ok(())
+        };
+        let revision = self.for_each_under(prefix, &mut push).await?;
+        Ok((all, revision))
+    }
+
+    /// Visits all keys with a prefix, a page at a time. Returns the revision to watch them from.
+    async fn for_each_under(
+        &self,
+        prefix: &str,
+        visit: &mut (dyn FnMut(&KeyValue) -> Result<(), Error> + Send),
+    ) -> Result<Version, Error> {
         let mut revision = None;
         let mut scan = Scan::new(prefix);
         loop {
             let page = self.store.scan(scan.clone()).await?;
             let revision = *revision.get_or_insert(page.revision);
-            found.extend(page.entries);
+            page.entries.iter().try_for_each(&mut *visit)?;
             if !page.more {
-                return Ok((found, revision));
+                return Ok(revision);
             }
-            scan.after = found.last().map(|found| found.key.clone());
+            scan.after = page.entries.last().map(|found| found.key.clone());
         }
     }
 }

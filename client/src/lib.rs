@@ -164,6 +164,7 @@ pub type State = LedgerState;
 #[doc(hidden)]
 pub type Lost = UnreadableEntry;
 
+mod audit;
 #[cfg(feature = "blocking")]
 pub mod blocking;
 mod bookies;

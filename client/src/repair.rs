@@ -103,7 +103,7 @@ impl Repairer {
     }
 
     /// Copies entries to a bookie that has a place in their ensemble and lacks them. The range must be
-    /// within one fragment, whose end is fixed.
+    /// within one fragment. Unconfirmed entries may be among them: such a copy is like a late add of the writer.
     pub async fn restore(
         &self,
         known: &VersionedLedger,
@@ -121,6 +121,10 @@ impl Repairer {
     /// because a bookie that runs does not answer, or is of an earlier release and does not say.
     pub async fn may_have_writer(&self, ledger: LedgerId) -> Result<bool, Error> {
         let metadata = self.catalog.ledger(ledger).await?.value;
+        if metadata.state != LedgerState::Open {
+            // An idle writer stays connected after it was fenced.
+            return Ok(false);
+        }
         let connections = self.bookies.connections();
         let ensemble = metadata.last_fragment().ensemble.iter();
         let running =
@@ -204,7 +208,7 @@ impl Repairer {
             LedgerReader::new(connections, self.catalog.clone(), known.clone()).without_patience();
         // They lack the entries, at least at present.
         let reader = reader.asking_last(replacements.values().copied().collect());
-        // A fragment has an end only once all of its entries are confirmed.
+        // Otherwise the reader would stop at the last add confirmed that the bookies know.
         reader.note_confirmed(Some(last));
         let mut entries = pin!(reader.read(range));
         let mut copies = Copies::new(&self.bookies, &known.value, replacements);

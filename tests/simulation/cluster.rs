@@ -3,28 +3,31 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::mem;
-use std::ops::Range;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use fastrand::Rng;
 use futures::FutureExt;
-use inkfast::Budgets;
+use inkfast::{BookieId, Budgets};
 use inkfast_bookie::MinFree;
 use inkfast_disk::MemoryDisk;
 use inkfast_metastore_server::LogLimits;
 use inkfast_wire::{CertificateAuthority, Identity, Role};
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::world::{LinkFaults, Machine, World, elapsed};
 
 mod moved_bookie;
 mod operator;
 mod servers;
+mod shape;
 
+pub(crate) use operator::Shell;
+pub(crate) use shape::Shape;
+
+use operator::Command;
 use servers::{run_bookie, run_metastore};
 
 const PORT: u16 = 7000;
@@ -62,6 +65,8 @@ pub(crate) struct Cluster {
     nodes: Vec<Node>,
     client_program: ClientProgram,
     failures: Vec<Failure>,
+    /// What the operator wants to do on the machines, once it has a shell.
+    commands: Option<mpsc::Receiver<Command>>,
     /// What the operator has done, by kind.
     pub(crate) operations: BTreeMap<&'static str, u64>,
 }
@@ -71,67 +76,6 @@ pub(crate) struct Cluster {
 pub(crate) struct Failure {
     pub(crate) server: usize,
     pub(crate) why: String,
-}
-
-/// How many machines of each kind there are. They are numbered in this order. The last machine is an
-/// operator's, where nothing goes wrong.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Shape {
-    pub(crate) metastores: usize,
-    pub(crate) bookies: usize,
-    pub(crate) clients: usize,
-    /// How many data directories each bookie has, every one on a disk of its own.
-    pub(crate) bookie_dirs: usize,
-    /// Whether clients mostly use the metastore, and write few ledgers.
-    pub(crate) is_about_metastore: bool,
-    /// Whether a bookie may lose what it has on disk, so that each entry needs two copies.
-    pub(crate) may_lose_data: bool,
-}
-
-impl Shape {
-    pub(crate) fn random(random: &mut Rng) -> Self {
-        let is_about_metastore = random.u8(..4) == 0;
-        Self {
-            metastores: [1, 3, 3, 3, 5][random.usize(..5)],
-            // Few in these runs, so that most faults hit the metastore.
-            bookies: if is_about_metastore { 3 } else { random.usize(3..=6) },
-            clients: random.usize(1..=4),
-            bookie_dirs: random.usize(1..=3),
-            is_about_metastore,
-            may_lose_data: false,
-        }
-    }
-
-    pub(crate) fn bookies(&self) -> Range<usize> {
-        self.metastores..self.metastores + self.bookies
-    }
-
-    pub(crate) fn servers(&self) -> Range<usize> {
-        0..self.metastores + self.bookies
-    }
-
-    pub(crate) fn clients(&self) -> Range<usize> {
-        self.servers().end..self.servers().end + self.clients
-    }
-
-    pub(crate) fn all(&self) -> Range<usize> {
-        0..self.clients().end
-    }
-
-    /// Returns the machine to which a bookie may be moved, after the operator's.
-    pub(crate) fn spare(&self) -> usize {
-        self.all().end + 1
-    }
-
-    /// Returns the numbers of a server's data directories.
-    pub(crate) fn dirs(&self, server: usize) -> Range<usize> {
-        0..if server < self.metastores { 1 } else { self.bookie_dirs }
-    }
-
-    /// Returns the only bookie whose disks may lose what was synced: of two copies, one is left.
-    pub(crate) fn unlucky_bookie(&self) -> usize {
-        self.bookies().start
-    }
 }
 
 /// The process that a machine is for.
@@ -149,6 +93,10 @@ struct Node {
     is_wanted: bool,
     /// The process is not started before this time.
     start_at: Duration,
+    /// Whether the operator keeps the process stopped, whatever else would start it.
+    is_masked: bool,
+    /// The bookie that the process replaces with empty disks, until it has served.
+    rejoin_empty: Option<BookieId>,
 }
 
 /// The certificates' files, removed when the identities are loaded.
@@ -166,6 +114,7 @@ impl Cluster {
             nodes: Vec::new(),
             client_program,
             failures: Vec::new(),
+            commands: None,
             operations: BTreeMap::new(),
         };
         let authority = Authority::new();
@@ -198,9 +147,11 @@ impl Cluster {
 
     /// Runs everything for one tick of the clock.
     fn step(&mut self) {
+        self.run_commands();
         for index in 0..self.nodes.len() {
             let node = &self.nodes[index];
             if node.is_wanted
+                && !node.is_masked
                 && node.start_at <= elapsed()
                 && !self.world.machines[index].is_running()
             {
@@ -281,6 +232,9 @@ impl Cluster {
                 self.world.machines[index].start(run_metastore(config, stopped));
             }
             Role::Bookie => {
+                if self.is_serving(index) {
+                    self.nodes[index].rejoin_empty = None;
+                }
                 let is_serving = Arc::<AtomicBool>::default();
                 self.nodes[index].is_serving = is_serving.clone();
                 // The address may change with a start. But by the address alone, clients notice that a new
@@ -345,6 +299,8 @@ impl Cluster {
             is_serving: Arc::default(),
             is_wanted: true,
             start_at: elapsed(),
+            is_masked: false,
+            rejoin_empty: None,
         });
         self.world.add_machine(machine);
     }
@@ -367,7 +323,7 @@ impl Cluster {
 
     pub(crate) fn configs(&self, index: usize) -> Configs {
         let client = self.client_config(index);
-        let identity = self.nodes[self.shape.all().end].identity.clone();
+        let identity = self.nodes[self.shape.operator()].identity.clone();
         Configs { admin: inkfast::Config { identity, ..client.clone() }, client }
     }
 
@@ -394,7 +350,7 @@ impl Cluster {
             min_free: Some(MinFree::Percent(10)),
             memory_bytes: Some(BOOKIE_MEMORY_BYTES as u64),
             scrub_rate: None,
-            rejoin_empty: None,
+            rejoin_empty: self.nodes[index].rejoin_empty,
             listen: self.address(index),
             advertise: Vec::new(),
             metastore: self.metastore_addresses(),

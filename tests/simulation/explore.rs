@@ -20,20 +20,34 @@ const ALL_EVENTS_SEEDS: usize = 64;
 const RANDOM_SEEDS_END: u64 = 1_000_000_000;
 
 /// What must happen in a long run besides each kind of fault, because it would show little without it.
-const EXPECTED_EVENTS: [&str; 13] = [
+const EXPECTED_EVENTS: [&str; 27] = [
+    "bookies decommissioned",
+    "clients blocked",
+    "disks replaced",
+    "diverged members stopped",
+    "drains stopped",
     "entries read",
     "entries tailed",
     "failed calls",
     "floods",
+    "healthy reports checked",
+    "idle writers continued",
+    "idle writers stayed fenced",
+    "leaders followed",
     "leaders transferred",
     "leases expired",
     "ledgers deleted",
+    "member volumes lost",
     "members replaced",
     "metastore calls without an answer",
     "metastore conflicts",
     "pages read at single members",
+    "removals refused",
+    "requests denied",
+    "servers restarted in turn",
     "stale pages read",
     "tails ended",
+    "takeovers by standbys",
 ];
 
 /// The seeds of an exploration that are left, and what the others have shown.

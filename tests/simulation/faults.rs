@@ -133,6 +133,11 @@ pub(crate) fn plan(random: &mut Rng, shape: &Shape, duration: Duration) -> Vec<P
 }
 
 impl PlannedFault {
+    /// Returns whether the fault leaves each disk with its bookie and its contents.
+    pub(crate) fn keeps_disks(&self) -> bool {
+        self.kind != SWAPPED_DISKS && !self.fault.loses_data()
+    }
+
     fn new(number: usize, mut random: Rng, shape: &Shape, duration: Duration) -> Self {
         let each = |(kind, weight, new)| std::iter::repeat_n((kind, new), weight);
         let weighted: Vec<(&str, NewFault)> = KINDS.into_iter().flat_map(each).collect();

@@ -1,5 +1,5 @@
 //! The promises, one a file. Each looks at what a client is told, and at what clients were told
-//! before.
+//! before. [`healthy_means_replicated`] compares what the operator is told with the disks.
 
 use inkfast::LedgerId;
 
@@ -9,6 +9,7 @@ mod confirmations_are_in_order;
 mod confirmed_entries_are_kept;
 mod deleted_stays_deleted;
 mod errors_are_true;
+pub(crate) mod healthy_means_replicated;
 mod one_end;
 mod readers_agree;
 

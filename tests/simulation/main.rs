@@ -7,6 +7,7 @@
 //! | `cluster` | the processes of Inkfast on these machines |
 //! | `workloads` | what clients do, one a file |
 //! | `faults` | what goes wrong, one a file |
+//! | `operator` | what the manuals tell operators to do, one procedure a file |
 //! | `oracle`, `invariants` | what clients were told, and the promises that this must not break, one a file |
 //! | `run`, `explore` | one seed, and many |
 //! | `scenario`, `bookkeeper` | what a test does step by step: bugs that Apache BookKeeper had |
@@ -21,6 +22,7 @@ mod cluster;
 mod explore;
 mod faults;
 mod invariants;
+mod operator;
 mod oracle;
 mod process;
 mod regressions;

@@ -12,6 +12,7 @@ use inkfast_metastore::RemoteMetastore;
 
 use crate::cluster::{Cluster, Failure, Shape};
 use crate::faults::{self, PlannedFault};
+use crate::operator::{self, Plan};
 use crate::oracle::Oracle;
 use crate::workloads::{self, metastore::operate};
 use crate::world::{Machine, elapsed};
@@ -20,6 +21,10 @@ mod final_check;
 
 /// How long things go wrong.
 const FAULTS_DURATION: Duration = Duration::from_secs(60);
+/// The most faults while the operator maintains the cluster. With more, the status would never let it begin.
+const MAINTENANCE_FAULTS_MAX: usize = 8;
+/// How long after the last fault the operator may take to finish its procedure.
+const OPERATOR_TIMEOUT: Duration = Duration::from_secs(180);
 /// How long after the last fault every client has to be told of new confirmations.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the metastore may take to change its members or its leader, or to refuse.
@@ -55,12 +60,25 @@ impl Display for Report {
 pub(crate) fn run(seed: u64, only: Option<&[usize]>) -> Report {
     let mut random = Rng::with_seed(seed);
     let mut shape = Shape::random(&mut random);
+    shape.is_maintained = !shape.is_about_metastore && random.clone().fork().bool();
+    if shape.is_maintained {
+        // With few faults they get much done, which takes time to simulate and to check.
+        shape.clients = shape.clients.div_ceil(2);
+    }
     let mut faults = faults::plan(&mut random, &shape, FAULTS_DURATION);
     // At least half of the runs lose nothing, so that single copies have to stay readable.
     let is_lossless = random.bool();
     faults.retain(|fault| !is_lossless || !fault.fault.loses_data());
-    shape.may_lose_data = faults.iter().any(|fault| fault.fault.loses_data());
+    if shape.is_maintained {
+        // The operator is the only one who takes disks away then.
+        faults.retain(PlannedFault::keeps_disks);
+        faults.truncate(MAINTENANCE_FAULTS_MAX);
+    }
+    let loses_data = faults.iter().any(|fault| fault.fault.loses_data());
+    let plan = Plan::random(random.fork(), &shape, FAULTS_DURATION, loses_data);
+    shape.may_lose_data = loses_data || plan.replaces_disks();
     let any_bookie = random.usize(shape.bookies());
+    println!("{shape:?}\n{plan:?}");
     faults.retain(|fault| only.is_none_or(|only| only.contains(&fault.number)));
     faults.iter().for_each(|fault| println!("fault {fault}"));
     let oracle = Oracle::default();
@@ -71,11 +89,13 @@ pub(crate) fn run(seed: u64, only: Option<&[usize]>) -> Report {
     });
     let cluster = Cluster::new(seed, shape, program);
     crate::trace::start();
-    let may_fail = faults.iter().flat_map(|fault| fault.fault.servers_that_may_end()).collect();
+    let may_fail = faults.iter().flat_map(|fault| fault.fault.servers_that_may_end());
+    // A bookie with empty disks exits until the lease of its killed process has expired.
+    let may_fail = may_fail.chain(shape.bookies().filter(|_| plan.replaces_disks())).collect();
     let mut run = Run { cluster, oracle, may_fail };
     // There are two copies. If one of them may be lost already, it is the one to be lost.
     let lost_bookie = if shape.may_lose_data { shape.unlucky_bookie() } else { any_bookie };
-    run.stages(&mut faults, lost_bookie);
+    run.stages(&mut faults, plan, lost_bookie);
     run.oracle.add("simulated seconds", usize::try_from(elapsed().as_secs()).unwrap());
     Report {
         counts: run.oracle.counts().into_iter().chain(run.cluster.operations).collect(),
@@ -93,13 +113,17 @@ struct Run {
 
 impl Run {
     /// Goes through all stages of a run, until a promise is broken.
-    fn stages(&mut self, faults: &mut [PlannedFault], unlucky_bookie: usize) {
+    fn stages(&mut self, faults: &mut [PlannedFault], plan: Plan, unlucky_bookie: usize) {
+        let operator = operator::start(&mut self.cluster, &self.oracle, plan);
         self.break_things(faults);
         // Otherwise writers stop for good once the disks are full of ledgers that none deletes.
         self.cluster.disks().for_each(|disk| disk.set_capacity_bytes(None));
-        let repaired_at = elapsed();
         let clients = self.cluster.shape.clients();
         clients.clone().for_each(|client| self.cluster.start(client));
+        if self.cluster.shape.is_maintained {
+            self.wait("the operator's procedure", OPERATOR_TIMEOUT, |_| operator.is_finished());
+        }
+        let repaired_at = elapsed();
         let oracle = self.oracle.clone();
         // Without a spare bookie, a writer that is refused waits until its appends fail.
         let is_fenced = faults.iter().any(|fault| fault.fault.fences_writers());
@@ -110,6 +134,10 @@ impl Run {
                     && oracle.has_answered_appends(client, repaired_at)
             })
         });
+        self.wait("the operator's last status", OPERATOR_TIMEOUT, |_| operator.is_finished());
+        if let Some(Err(error)) = operator.now_or_never() {
+            self.oracle.violation(format!("the operator has failed: {error}"));
+        }
         let changed_at = elapsed();
         self.change_leaders();
         self.replace_member();

@@ -55,6 +55,7 @@ impl Scenario {
             bookie_dirs: 1,
             is_about_metastore: false,
             may_lose_data: true,
+            is_maintained: false,
         };
         let idle = Box::new(|_, _| pending().boxed());
         let mut scenario = Self {

@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use inkfast::{Client, EntryId, Error, LedgerId, Replication};
+use inkfast::{Client, EntryId, Error, LedgerId, LedgerState, Replication};
 use inkfast_metastore::RemoteMetastore;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -15,6 +15,7 @@ use crate::oracle::{Event, Oracle};
 pub(crate) mod check;
 mod delete;
 pub(crate) mod flood;
+pub(crate) mod idle_writers;
 pub(crate) mod logs;
 pub(crate) mod metastore;
 pub(crate) mod old_writers;
@@ -69,7 +70,7 @@ const ALL: [(Workload, u8, u8); 22] = [
 ];
 
 /// The pause of a client between two calls that fail.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A client's connection to the cluster, and what it was told. Clones share it.
 #[derive(Clone)]
@@ -119,15 +120,15 @@ pub(crate) async fn connect(
 
 impl Session {
     /// Returns a client of the metastore itself, which may write all keys.
-    fn metastore(&self) -> RemoteMetastore {
+    pub(crate) fn metastore(&self) -> RemoteMetastore {
         metastore::connect(&self.configs.admin, self.configs.admin.metastore.clone())
     }
 
     /// Returns a replication for which there are enough bookies.
     fn any_replication(&self) -> Replication {
-        let Shape { bookies, may_lose_data, .. } = self.shape;
         let possible = REPLICATIONS.into_iter().filter(|(ensemble, write_quorum, _)| {
-            *ensemble <= bookies && (*write_quorum > 1 || !may_lose_data)
+            *ensemble <= self.shape.ensemble_max()
+                && (*write_quorum > 1 || !self.shape.may_lose_data)
         });
         let chosen = fastrand::choice(possible.collect::<Vec<_>>());
         let (ensemble, write_quorum, ack_quorum) = chosen.expect("there are three bookies");
@@ -141,8 +142,25 @@ impl Session {
 
     /// Notes a failed call on a ledger, and waits a little.
     async fn failed(&self, ledger: LedgerId, error: &Error) {
+        if self.shape.is_maintained
+            && matches!(error, Error::Fenced(_))
+            && !self.is_open(ledger).await
+        {
+            // Bookies recover a ledger that holds up a refill or a drain if its writer cannot reach them.
+            self.oracle.tell(ledger, &Event::RecoveryRequested);
+        }
         self.oracle.tell(ledger, &Event::Failed(error));
         sleep(RETRY_PAUSE).await;
+    }
+
+    /// Returns whether a ledger exists and is open, once the metastore responds.
+    async fn is_open(&self, ledger: LedgerId) -> bool {
+        loop {
+            match self.client.ledger_metadata(ledger).await {
+                Err(error) if error.is_metastore_unavailable() => sleep(RETRY_PAUSE).await,
+                found => return found.is_ok_and(|metadata| metadata.state == LedgerState::Open),
+            }
+        }
     }
 
     /// Now and then lets a slow reader wait, so that what it reads has to wait for it.

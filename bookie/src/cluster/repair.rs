@@ -42,7 +42,7 @@ pub(crate) struct Repairs {
     pub(crate) catalog: Catalog,
     pub(crate) bookie: BookieId,
     pub(crate) directories: LedgerDirectories,
-    /// The ledgers that [`OwnCopies`](super::own_copies::OwnCopies) cannot complete before they are closed.
+    /// The ledgers whose [replicas here](super::own_replicas) cannot be refilled without their writer or a close.
     pub(crate) awaiting_end: watch::Receiver<BTreeSet<LedgerId>>,
 }
 

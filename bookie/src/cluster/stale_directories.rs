@@ -8,9 +8,9 @@
 //!   ends earlier has lost the rest.
 //!
 //! A stale directory is in *limbo*: it may lack records of every ledger that exists. Entries that it
-//! has are served, and all others are unknown, never absent. Its ledgers are fenced. The metastore
-//! keeps the first ledger id for which this does not hold, and a mark for each of the bookie's copies
-//! below it. The limbo ends when the bookie has completed them all.
+//! has are served, and all others are unknown, never absent. The metastore keeps the first ledger id for which
+//! this does not hold, and a mark for each of the bookie's replicas below it. The limbo ends when the bookie has
+//! completed them all. Lost fences are the concern of the [admission](inkfast_protocol::admission).
 
 use std::path::Path;
 use std::time::Duration;

@@ -8,6 +8,7 @@ use inkfast::catalog::directories::DirectoryState;
 use inkfast::catalog::{Catalog, Cookie};
 use inkfast_metastore::{Metastore, RemoteMetastore, Version};
 use inkfast_protocol::BookieId;
+use inkfast_protocol::admission::Admission;
 use inkfast_wire::Endpoint;
 use uuid::Uuid;
 
@@ -154,13 +155,14 @@ async fn wait_until_ended(
 }
 
 /// Determines what the directories may lack because they, or the metastore, are older than the bookie.
-/// Records that this process uses them now, and returns their states. Waits for the metastore.
+/// Records that this process uses them now, and returns their states, and which writers it may accept.
+/// Waits for the metastore.
 pub(super) async fn check_history(
     metastore: &RemoteMetastore,
     mut predecessor: Predecessor,
     process: Uuid,
     directories: &LedgerDirectories,
-) -> Result<Vec<DirectoryState>, Error> {
+) -> Result<(Vec<DirectoryState>, Admission), Error> {
     let catalog = predecessor.catalog.clone();
     while let Err(error) = fence_writers(&catalog, directories).await {
         wait_if_unavailable(metastore, error).await?;
@@ -169,15 +171,32 @@ pub(super) async fn check_history(
         let registration = wait_until_ended(&mut predecessor, metastore).await?;
         let Predecessor { bookie, was_running: is_copy, .. } = predecessor;
         let start = Start { bookie, process, registration, is_copy };
-        match stale_directories::check(&catalog, start, directories).await {
+        match check_start(&catalog, start, directories).await {
             Err(Error::Catalog(error)) => wait_if_unavailable(metastore, error).await?,
             checked => {
-                if let Some(states) = checked? {
-                    return Ok(states);
+                if let Some(history) = checked? {
+                    return Ok(history);
                 }
             }
         }
     }
+}
+
+/// Makes one attempt of [`check_history`]. Returns none if another process has registered in the meantime.
+async fn check_start(
+    catalog: &Catalog,
+    start: Start,
+    directories: &LedgerDirectories,
+) -> Result<Option<(Vec<DirectoryState>, Admission)>, Error> {
+    let is_new = catalog.directories_of(start.bookie).await?.is_empty();
+    let Some(states) = stale_directories::check(catalog, start, directories).await? else {
+        return Ok(None);
+    };
+    let admission = match is_new {
+        true => Admission::default(),
+        false => Admission::after_restart(catalog.next_ledger_id().await?),
+    };
+    Ok(Some((states, admission)))
 }
 
 /// Returns the journal of each directory, and the incarnation that this process has given the directory.

@@ -15,7 +15,7 @@ use super::free_space::{measure, total};
 use super::open_directory::OpenDirectory;
 
 /// The reason that writers get from a bookie that an operator has drained or made read-only.
-pub(super) const BY_OPERATOR: &str = "an operator has made it read-only, or drains it";
+pub(crate) const BY_OPERATOR: &str = "an operator has made it read-only, or drains it";
 /// How often the directories are checked.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 

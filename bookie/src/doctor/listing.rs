@@ -2,11 +2,12 @@
 
 use std::ops::ControlFlow;
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use inkfast_disk::Executor;
+use inkfast_disk::{Disk, Executor};
 use inkfast_protocol::gate::Record;
-use inkfast_protocol::{EntryBatch, EntryId, LedgerId};
+use inkfast_protocol::{BookieId, EntryBatch, EntryId, LedgerId};
 
 use super::offline_directory::OfflineDirectory;
 use crate::Error;
@@ -80,6 +81,23 @@ pub fn records(
             false => ControlFlow::Continue(()),
         }
     })
+}
+
+/// Visits the entries in the journal on a disk, such as a simulated one, and returns their bookie. Blocks.
+#[doc(hidden)]
+pub fn entries_on(
+    disk: Arc<dyn Disk>,
+    visit: &mut dyn FnMut(LedgerId, EntryId),
+) -> Result<BookieId, Error> {
+    let dir = Path::new("disk");
+    let directory = OfflineDirectory::new(disk, dir)?;
+    scan(&directory, dir, None, &mut |number, item| {
+        if let RecordContent::Entry(ledger, entry) = ListedRecord::new(number, &item).content {
+            visit(ledger, entry);
+        }
+        ControlFlow::Continue(())
+    })?;
+    Ok(directory.label.bookie.id)
 }
 
 /// Returns the payload of an entry, also if its ledger was deleted; none if the directory has no

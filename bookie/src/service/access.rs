@@ -9,17 +9,16 @@ use inkfast::Error as CatalogError;
 use inkfast::catalog::Catalog;
 use inkfast::catalog::access::{AccessRules, Right, Subject};
 use inkfast::catalog::guard::blocked;
+use inkfast::catalog::subscription::Subscription;
 use inkfast_protocol::{LedgerId, Refusal};
 use inkfast_wire::{PeerName, Role};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::bad_request;
 
 /// How long a client waits for the metastore at its first request for a ledger.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
-/// The pause after a watch has failed.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The number of ledgers that are remembered with what they belong to.
 const SUBJECTS_MAX: usize = 100_000;
 
@@ -44,21 +43,13 @@ struct Rules {
 impl LedgerAccess {
     /// Reads what clients may do, once the metastore answers. Returns it with a task that follows the changes.
     pub(crate) async fn load(catalog: Catalog) -> (Self, impl Future<Output = ()> + Send) {
-        let current = loop {
-            match catalog.access_rules().await {
-                Ok(rules) => break watch::Sender::new(rules),
-                Err(error) => tracing::warn!(%error, "access rules not read, retrying"),
-            }
-            sleep(RETRY_PAUSE).await;
-        };
+        let mut subscription = catalog.subscribe_to_access();
+        let current = watch::Sender::new(next_rules(&mut subscription).await);
         let rules = Arc::new(Rules { catalog, current, subjects: Mutex::default() });
         let access = Self { rules: Some(Arc::clone(&rules)), client: None };
         (access, async move {
             loop {
-                if let Err(error) = rules.follow().await {
-                    tracing::debug!(%error, "watch on access rules failed, retrying");
-                }
-                sleep(RETRY_PAUSE).await;
+                rules.set(next_rules(&mut subscription).await);
             }
         })
     }
@@ -123,6 +114,15 @@ impl LedgerAccess {
     }
 }
 
+async fn next_rules(subscription: &mut Subscription<AccessRules>) -> AccessRules {
+    loop {
+        match subscription.next().await {
+            Ok(rules) => return rules,
+            Err(error) => tracing::warn!(%error, "access rules not read, retrying"),
+        }
+    }
+}
+
 impl RuleChanges {
     /// Waits until the rules change.
     pub(super) async fn next(&mut self) {
@@ -169,18 +169,6 @@ impl Rules {
         }
         subjects.insert(ledger, Arc::clone(&subject));
         Ok(subject)
-    }
-
-    async fn follow(&self) -> Result<(), CatalogError> {
-        let (rules, mut watch) = self.catalog.watch_access().await?;
-        self.set(rules);
-        loop {
-            match watch.next().await {
-                Ok(rules) => self.set(rules),
-                Err(error) if error.is_metastore_unavailable() => {}
-                Err(error) => return Err(error),
-            }
-        }
     }
 
     fn set(&self, rules: AccessRules) {

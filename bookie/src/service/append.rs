@@ -15,18 +15,19 @@ use foldhash::fast::RandomState;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
 use indexmap::IndexMap;
+use inkfast_protocol::admission::Applicant;
 use inkfast_protocol::gate::AddSource;
 use inkfast_protocol::messages::{OpenSession, SESSIONS_MAX, decode_number, decode_session, kind};
-use inkfast_protocol::{Entry, EntryId, LedgerId, Refusal};
+use inkfast_protocol::{Entry, EntryId, Refusal};
 use inkfast_wire::{Frame, FrameReceiver, Stream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout_at};
 
 use super::access::LedgerAccess;
-use super::connected::Connected;
 use super::outcomes::send_outcomes;
+use super::writers::Writers;
 use super::{BookieService, Served, bad_request, refuse};
-use crate::directories::{LedgerDirectories, LedgerStore};
+use crate::directories::{BY_OPERATOR, LedgerDirectories, LedgerStore};
 use crate::store::{AddRequest, Outcome, Outcomes};
 
 use session::AddSession;
@@ -69,7 +70,7 @@ impl BookieService {
 /// The receiving side of a stream of adds. An error of its methods ends the stream.
 pub(super) struct AddStream {
     directories: LedgerDirectories,
-    writers: Connected<LedgerId>,
+    writers: Writers,
     access: LedgerAccess,
     /// Finds the sessions whose client may not write their ledgers any more.
     checking: FuturesUnordered<BoxFuture<'static, (u32, Result<(), Refusal>)>>,
@@ -126,6 +127,7 @@ impl AddStream {
         let lost = |error: inkfast_wire::Error| bad_request(error.to_string());
         let mut next = Some(open);
         let mut rules = self.access.changes();
+        let mut by_operator = self.directories.read_only_by_operator();
         loop {
             while let Some(frame) = next {
                 self.on_frame(frame).await?;
@@ -139,6 +141,10 @@ impl AddStream {
                 }
                 () = rules.next() => {
                     self.check_sessions();
+                    None
+                }
+                Ok(()) = by_operator.changed() => {
+                    self.dismiss_writers(self.sessions.keys().copied().collect())?;
                     None
                 }
                 Some((session, checked)) = self.checking.next() => {
@@ -231,24 +237,44 @@ impl AddStream {
             return Err(bad_request(why));
         }
         self.next_session = number + 1;
-        let session = match AddSession::new(open, &self.writers) {
+        let session = match AddSession::new(open) {
             Ok(session) => session,
             Err(refusal) => return self.refuse(number, refusal),
         };
         let (directories, access) = (self.directories.clone(), self.access.clone());
-        let ledger = session.ledger;
+        let (ledger, resumes_at) = (session.ledger, session.resumes_at);
+        let writers = session.is_writer().then(|| self.writers.clone());
         tracing::debug!(%ledger, "add session opened");
         self.sessions.insert(number, session);
-        // Finding the store may take a look at every disk, and the other sessions must not wait for
-        // that. With a single directory there is nothing to wait for.
+        // Finding the store may take a look at every disk, and admitting a writer a read of the metastore. The
+        // other sessions must not wait for that.
         let find = async move {
             access.check_write(ledger, directories.knows(ledger)).await?;
-            directories.assign(ledger).await
+            let store = directories.assign(ledger).await?;
+            if let Some(writers) = writers {
+                let is_in_limbo = store.is_in_limbo(ledger);
+                writers.admit(Applicant { ledger, resumes_at, is_in_limbo }).await?;
+            }
+            Ok(store)
         };
         let mut find = async move { (number, find.await) }.boxed();
         match (&mut find).now_or_never() {
             Some((session, store)) => self.on_store_found(session, store).await?,
             None => self.opening.push(find),
+        }
+        self.dismiss_writers(vec![number])
+    }
+
+    /// Refuses the writers among some sessions if an operator has made the bookie read-only or drains it. So
+    /// they replace the bookie without waiting for their next append.
+    fn dismiss_writers(&mut self, numbers: Vec<u32>) -> Result<(), Refusal> {
+        if !*self.directories.read_only_by_operator().borrow() {
+            return Ok(());
+        }
+        for number in numbers {
+            if self.sessions.get(&number).is_some_and(AddSession::is_writer) {
+                self.refuse(number, Refusal::ReadOnly(BY_OPERATOR.to_owned()))?;
+            }
         }
         Ok(())
     }
@@ -274,7 +300,7 @@ impl AddStream {
         let waiting = mem::take(&mut session.waiting);
         self.waiting_bytes -= waiting.iter().map(AddRequest::entry_bytes).sum::<usize>();
         let store = match store {
-            Ok(store) => session.store.insert(store).number(),
+            Ok(store) => session.accept(store, &self.writers),
             Err(refusal) => return self.refuse(number, refusal),
         };
         let closed = session.closed;

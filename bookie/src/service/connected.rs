@@ -1,6 +1,7 @@
 //! The clients and writers that are connected to the bookie.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// A set of what is connected, for example of the ledgers whose writers are. Clones are the same set.
@@ -19,8 +20,9 @@ impl<K: Ord + Clone> Connected<K> {
         Connection { key, all: self.clone() }
     }
 
-    pub(super) fn contains(&self, key: &K) -> bool {
-        self.lock().contains_key(key)
+    /// Returns the highest member in a range.
+    pub(super) fn last_in(&self, range: RangeInclusive<K>) -> Option<K> {
+        self.lock().range(range).next_back().map(|(key, _)| key.clone())
     }
 
     pub(super) fn all(&self) -> Vec<K> {
@@ -61,6 +63,6 @@ mod tests {
         drop(first);
         assert_eq!(all.all(), [1]);
         drop(last);
-        assert!(!all.contains(&1));
+        assert_eq!(all.last_in(0..=1), None);
     }
 }

@@ -55,6 +55,12 @@ pub(super) enum Command {
         entries: Vec<EntryId>,
         reply: oneshot::Sender<Located>,
     },
+    /// As `Locate`, for a caller that will not read the entries.
+    Find {
+        ledger: LedgerId,
+        entries: Vec<EntryId>,
+        reply: oneshot::Sender<Located>,
+    },
     Follow {
         ledger: LedgerId,
         reply: oneshot::Sender<Result<watch::Receiver<Progress>, Refusal>>,

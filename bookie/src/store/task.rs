@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use inkfast_disk::Executor;
 use inkfast_protocol::gate::{Answer, Gate, RequestId};
 use inkfast_protocol::prefetch::LOOKAHEAD;
-use inkfast_protocol::{LedgerId, Refusal};
+use inkfast_protocol::{EntryId, LedgerId, Refusal};
 use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant};
 
@@ -202,11 +202,10 @@ impl StoreTask {
             }
             Command::Locate { ledger, entries, reply } => {
                 self.read_at = Some(Instant::now());
-                let known = self.ledgers.get(ledger);
-                let locations = entries.into_iter().map(|entry| known?.find(entry)).collect();
-                let missing = known.and_then(|known| known.stored().missing_entry());
-                let missing = missing.unwrap_or_else(|| self.missing_entry(ledger));
-                let _ = reply.send(Located { locations, missing, index: self.index.handle() });
+                let _ = reply.send(self.locate(ledger, entries));
+            }
+            Command::Find { ledger, entries, reply } => {
+                let _ = reply.send(self.locate(ledger, entries));
             }
             Command::Follow { ledger, reply } => {
                 let loaded = self.load(ledger).await;
@@ -225,6 +224,14 @@ impl StoreTask {
                 self.checkpoint_if_due();
             }
         }
+    }
+
+    fn locate(&self, ledger: LedgerId, entries: Vec<EntryId>) -> Located {
+        let known = self.ledgers.get(ledger);
+        let locations = entries.into_iter().map(|entry| known?.find(entry)).collect();
+        let missing = known.and_then(|known| known.stored().missing_entry());
+        let missing = missing.unwrap_or_else(|| self.missing_entry(ledger));
+        Located { locations, missing, index: self.index.handle() }
     }
 
     async fn on_fence(&mut self, ledger: LedgerId, reply: Reply) {

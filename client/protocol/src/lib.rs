@@ -71,8 +71,9 @@
 //! until the metadata shows the outcome.
 //!
 //! A failed bookie that answers again gets its own place back without a CAS, because the metadata
-//! still names it. While no replacement can be found, the writer continues as long as an ack quorum
-//! answers, and otherwise waits.
+//! still names it. Its disk may have been replaced meanwhile, so it is sent all unconfirmed entries again.
+//! While no replacement can be found, the writer continues as long as an ack quorum answers, and otherwise
+//! waits.
 //!
 //! # One writer
 //! Adds carry the writer's UUID. A bookie accepts a ledger's adds only from the first writer that
@@ -80,6 +81,9 @@
 //!
 //! When a bookie reports a fence, or too few bookies answer, the writer reads the metadata again.
 //! If another client has begun to recover the ledger, the writer is fenced and stops.
+//!
+//! A bookie's disk may have lost a fence. So after a start, its [`admission`] accepts the writer of an older
+//! ledger only once the metastore has confirmed that the ledger is open.
 //!
 //! # Recovery
 //! A [`recovery`] closes a ledger in four steps:
@@ -108,6 +112,10 @@
 //! The [`tail`] follows a ledger while it is written. Bookies push confirmed entries to it, and
 //! report how far the ledger is confirmed.
 //!
+//! # Re-replication
+//! A bookie that was down or slow has missed entries. Its [`replica`] counts as complete only on evidence, and
+//! the bookie fetches what is missing. A [`repair`] moves the replicas of a lost bookie to others.
+//!
 //! # Logs
 //! A [`log`] is a chain of ledgers that reads as one sequence of records. When its writer dies or is
 //! replaced, the next one recovers the last ledger and adds another.
@@ -123,8 +131,7 @@
 //!
 //! # Not here
 //! No sockets, files, clocks, randomness, threads, logs or metrics: the machine's owner provides
-//! them. The protocol does not restore the copies that a failed bookie has missed: an entry that
-//! was confirmed on Qa bookies before an ensemble change stays on these bookies.
+//! them.
 
 pub use entry::{
     ENTRY_BYTES_MAX, ENTRY_HEADER_BYTES, Entry, EntryBatch, EntryError, EntryHeader,
@@ -136,6 +143,7 @@ pub use quorum::{ENSEMBLE_MAX, Places, Replication};
 pub use refusal::Refusal;
 pub use small_queue::SmallQueue;
 
+pub mod admission;
 mod entry;
 pub mod gate;
 mod ids;
@@ -154,6 +162,7 @@ pub mod rebuild;
 pub mod recovery;
 mod refusal;
 pub mod repair;
+pub mod replica;
 mod small_queue;
 pub mod tail;
 pub mod writer;

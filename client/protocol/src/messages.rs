@@ -25,6 +25,8 @@
 //! | 16 | holdings | bookie | [`Holdings`] |
 //! | 17 | get load | client | [`GetLoad`]; the bookie answers with 18, or with 5 if it is of an earlier release |
 //! | 18 | load | bookie | [`Load`] |
+//! | 19 | check replicas | client | [`CheckReplicas`]; the bookie answers with 20, or with 5 if it is of an earlier release |
+//! | 20 | replicas progress | bookie | [`ReplicasProgress`] |
 //!
 //! # Add streams
 //! An add stream carries all adds of a client to one bookie. A stream for each ledger would cost a
@@ -66,14 +68,16 @@
 use crate::{LedgerId, Refusal};
 
 pub use crate::proto::{
-    Fence, FenceStatus, FragmentDescriptor, GetLoad, Holding, Holdings, ListHoldings, Load,
-    Missing, OpenSession, OpenTail, Read, Refused, SessionRefused,
+    CheckReplicas, Fence, FenceStatus, FragmentDescriptor, GetLoad, Holding, Holdings,
+    ListHoldings, Load, Missing, OpenSession, OpenTail, Read, Refused, ReplicaProgress,
+    ReplicaSpan, ReplicaSpans, ReplicasProgress, SessionRefused,
 };
 pub use append::{Added, SESSIONS_MAX, decode_session, encode_session};
 pub use read::READ_ENTRIES_MAX;
 
 mod append;
 mod read;
+mod replicas;
 mod tail;
 
 /// How many of its lowest entries a bookie lists for each ledger.
@@ -117,6 +121,10 @@ pub mod kind {
     pub const GET_LOAD: u8 = 17;
     /// Tells what the bookie has done.
     pub const LOAD: u8 = 18;
+    /// Asks how much of some replicas the bookie has.
+    pub const CHECK_REPLICAS: u8 = 19;
+    /// Reports how much of these replicas the bookie has.
+    pub const REPLICAS_PROGRESS: u8 = 20;
 }
 
 /// Encodes the body of a [`kind::CONFIRMED`] or [`kind::CREDIT`] frame.

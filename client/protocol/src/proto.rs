@@ -58,6 +58,10 @@ pub struct OpenSession {
     /// The session's number. It is higher than those of all earlier sessions on the stream.
     #[prost(uint32, tag = "4")]
     pub session: u32,
+    /// The writer's first unconfirmed entry. From there on it sends all entries of the bookie's place in this
+    /// session, and counts no acknowledgement of an earlier session. Recoveries and earlier releases send none.
+    #[prost(uint64, optional, tag = "5")]
+    pub resumes_at: ::core::option::Option<u64>,
 }
 /// A fragment, as bookies store it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -247,6 +251,68 @@ pub struct Load {
     /// The names of the clients that are connected. Earlier releases do not say them.
     #[prost(string, repeated, tag = "6")]
     pub clients: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Asks how much of some replicas the bookie has. The bookie responds with ReplicasProgress.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckReplicas {
+    /// The replicas, at most one for each ledger.
+    #[prost(message, repeated, tag = "1")]
+    pub replicas: ::prost::alloc::vec::Vec<ReplicaSpans>,
+}
+/// The entries of a ledger that a bookie should have.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReplicaSpans {
+    /// The ledger's id.
+    #[prost(uint64, tag = "1")]
+    pub ledger: u64,
+    /// E, the size of the ensemble.
+    #[prost(uint32, tag = "2")]
+    pub ensemble_size: u32,
+    /// Qw, the write quorum.
+    #[prost(uint32, tag = "3")]
+    pub write_quorum: u32,
+    /// The fragments that name the bookie, in ascending order.
+    #[prost(message, repeated, tag = "4")]
+    pub spans: ::prost::alloc::vec::Vec<ReplicaSpan>,
+}
+/// A bookie's share of a fragment.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicaSpan {
+    /// The fragment's first entry.
+    #[prost(uint64, tag = "1")]
+    pub first: u64,
+    /// The entry after its last one; 2^62 while the fragment may grow.
+    #[prost(uint64, tag = "2")]
+    pub end: u64,
+    /// The bookie's index in the ensemble.
+    #[prost(uint32, tag = "3")]
+    pub place: u32,
+}
+/// How much of the requested replicas a bookie has.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReplicasProgress {
+    /// Omits the replicas that the bookie cannot examine at present.
+    #[prost(message, repeated, tag = "1")]
+    pub replicas: ::prost::alloc::vec::Vec<ReplicaProgress>,
+    /// Whether a data directory was replaced or rolled back, and is not refilled yet.
+    #[prost(bool, tag = "2")]
+    pub is_refilling: bool,
+}
+/// How much of one replica a bookie has.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicaProgress {
+    /// The ledger's id.
+    #[prost(uint64, tag = "1")]
+    pub ledger: u64,
+    /// The bookie has every entry of the replica below this one.
+    #[prost(uint64, tag = "2")]
+    pub complete_below: u64,
+    /// Whether the entry complete_below is missing. If not, the bookie has not looked further.
+    #[prost(bool, tag = "3")]
+    pub is_missing: bool,
+    /// The highest entry on the bookie's disk.
+    #[prost(uint64, optional, tag = "4")]
+    pub last: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LedgerMetadata {

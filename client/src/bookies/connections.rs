@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use inkfast_protocol::messages::{Fence, FenceStatus, GetLoad, Load, Refused, kind};
+use inkfast_protocol::messages::{
+    CheckReplicas, Fence, FenceStatus, GetLoad, Load, Refused, ReplicasProgress, kind,
+};
 use inkfast_protocol::{BookieId, EntryId, LedgerId, Refusal};
 use inkfast_wire::{Connection, Endpoint, Frame, Remote, Role, Stream, Target};
 use tokio::sync::watch;
@@ -155,6 +157,20 @@ impl Connections {
         let answer = self.request(bookie, request, self.0.deadlines.add).await?;
         match answer.kind {
             kind::LOAD => answer.decode().map_err(unreachable),
+            _ => Err(refusal(&answer)),
+        }
+    }
+
+    /// Returns how much of some replicas a bookie has.
+    pub(crate) async fn check_replicas(
+        &self,
+        bookie: BookieId,
+        request: &CheckReplicas,
+    ) -> Result<ReplicasProgress, Refusal> {
+        let request = Frame::message(kind::CHECK_REPLICAS, request);
+        let answer = self.request(bookie, request, self.0.deadlines.add).await?;
+        match answer.kind {
+            kind::REPLICAS_PROGRESS => answer.decode().map_err(unreachable),
             _ => Err(refusal(&answer)),
         }
     }

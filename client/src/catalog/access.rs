@@ -6,10 +6,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use inkfast_metastore::{Change, Error as StoreError, KeyValue, Transaction, Version, Watch};
+use inkfast_metastore::{Error as StoreError, KeyValue, Transaction, Version};
 use inkfast_protocol::LedgerMetadata;
 use prost::Message;
 
+use super::subscription::Subscription;
 use super::{Catalog, damaged};
 use crate::Error;
 pub use crate::proto::{ClientAccess, Grant};
@@ -42,12 +43,6 @@ pub enum Subject {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct AccessRules {
     clients: BTreeMap<String, ClientAccess>,
-}
-
-/// Reports changes of the [`AccessRules`].
-pub struct AccessWatch {
-    rules: AccessRules,
-    changes: Watch,
 }
 
 impl Subject {
@@ -198,11 +193,10 @@ impl Catalog {
         Ok(self.access_rules_at().await?.0)
     }
 
-    /// Returns what clients may do, and a watch on it from then on.
-    pub async fn watch_access(&self) -> Result<(AccessRules, AccessWatch), Error> {
-        let (rules, revision) = self.access_rules_at().await?;
-        let changes = self.store.watch(ACCESS, revision).await?;
-        Ok((rules.clone(), AccessWatch { rules, changes }))
+    /// Subscribes to what clients may do.
+    pub fn subscribe_to_access(&self) -> Subscription<AccessRules> {
+        let read = |catalog: Self| async move { catalog.access_rules_at().await };
+        self.subscribe(vec![ACCESS.to_owned()], read, |_| None)
     }
 
     /// Changes what the clients of one name may do, and returns it.
@@ -244,25 +238,6 @@ impl Catalog {
     }
 }
 
-impl AccessWatch {
-    /// Waits until the rules change, and returns them.
-    ///
-    /// May be called again if the error [is that the metastore is
-    /// unavailable](Error::is_metastore_unavailable). After any other error, start a new watch.
-    pub async fn next(&mut self) -> Result<AccessRules, Error> {
-        for Change { key, now, .. } in self.changes.next().await? {
-            let name = &key[ACCESS.len()..];
-            match now {
-                Some(now) => self.rules.set(name, &now.value),
-                None => {
-                    self.rules.clients.remove(name);
-                }
-            }
-        }
-        Ok(self.rules.clone())
-    }
-}
-
 /// Says why all servers refuse a client.
 pub fn blocked(client: &str) -> String {
     format!(
@@ -285,7 +260,8 @@ mod tests {
     #[tokio::test]
     async fn clients_may_do_everything_until_grants_are_needed() {
         let catalog = Catalog::new(Arc::new(MemoryMetastore::new()));
-        let (rules, mut watch) = catalog.watch_access().await.unwrap();
+        let mut watch = catalog.subscribe_to_access();
+        let rules = watch.next().await.unwrap();
         let [orders, bills] = ["orders-1", "bills"].map(|name| Subject::Log(name.to_owned()));
         assert_eq!(rules.check("shop", Right::Write, &bills), Ok(()));
 

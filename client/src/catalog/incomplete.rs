@@ -1,28 +1,25 @@
-//! Copies that lack entries: on a bookie that was away, that its writer left out, or whose disk
-//! was replaced.
+//! What the metastore knows about the completeness of [replicas](inkfast_protocol::replica).
 //!
-//! The key `holdings/<bookie>/<ledger>` has an empty value if the bookie's copy is whole, and a
-//! [`MissingEntries`] if not. It is written in the transaction that closes the ledger or changes its
-//! ensemble, and cleared by the bookie when it has completed its copy. So the mark comes and goes with
-//! the ledger and with the bookie's place in it.
-//!
-//! A mark concerns the fragments that have an end. The end of a ledger brings a new one if the bookie
-//! lacks entries of the last fragment.
+//! The key `holdings/<bookie>/<ledger>` comes and goes with the bookie's place in the ledger. Its value is a
+//! *mark*, [`MissingEntries`], while entries are known to be missing. Writers and recoveries set marks with the
+//! ledger's metadata, and a bookie marks its own replicas. Otherwise the value is empty, which proves nothing by
+//! itself: the bookie rewrites the key when it has compared a closed ledger, and the key's version is the evidence.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::stream::{self, StreamExt, TryStreamExt};
-use inkfast_metastore::{
-    Condition, Error as StoreError, KeyValue, Scan, Transaction, Version, Watch,
-};
+use inkfast_metastore::{Change, Condition, Error as StoreError, KeyValue, Transaction, Version};
+use inkfast_protocol::replica::is_verified;
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, MetadataVersion};
 use prost::Message;
 use uuid::Uuid;
 
 use super::directories::{DirectoryState, directory_key};
+use super::subscription::{Subscription, Update};
 use super::{
-    Catalog, VersionedLedger, damaged, holding_key, holdings_prefix, id_in, registration_key,
+    Catalog, LEDGERS, VersionedLedger, damaged, decode, holding_key, holdings_prefix, id_in,
+    ledger_key, metadata_version, registration_key,
 };
 use crate::Error;
 pub use crate::proto::MissingEntries;
@@ -33,8 +30,18 @@ const MARKS_IN_FLIGHT_MAX: usize = 256;
 /// The copies of a bookie that lack entries.
 pub type IncompleteCopies = BTreeMap<LedgerId, MissingEntries>;
 
-/// Reports changes of a bookie's copies.
-pub struct CopyWatch(Watch);
+/// The record of a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Holding {
+    /// The version of the record.
+    pub version: MetadataVersion,
+    /// The mark, if entries are known to be missing.
+    pub missing: Option<MissingEntries>,
+}
+
+/// The replicas of a bookie that are not known to be complete, each with whether it is marked; or changes of any
+/// ledgers. A ledger without metadata was deleted, or cannot be read by this release.
+pub type ReplicaUpdate = Update<BTreeMap<LedgerId, bool>, (LedgerId, Option<LedgerMetadata>)>;
 
 impl Catalog {
     /// Replaces a ledger's metadata if it still has `version`, and marks no copy as incomplete. See
@@ -48,51 +55,76 @@ impl Catalog {
         self.replace_and_mark(known, version, metadata, &BTreeSet::new()).await
     }
 
-    /// Returns the ledgers that name a bookie, those of them that it lacks entries of, and the revision of
-    /// the first page.
-    pub(super) async fn copies_of(
+    /// Returns the records of all replicas of a bookie.
+    pub(super) async fn holdings_of(
         &self,
         bookie: BookieId,
-    ) -> Result<(Vec<LedgerId>, IncompleteCopies, Version), Error> {
-        let (mut ledgers, mut incomplete) = (Vec::new(), IncompleteCopies::new());
-        let mut revision = None;
-        let mut scan = Scan::new(holdings_prefix(bookie));
-        loop {
-            let page = self.store.scan(scan.clone()).await?;
-            for found in &page.entries {
-                let ledger = id_in(&found.key)?;
-                ledgers.push(ledger);
-                incomplete.extend(missing_in(found)?.map(|missing| (ledger, missing)));
-            }
-            let revision = *revision.get_or_insert(page.revision);
-            if !page.more {
-                return Ok((ledgers, incomplete, revision));
-            }
-            scan.after = page.entries.last().map(|found| found.key.clone());
-        }
+    ) -> Result<BTreeMap<LedgerId, Holding>, Error> {
+        let mut holdings = BTreeMap::new();
+        let mut insert = |found: &KeyValue| {
+            holdings.insert(id_in(&found.key)?, Holding::parse(found)?);
+            Ok(())
+        };
+        self.for_each_under(&holdings_prefix(bookie), &mut insert).await?;
+        Ok(holdings)
     }
 
-    /// Returns the copies of a bookie that lack entries, and a watch on them from then on.
-    pub async fn watch_incomplete_copies(
-        &self,
-        bookie: BookieId,
-    ) -> Result<(IncompleteCopies, CopyWatch), Error> {
-        let (_, incomplete, revision) = self.copies_of(bookie).await?;
-        let changes = self.store.watch(&holdings_prefix(bookie), revision).await?;
-        Ok((incomplete, CopyWatch(changes)))
-    }
-
-    /// Returns what a bookie's copy of a ledger lacks, and the version of that mark; none if the copy is
-    /// whole, or if the ledger does not name the bookie.
-    pub async fn incomplete_copy(
+    /// Returns the record of a replica; none if the ledger does not name the bookie.
+    pub async fn holding(
         &self,
         bookie: BookieId,
         ledger: LedgerId,
-    ) -> Result<Option<(Version, MissingEntries)>, Error> {
-        let Some(found) = self.store.get(&holding_key(bookie, ledger)).await? else {
-            return Ok(None);
+    ) -> Result<Option<Holding>, Error> {
+        self.store.get(&holding_key(bookie, ledger)).await?.as_ref().map(Holding::parse).transpose()
+    }
+
+    /// Subscribes to the replicas that a bookie has to check. Other processes set marks only together with a
+    /// ledger's metadata, so the ledgers are the only keys to watch.
+    pub fn subscribe_to_replicas(&self, bookie: BookieId) -> Subscription<ReplicaUpdate> {
+        let read = move |catalog: Self| async move {
+            let (unverified, revision) = catalog.unverified_replicas(bookie).await?;
+            Ok((Update::Snapshot(unverified), revision))
         };
-        Ok(missing_in(&found)?.map(|missing| (found.version, missing)))
+        self.subscribe(vec![LEDGERS.to_owned()], read, |changes| {
+            let parse = |Change { key, now, .. }: Change| {
+                Some((id_in(&key).ok()?, now.and_then(|now| decode(&now).ok()).map(|it| it.value)))
+            };
+            Some(Update::Changes(changes.into_iter().filter_map(parse).collect()))
+        })
+    }
+
+    pub(super) async fn unverified_replicas(
+        &self,
+        bookie: BookieId,
+    ) -> Result<(BTreeMap<LedgerId, bool>, Version), Error> {
+        let holdings = self.holdings_of(bookie).await?;
+        let mut unverified = BTreeMap::new();
+        let mut visit = |known: VersionedLedger| {
+            let holding = holdings.get(&known.value.ledger);
+            if known.value.bookies().contains(&bookie)
+                && !holding.is_some_and(|it| it.proves(&known))
+            {
+                let is_marked = holding.is_some_and(|it| it.missing.is_some());
+                unverified.insert(known.value.ledger, is_marked);
+            }
+        };
+        let revision = self.for_each_ledger(&mut visit).await?;
+        Ok((unverified, revision))
+    }
+
+    /// Visits all ledgers whose metadata this release can read. Returns the revision to watch them from.
+    pub(super) async fn for_each_ledger(
+        &self,
+        visit: &mut (dyn FnMut(VersionedLedger) + Send),
+    ) -> Result<Version, Error> {
+        let mut visit = |found: &KeyValue| {
+            match decode(found) {
+                Ok(known) => visit(known),
+                Err(error) => tracing::warn!(key = found.key, %error, "ledger skipped"),
+            }
+            Ok(())
+        };
+        self.for_each_under(LEDGERS, &mut visit).await
     }
 
     /// Replaces the mark with this version. Returns the new version, or none if the mark has changed, and
@@ -101,44 +133,46 @@ impl Catalog {
         &self,
         bookie: BookieId,
         ledger: LedgerId,
-        version: Version,
+        version: MetadataVersion,
         missing: MissingEntries,
-    ) -> Result<Option<Version>, Error> {
-        let key = holding_key(bookie, ledger);
+    ) -> Result<Option<MetadataVersion>, Error> {
+        let (key, version) = (holding_key(bookie, ledger), Version::new(version.0));
         let transaction = Transaction::new().replace(key, version, missing.encode_to_vec());
         match self.group_commit.commit(transaction).await {
-            Ok(version) => Ok(Some(version)),
+            Ok(version) => Ok(Some(metadata_version(version))),
             Err(StoreError::Conflict { .. }) => Ok(None),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Clears the mark with this version: the copy is whole. Returns false if the mark has changed, or if
-    /// `process` is not the registered one of the bookie. Another one may have other data directories.
-    pub async fn clear_mark(
+    /// Records that a replica is complete for this metadata, and clears its mark.
+    ///
+    /// Returns false if the metadata has changed, if the record no longer has `version`, or if `process` is not
+    /// the registered one of the bookie. Another one may have other data directories.
+    pub async fn record_complete(
         &self,
         bookie: BookieId,
         process: Uuid,
-        ledger: LedgerId,
-        version: Version,
+        known: &VersionedLedger,
+        version: MetadataVersion,
     ) -> Result<bool, Error> {
         let Some(registered) = self.registered(bookie, process).await? else { return Ok(false) };
-        let mut transaction =
-            Transaction::new().replace(holding_key(bookie, ledger), version, Vec::new());
-        transaction.conditions.push(registered);
+        let ledger = known.value.ledger;
+        let (key, version) = (holding_key(bookie, ledger), Version::new(version.0));
+        let mut transaction = Transaction::new().replace(key, version, Vec::new());
+        let version = Version::new(known.version.0);
+        transaction
+            .conditions
+            .extend([registered, Condition::At { key: ledger_key(ledger), version }]);
         match self.group_commit.commit(transaction).await {
             Err(StoreError::Conflict { .. }) => Ok(false),
             committed => Ok(committed.map(|_| true)?),
         }
     }
 
-    /// Notes that no data directory of a bookie lacks entries any more. Returns whether one did. The caller
-    /// has completed all copies. Fails if `process` is not the registered one of the bookie.
-    pub async fn complete_directories(
-        &self,
-        bookie: BookieId,
-        process: Uuid,
-    ) -> Result<bool, Error> {
+    /// Notes that no data directory of a bookie lacks entries any more. The caller has completed all
+    /// replicas. Fails if `process` is not the registered one of the bookie.
+    pub async fn complete_directories(&self, bookie: BookieId, process: Uuid) -> Result<(), Error> {
         let known = self.directories_of(bookie).await?.into_iter();
         let mut transaction = Transaction::new();
         for (log, version, state) in known.filter(|(.., state)| state.incomplete_below.is_some()) {
@@ -147,14 +181,14 @@ impl Catalog {
             transaction = transaction.replace(key, version, complete.encode_to_vec());
         }
         if transaction.writes.is_empty() {
-            return Ok(false);
+            return Ok(());
         }
         let registered = self.registered(bookie, process).await?.ok_or_else(|| {
             Error::Invalid(format!("bookie {bookie} is not registered by process {process}"))
         })?;
         transaction.conditions.push(registered);
         self.store.commit(transaction).await?;
-        Ok(true)
+        Ok(())
     }
 
     /// Returns the condition that a process is the registered one of its bookie; none if it is not.
@@ -175,13 +209,10 @@ impl Catalog {
             Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_)) => return Ok(()),
             found => found?.value,
         };
-        let Some(found) = self.store.get(&holding_key(bookie, ledger)).await? else {
-            return Ok(());
-        };
-        if found.value.is_empty() {
+        if let Some(Holding { version, missing: None }) = self.holding(bookie, ledger).await? {
             let missing = MissingEntries { bytes_max: copy_bytes(&metadata, bookie) };
             // After a conflict the ledger has left the bookie, or another mark is there.
-            self.replace_mark(bookie, ledger, found.version, missing).await?;
+            self.replace_mark(bookie, ledger, version, missing).await?;
         }
         Ok(())
     }
@@ -189,34 +220,23 @@ impl Catalog {
     /// Marks all copies of a bookie of ledgers below this id as incomplete: its disk was replaced or rolled
     /// back.
     pub async fn mark_copies_below(&self, bookie: BookieId, end: LedgerId) -> Result<(), Error> {
-        let (ledgers, ..) = self.copies_of(bookie).await?;
-        let lost = ledgers.into_iter().take_while(|ledger| *ledger < end);
+        let lost = self.holdings_of(bookie).await?.into_keys().take_while(|ledger| *ledger < end);
         let marked = stream::iter(lost).map(|ledger| self.mark_copy(bookie, ledger));
         marked.buffer_unordered(MARKS_IN_FLIGHT_MAX).try_collect().await
     }
 }
 
-impl CopyWatch {
-    /// Waits for the next changes. A copy without missing entries is whole, or not due any more.
-    ///
-    /// May be called again if the error [is that the metastore is
-    /// unavailable](Error::is_metastore_unavailable). After any other error, start a new watch.
-    pub async fn next(&mut self) -> Result<Vec<(LedgerId, Option<MissingEntries>)>, Error> {
-        let changes = self.0.next().await?;
-        let copy = |change: &inkfast_metastore::Change| {
-            let missing = change.now.as_ref().map(missing_in).transpose()?;
-            Ok((id_in(&change.key)?, missing.flatten()))
-        };
-        changes.iter().map(copy).collect()
+impl Holding {
+    /// Returns whether the record is evidence that the replica has all entries of this ledger.
+    pub(super) fn proves(&self, ledger: &VersionedLedger) -> bool {
+        self.missing.is_none() && is_verified(ledger, self.version)
     }
-}
 
-fn missing_in(found: &KeyValue) -> Result<Option<MissingEntries>, Error> {
-    if found.value.is_empty() {
-        return Ok(None);
+    fn parse(found: &KeyValue) -> Result<Self, Error> {
+        let mark = (!found.value.is_empty()).then(|| MissingEntries::decode(found.value.clone()));
+        let missing = mark.transpose().map_err(|error| damaged(&found.key, &error))?;
+        Ok(Self { version: metadata_version(found.version), missing })
     }
-    let missing = MissingEntries::decode(found.value.clone());
-    missing.map(Some).map_err(|error| damaged(&found.key, &error))
 }
 
 /// Adds to a transaction that these bookies lack entries of a ledger. `metadata` is what the transaction
@@ -236,7 +256,7 @@ pub(crate) fn mark_incomplete(
 
 /// Returns about how many payload bytes a whole copy has: the bookie's share of each fragment that names
 /// it and has an end.
-fn copy_bytes(metadata: &LedgerMetadata, bookie: BookieId) -> u64 {
+pub(super) fn copy_bytes(metadata: &LedgerMetadata, bookie: BookieId) -> u64 {
     let named = metadata.fragments.iter().filter(|it| it.ensemble.contains(&bookie));
     let bytes: u64 = named.map(|fragment| metadata.payload_bytes(fragment)).sum();
     let (copies, places) = (metadata.replication.write_quorum(), metadata.replication.ensemble());

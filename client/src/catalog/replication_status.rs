@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::stream::{self, StreamExt, TryStreamExt};
-use inkfast_protocol::{BookieId, LedgerId};
+use inkfast_protocol::log::VersionedLedger;
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, Refusal};
 
-use super::incomplete::IncompleteCopies;
+use super::incomplete::{Holding, IncompleteCopies, MissingEntries, copy_bytes};
 use super::{Catalog, Registration};
 use crate::Error;
 
@@ -30,34 +31,85 @@ pub struct BookieCopies {
     pub ledgers: Vec<LedgerId>,
     /// Those of them that it lacks entries of.
     pub incomplete: IncompleteCopies,
+    /// Why a registered bookie did not respond, if it was asked.
+    pub unresponsive: Option<Refusal>,
+    /// Whether the bookie has responded that it still refills a data directory.
+    pub is_refilling: bool,
+    holdings: BTreeMap<LedgerId, Holding>,
 }
 
 impl Catalog {
-    /// Returns which copies the bookies have, and which of them lack entries.
+    /// Returns the replicas of all bookies, and which of them are marked. Only
+    /// [`Client::replication_status`](crate::Client::replication_status) also finds incomplete ones without a mark.
     pub async fn replication_status(&self) -> Result<ReplicationStatus, Error> {
         let running: BTreeMap<_, _> = self.registrations().await?.into_iter().collect();
         let read = |bookie: BookieId| {
             let registration = running.get(&bookie).cloned();
             async move {
-                let (ledgers, incomplete, _) = self.copies_of(bookie).await?;
-                Ok::<_, Error>((bookie, BookieCopies { registration, ledgers, incomplete }))
+                let holdings = self.holdings_of(bookie).await?;
+                let ledgers = holdings.keys().copied().collect();
+                let marks = holdings.iter().filter_map(|(id, it)| Some((*id, it.missing?)));
+                let copies = BookieCopies { incomplete: marks.collect(), ..Default::default() };
+                Ok::<_, Error>((bookie, BookieCopies { registration, ledgers, holdings, ..copies }))
             }
         };
         let bookies = stream::iter(self.bookies().await?).map(read);
         let bookies = bookies.buffer_unordered(BOOKIES_IN_FLIGHT_MAX).try_collect().await?;
         Ok(ReplicationStatus { bookies })
     }
+
+    /// Returns the ledgers with replicas that neither a mark nor a record decides, each with the bookies to ask.
+    /// For an open ledger these are all of its bookies: they tell how far it has got.
+    pub(crate) async fn unverified_ledgers(
+        &self,
+        status: &ReplicationStatus,
+    ) -> Result<Vec<(LedgerMetadata, BTreeSet<BookieId>)>, Error> {
+        let mut unverified = Vec::new();
+        let mut visit = |known: VersionedLedger| {
+            let mut bookies = known.value.bookies();
+            let holding =
+                |bookie: &BookieId| status.bookies.get(bookie)?.holdings.get(&known.value.ledger);
+            let is_decided = |it: &Holding| it.missing.is_some() || it.proves(&known);
+            if known.value.entry_count().is_some() {
+                bookies.retain(|bookie| !holding(bookie).is_some_and(is_decided));
+            }
+            if !bookies.is_empty() {
+                unverified.push((known.value, bookies));
+            }
+        };
+        self.for_each_ledger(&mut visit).await?;
+        Ok(unverified)
+    }
 }
 
 impl ReplicationStatus {
-    /// Returns the ledgers that lack copies, each with the bookies that should have one: they are away, or
-    /// lack entries.
+    /// Returns whether every replica is complete and available.
+    pub fn is_healthy(&self) -> bool {
+        let is_sound = |it: &BookieCopies| it.unresponsive.is_none() && !it.is_refilling;
+        self.bookies.values().all(is_sound) && self.under_replicated().is_empty()
+    }
+
+    /// Notes that a bookie has not shown that its replica of a ledger is complete.
+    pub(crate) fn note_incomplete(&mut self, bookie: BookieId, metadata: &LedgerMetadata) {
+        let copies = self.bookies.entry(bookie).or_default();
+        if let Err(index) = copies.ledgers.binary_search(&metadata.ledger) {
+            copies.ledgers.insert(index, metadata.ledger);
+        }
+        // All replicas of a bookie that is down count as unavailable anyway.
+        if copies.registration.is_some() {
+            let missing = MissingEntries { bytes_max: copy_bytes(metadata, bookie) };
+            copies.incomplete.entry(metadata.ledger).or_insert(missing);
+        }
+    }
+
+    /// Returns the under-replicated ledgers, each with the bookies that are down, do not respond, or are missing
+    /// entries of it.
     pub fn under_replicated(&self) -> BTreeMap<LedgerId, BTreeSet<BookieId>> {
         let mut lacking = BTreeMap::<_, BTreeSet<_>>::new();
         for (bookie, copies) in &self.bookies {
-            let is_lacking = |ledger: &&LedgerId| {
-                copies.registration.is_none() || copies.incomplete.contains_key(*ledger)
-            };
+            let is_down = copies.registration.is_none() || copies.unresponsive.is_some();
+            let is_lacking =
+                |ledger: &&LedgerId| is_down || copies.incomplete.contains_key(*ledger);
             for ledger in copies.ledgers.iter().filter(is_lacking) {
                 lacking.entry(*ledger).or_default().insert(*bookie);
             }
@@ -141,10 +193,12 @@ mod tests {
         let status = catalog.replication_status().await.unwrap();
         assert_eq!(status.incomplete(), BTreeMap::from([(ledger, 500)]));
 
-        let (version, missing) = catalog.incomplete_copy(bookie, ledger).await.unwrap().unwrap();
-        let newer = catalog.replace_mark(bookie, ledger, version, missing).await.unwrap().unwrap();
+        let known = catalog.ledger(ledger).await.unwrap();
+        let Holding { version, missing } = catalog.holding(bookie, ledger).await.unwrap().unwrap();
+        let newer = catalog.replace_mark(bookie, ledger, version, missing.unwrap()).await;
+        let newer = newer.unwrap().unwrap();
         let clear = async |process, version| {
-            catalog.clear_mark(bookie, process, ledger, version).await.unwrap()
+            catalog.record_complete(bookie, process, &known, version).await.unwrap()
         };
         assert!(!clear(PROCESS, version).await, "the bookie did not know the newer mark");
         assert!(!clear(Uuid::from_u128(6), newer).await, "another process has its directories");
@@ -175,21 +229,38 @@ mod tests {
     #[tokio::test]
     async fn a_lost_disk_lacks_the_entries_of_all_earlier_ledgers() {
         let (catalog, bookie, closed) = catalog_with_mark().await;
-        let (version, _) = catalog.incomplete_copy(bookie, closed.ledger).await.unwrap().unwrap();
-        assert!(catalog.clear_mark(bookie, PROCESS, closed.ledger, version).await.unwrap());
+        assert!(record_complete(&catalog, bookie, closed.ledger).await);
         let earlier = test_ledger::create_ledger(&catalog).await.value.ledger;
         let end = catalog.next_ledger_id().await.unwrap();
-        let (marked, mut marks) = catalog.watch_incomplete_copies(bookie).await.unwrap();
-        assert_eq!(marked, BTreeMap::new());
-        test_ledger::create_ledger(&catalog).await;
+        let later = test_ledger::create_ledger(&catalog).await.value.ledger;
 
         catalog.mark_copies_below(bookie, end).await.unwrap();
         assert_eq!(lacking(&catalog).await, [closed.ledger, earlier]);
-        let mut reported = BTreeSet::new();
-        while reported.len() < 2 {
-            let changes = marks.next().await.unwrap().into_iter();
-            reported.extend(changes.filter_map(|(ledger, missing)| missing.map(|_| ledger)));
-        }
-        assert_eq!(reported, BTreeSet::from([closed.ledger, earlier]));
+        let (unverified, _) = catalog.unverified_replicas(bookie).await.unwrap();
+        assert_eq!(unverified, [(closed.ledger, true), (earlier, true), (later, false)].into());
+    }
+
+    async fn record_complete(catalog: &Catalog, bookie: BookieId, ledger: LedgerId) -> bool {
+        let known = catalog.ledger(ledger).await.unwrap();
+        let holding = catalog.holding(bookie, ledger).await.unwrap().unwrap();
+        catalog.record_complete(bookie, PROCESS, &known, holding.version).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_change_of_the_metadata_without_marks_invalidates_the_evidence() {
+        let (catalog, bookie, closed) = catalog_with_mark().await;
+        let ledger = closed.ledger;
+        let is_verified = async || catalog.unverified_replicas(bookie).await.unwrap().0.is_empty();
+        assert!(record_complete(&catalog, bookie, ledger).await);
+        assert!(is_verified().await);
+
+        let before = catalog.ledger(ledger).await.unwrap();
+        catalog.replace(&mut before.clone(), before.version, closed).await.unwrap();
+        assert!(!is_verified().await);
+        let holding = catalog.holding(bookie, ledger).await.unwrap().unwrap();
+        let late = catalog.record_complete(bookie, PROCESS, &before, holding.version).await;
+        assert!(!late.unwrap(), "the bookie has compared older metadata");
+        assert!(record_complete(&catalog, bookie, ledger).await);
+        assert!(is_verified().await);
     }
 }

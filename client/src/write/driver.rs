@@ -71,10 +71,8 @@ struct RollState {
     wake: Arc<Notify>,
     /// The log is rolled when its ledger has this many bytes; none for a single ledger.
     ledger_bytes: Option<u64>,
-    /// Whether the ledger has begun without some of its bookies, and still lacks one.
-    is_incomplete: bool,
-    /// The bookies for which the log was rolled because they could take part only in later ledgers.
-    rolled_for: BTreeSet<BookieId>,
+    /// The bookies for which the log was rolled because they refused its ledger, each with its process.
+    rolled_for: BTreeMap<BookieId, String>,
 }
 
 /// What the task of a log is to do.
@@ -138,7 +136,7 @@ impl WriterDriver {
                 must_choose: false,
                 failure: None,
                 closed: None,
-                log: RollState { is_incomplete: !failed.is_empty(), ..RollState::default() },
+                log: RollState::default(),
                 changed: Arc::default(),
                 failed: Arc::default(),
                 this: this.clone(),
@@ -226,6 +224,7 @@ impl WriterDriver {
     /// Gives an event to the protocol's writer, and carries out the actions that follow.
     pub(crate) fn on_event(&mut self, event: impl FnOnce(&mut Writer)) {
         event(&mut self.writer);
+        self.roll_if_refused();
         self.run_actions();
     }
 
@@ -237,7 +236,7 @@ impl WriterDriver {
         if must_choose && self.writer.is_choosing() {
             self.choose_bookies();
         }
-        self.roll_for_copies();
+        self.roll_if_refused();
         if self.writer.has_unsent_confirmed() && self.timers.check_idle(now, self.waiting()) {
             self.writer.on_idle();
         }

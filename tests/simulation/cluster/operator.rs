@@ -1,19 +1,76 @@
-//! What an operator does to the members of the metastore.
+//! What an operator does on the machines, and to the members of the metastore.
 
+use std::sync::Arc;
+
+use inkfast::BookieId;
 use inkfast_disk::MemoryDisk;
 use inkfast_metastore::RemoteMetastore;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 use super::Cluster;
 use crate::workloads::metastore::connect;
 
+pub(super) type Command = Box<dyn FnOnce(&mut Cluster) + Send>;
+
+/// Gives a task of the operator access to all machines, as SSH does.
+#[derive(Clone)]
+pub(crate) struct Shell(mpsc::Sender<Command>);
+
+impl Shell {
+    /// Runs a command between two ticks of the clock.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        command: impl FnOnce(&mut Cluster) -> T + Send + 'static,
+    ) -> T {
+        let (output, received) = oneshot::channel();
+        let command: Command = Box::new(move |cluster| drop(output.send(command(cluster))));
+        assert!(self.0.send(command).await.is_ok(), "the cluster outlives its operator");
+        received.await.unwrap()
+    }
+}
+
 impl Cluster {
+    /// Opens the operator's shell. To be called once.
+    pub(crate) fn shell(&mut self) -> Shell {
+        let (commands, received) = mpsc::channel(1);
+        self.commands = Some(received);
+        Shell(commands)
+    }
+
+    pub(super) fn run_commands(&mut self) {
+        while let Some(command) = self.commands.as_mut().and_then(|it| it.try_recv().ok()) {
+            command(self);
+            self.world.machines[self.shape.operator()].wake();
+        }
+    }
+
+    /// Stops a server until it is [unmasked](Self::unmask), also if a fault that ends would start it.
+    pub(crate) fn mask(&mut self, server: usize) {
+        self.nodes[server].is_masked = true;
+        self.stop(server);
+    }
+
+    pub(crate) fn unmask(&mut self, server: usize) {
+        self.nodes[server].is_masked = false;
+        self.start(server);
+    }
+
+    /// Gives a bookie that does not run empty disks, for its old id or for a new bookie.
+    pub(crate) fn empty_disks(&mut self, bookie: usize, rejoin_empty: Option<BookieId>) {
+        for dir in self.shape.dirs(bookie) {
+            self.replace_disk(bookie, dir, MemoryDisk::new());
+        }
+        self.nodes[bookie].rejoin_empty = rejoin_empty;
+        self.nodes[bookie].is_serving = Arc::default();
+    }
+
     /// Starts a request to the metastore. Returns whether it has surely succeeded.
     pub(crate) fn operate<F: Future<Output = bool> + Send>(
         &self,
         request: impl FnOnce(RemoteMetastore) -> F + Send + 'static,
     ) -> JoinHandle<bool> {
-        let operator = self.shape.all().end;
+        let operator = self.shape.operator();
         let config = self.client_config(operator);
         let metastore = move || connect(&config, config.metastore.clone());
         self.world.machines[operator].spawn(async move { request(metastore()).await })

@@ -52,7 +52,7 @@ impl Run {
         self.cluster.start(self.cluster.shape.clients().start);
         self.check_takeover()?;
         let mut writers = self.recover_without_a_bookie(unlucky_bookie, None)?;
-        if self.cluster.shape.may_lose_data {
+        if self.cluster.shape.may_lose_data && !self.cluster.shape.is_maintained {
             for loss in [Loss::SinceAnEarlierStart, Loss::SinceItsStart, Loss::All] {
                 writers.extend(self.recover_without_a_bookie(unlucky_bookie, Some(loss))?);
             }

@@ -11,15 +11,17 @@ use prost::Message;
 
 use crate::directories::LedgerStore;
 use crate::service::bad_request;
-use crate::service::connected::{Connected, Connection};
+use crate::service::writers::{Session, Writers};
 use crate::store::AddRequest;
 
 /// Adds to one ledger, by its writer or a recovery.
 pub(super) struct AddSession {
     pub(super) ledger: LedgerId,
     source: Arc<AddSource>,
-    /// None for a recovery.
-    _writer: Option<Connection<LedgerId>>,
+    /// The writer's first unconfirmed entry, if it has sent that.
+    pub(super) resumes_at: Option<EntryId>,
+    /// None for a recovery, and until the writer is admitted.
+    _writer: Option<Session>,
     /// None until the store of the ledger is found.
     pub(super) store: Option<LedgerStore>,
     /// The requests that wait for the store.
@@ -35,9 +37,8 @@ pub(super) struct AddSession {
 }
 
 impl AddSession {
-    pub(super) fn new(open: &OpenSession, writers: &Connected<LedgerId>) -> Result<Self, Refusal> {
+    pub(super) fn new(open: &OpenSession) -> Result<Self, Refusal> {
         let (ledger, writer) = open.parse()?;
-        let connected = writer.map(|_| writers.insert(ledger));
         let source = match writer {
             None => AddSource::Recovery,
             Some(id) => {
@@ -54,7 +55,8 @@ impl AddSession {
         Ok(Self {
             ledger,
             source: Arc::new(source),
-            _writer: connected,
+            resumes_at: open.resumes_at.map(|entry| EntryId::new(entry).min(EntryId::MAX)),
+            _writer: None,
             store: None,
             waiting: Vec::new(),
             closed: false,
@@ -62,6 +64,16 @@ impl AddSession {
             confirmed: None,
             sequence: 0,
         })
+    }
+
+    pub(super) fn is_writer(&self) -> bool {
+        *self.source != AddSource::Recovery
+    }
+
+    /// Lets the session add to a store. Returns the store's number.
+    pub(super) fn accept(&mut self, store: LedgerStore, writers: &Writers) -> usize {
+        self._writer = self.is_writer().then(|| writers.connect(self.ledger, self.resumes_at));
+        self.store.insert(store).number()
     }
 
     /// Decodes and verifies an entry.

@@ -145,7 +145,7 @@ impl StoreTask {
     fn admit(&self, ledger: LedgerId, source: &AddSource) -> Result<(), Refusal> {
         let is_writer = matches!(source, AddSource::Writer { .. });
         let fenced_below = self.status.writers_fenced_below.load(Ordering::Relaxed);
-        if is_writer && (ledger.get() < fenced_below || self.status.is_in_limbo(ledger)) {
+        if is_writer && ledger.get() < fenced_below {
             return Err(Refusal::Fenced);
         }
         if let Some(why) = &self.failed {

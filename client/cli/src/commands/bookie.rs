@@ -135,7 +135,10 @@ impl BookieCommand {
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         let catalog = Catalog::new(Arc::new(config::metastore(self.user(), config)?));
         match self {
-            Self::List(output) => Ok(output.print(&BookiesView::read(&catalog).await?.0)?),
+            Self::List(output) => {
+                let status = catalog.replication_status().await?;
+                Ok(output.print(&BookiesView::read(&catalog, &status).await?)?)
+            }
             Self::Show(ShowArgs { bookie, output }) => {
                 let bookie = resolve(&catalog, &bookie.bookie).await?;
                 Ok(output.print(&BookieDetails::read(&catalog, bookie).await?)?)
@@ -145,7 +148,8 @@ impl BookieCommand {
                 for bookie in bookies {
                     ids.insert(resolve(&catalog, &bookie).await?);
                 }
-                let impact = ImpactView::read(&catalog, &ids).await?;
+                let impact =
+                    ImpactView::read(&config::connect(User::Client, config).await?, &ids).await?;
                 output.print(&impact)?;
                 match impact.is_harmful() {
                     true => Err(CommandError::Failed(
@@ -263,7 +267,7 @@ async fn drain(
     check_others(catalog, bookie).await?;
     check_dispensable(catalog, bookie, force).await?;
     catalog.set_drained(bookie, true).await?;
-    watch_drain(catalog, bookie, config).await
+    watch_drain(bookie, config).await
 }
 
 /// Fails if no other bookie could take the ledgers.
@@ -290,7 +294,8 @@ async fn check_dispensable(
         || left >= needed
         || catalog.drained_bookies().await?.contains(&bookie)
         || catalog.read_only_bookies().await?.contains(&bookie)
-        || BookiesView::read(catalog).await?.0.writable().1 < needed
+        || BookiesView::read(catalog, &catalog.replication_status().await?).await?.writable().1
+            < needed
     {
         return Ok(());
     }
@@ -314,15 +319,12 @@ async fn writable_without(catalog: &Catalog, bookie: BookieId) -> Result<usize, 
 
 /// Prints how many ledgers are left until there are none, and until those that were moved have all of their
 /// entries on the bookies that run. If their number stays the same, also prints why one of them is not moved.
-async fn watch_drain(
-    catalog: &Catalog,
-    bookie: BookieId,
-    config: Option<&Path>,
-) -> Result<(), CommandError> {
+async fn watch_drain(bookie: BookieId, config: Option<&Path>) -> Result<(), CommandError> {
+    let client = config::connect(User::Client, config).await?;
     let mut before = None;
     let mut moved = BTreeSet::new();
     loop {
-        let status = catalog.replication_status().await?;
+        let status = client.replication_status().await?;
         let ledgers = status.bookies.get(&bookie).map(|copies| &copies.ledgers[..]);
         let ledgers = ledgers.unwrap_or_default();
         moved.extend(ledgers);
@@ -341,13 +343,12 @@ async fn watch_drain(
         };
         print_line(format_args!("{count} ledgers are left"))?;
         if before.replace(count) == Some(count) {
-            let repairer = config::connect(User::Client, config).await?.repairer();
             let drained = BTreeSet::from([bookie]);
-            match repairer.repair(first, &BTreeSet::new(), &drained).await {
+            match client.repairer().repair(first, &BTreeSet::new(), &drained).await {
                 Ok(Repaired::Complete) => {}
                 Ok(Repaired::AwaitsRecovery) => print_line(format_args!(
-                    "ledger {first} is open: it is moved when its writer appends or closes it, or a \
-                     while after its writer has died"
+                    "ledger {first} is open: waiting for its writer to replace the bookie, or for the \
+                     recovery of the ledger if the writer has died"
                 ))?,
                 Err(error) => print_line(error)?,
             }

@@ -261,7 +261,7 @@ impl ListArgs {
     async fn run(self, client: &Client) -> Result<(), CommandError> {
         let lacking = match self.state {
             Some(StateFilter::UnderReplicated) => {
-                client.catalog().replication_status().await?.under_replicated()
+                client.replication_status().await?.under_replicated()
             }
             _ => BTreeMap::new(),
         };

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use inkfast::catalog::Catalog;
-use inkfast::{BookieId, Replication};
+use inkfast::catalog::replication_status::ReplicationStatus;
+use inkfast::{BookieId, LedgerId, Replication};
 use inkfast_metastore::{Metastore, RemoteMetastore};
 use metrics::gauge;
 use serde::Serialize;
@@ -22,6 +23,8 @@ use crate::output::{Format, Output, note, write_line};
 
 /// How often `--watch` prints the status.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
+/// How many under-replicated ledgers a problem names.
+const NAMED_LEDGERS_MAX: usize = 3;
 
 #[derive(clap::Args)]
 pub(crate) struct StatusArgs {
@@ -66,11 +69,16 @@ struct DegradedLedgers {
 impl StatusArgs {
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         let store = Arc::new(config::metastore(User::Client, config)?);
-        let catalog = Catalog::new(Arc::clone(&store) as Arc<dyn Metastore>);
+        let mut client = None;
         let mut before: Option<(Instant, usize)> = None;
         loop {
             let members = metastore::status(&store).await?;
-            let (mut view, lacking) = ClusterView::read(members, &catalog).await?;
+            let client = match &client {
+                Some(client) => client,
+                None => client.insert(config::connect(User::Client, config).await?),
+            };
+            let status = client.replication_status().await?;
+            let (mut view, lacking) = ClusterView::read(members, client.catalog(), &status).await?;
             let now = Instant::now();
             if let Some((at, count)) = before.replace((now, lacking)) {
                 let repaired = count.saturating_sub(lacking);
@@ -93,11 +101,13 @@ impl StatusArgs {
     }
 }
 
-/// Returns the status as `--output json` prints it, and publishes its numbers as metrics.
+/// Returns the status in the format of `--output json`, and publishes its numbers as metrics. Asks only the
+/// metastore, whose members may not connect to bookies.
 pub(crate) async fn json(store: &Arc<RemoteMetastore>) -> Result<String, CommandError> {
     let catalog = Catalog::new(Arc::clone(store) as Arc<dyn Metastore>);
     let members = metastore::status(store).await?;
-    let (view, lacking) = ClusterView::read(members, &catalog).await?;
+    let status = catalog.replication_status().await?;
+    let (view, lacking) = ClusterView::read(members, &catalog, &status).await?;
     let (writable, bookies) = view.bookies.writable();
     gauge!("inkfast_cluster_bookies").set(bookies as f64);
     gauge!("inkfast_cluster_writable_bookies").set(writable as f64);
@@ -112,8 +122,9 @@ impl ClusterView {
     async fn read(
         metastore: StatusView,
         catalog: &Catalog,
+        status: &ReplicationStatus,
     ) -> Result<(Self, usize), inkfast::Error> {
-        let (bookies, status) = BookiesView::read(catalog).await?;
+        let bookies = BookiesView::read(catalog, status).await?;
         let is_away = |bookie: &BookieId| {
             status.bookies.get(bookie).is_none_or(|it| it.registration.is_none())
         };
@@ -142,12 +153,16 @@ impl ClusterView {
             problems: Vec::new(),
             repaired_per_second: None,
         };
-        view.problems = view.find_problems(catalog).await?;
+        view.problems = view.find_problems(catalog, &incomplete).await?;
         Ok((view, lacking.len()))
     }
 
     /// Returns what the operator should mend, the worst first.
-    async fn find_problems(&self, catalog: &Catalog) -> Result<Vec<String>, inkfast::Error> {
+    async fn find_problems(
+        &self,
+        catalog: &Catalog,
+        incomplete: &BTreeMap<LedgerId, u64>,
+    ) -> Result<Vec<String>, inkfast::Error> {
         let mut problems = Vec::new();
         if !self.missing_since_restore.is_empty() {
             problems.push(format!(
@@ -170,16 +185,44 @@ impl ClusterView {
                  others have repaired the ledgers, which begins after {delay} s"
             ));
         }
-        let IncompleteLedgers { count, missing_bytes } = self.incomplete_ledgers;
-        if count > 0 {
-            problems.push(format!(
-                "bookies still lack entries of {count} ledgers, up to {}: wait until they have copied \
-                 them, and stop no other bookie meanwhile",
-                megabytes(missing_bytes)
-            ));
+        if !incomplete.is_empty() {
+            problems.push(describe_incomplete(catalog, incomplete).await);
         }
         Ok(problems)
     }
+}
+
+/// Describes the ledgers that bookies are missing entries of, and names the first ones with their logs.
+async fn describe_incomplete(catalog: &Catalog, incomplete: &BTreeMap<LedgerId, u64>) -> String {
+    let (mut names, mut has_open) = (Vec::new(), false);
+    for ledger in incomplete.keys().take(NAMED_LEDGERS_MAX) {
+        let metadata = catalog.ledger(*ledger).await.ok().map(|known| known.value);
+        has_open |= metadata.as_ref().is_some_and(|it| it.entry_count().is_none());
+        names.push(match metadata.and_then(|it| it.log) {
+            Some(log) => format!("ledger {ledger} of log {log}"),
+            None => format!("ledger {ledger}"),
+        });
+    }
+    let more = if incomplete.len() > NAMED_LEDGERS_MAX { ", ..." } else { "" };
+    let mut text = format!(
+        "bookies still lack entries of {} ledgers ({}{more}){}: wait until they have copied them, and \
+         stop no other bookie meanwhile",
+        incomplete.len(),
+        names.join(", "),
+        up_to(incomplete.values().sum()),
+    );
+    if has_open {
+        text.push_str(
+            "; if an open ledger stays listed, its writer is of an earlier release or cannot reach \
+             the bookie: restart the writer",
+        );
+    }
+    text
+}
+
+/// Describes an upper bound of missing bytes. Open ledgers have none.
+fn up_to(bytes: u64) -> String {
+    if bytes == 0 { String::new() } else { format!(", up to {}", megabytes(bytes)) }
 }
 
 impl fmt::Display for ClusterView {
@@ -191,11 +234,7 @@ impl fmt::Display for ClusterView {
         }
         let IncompleteLedgers { count, missing_bytes } = self.incomplete_ledgers;
         if count > 0 {
-            let bytes = megabytes(missing_bytes);
-            write!(
-                f,
-                "\n\nbookies lack entries of {count} ledgers, up to {bytes} are to be copied"
-            )?;
+            write!(f, "\n\nbookies lack entries of {count} ledgers{}", up_to(missing_bytes))?;
         }
         for bookie in &self.missing_since_restore {
             write!(f, "\n\nbookie {bookie} has not registered since the metastore was restored")?;

@@ -77,10 +77,7 @@ impl Writer {
         self.incomplete.extend(incomplete);
         self.begin_tenures(returned);
         if !replacements.is_empty() {
-            let replaced: Places = replacements.keys().copied().collect();
-            for pending in self.pending.iter_mut() {
-                replaced.iter().for_each(|place| pending.acknowledged.remove(place));
-            }
+            self.drop_acknowledgements(replacements.keys().copied().collect());
             self.change = Some(self.new_change(replacements));
         }
         self.advance();
@@ -172,8 +169,8 @@ impl Writer {
         }
     }
 
-    /// Begins a new tenure at each of the places, and sends the unconfirmed entries that the place
-    /// has not acknowledged.
+    /// Begins a new tenure at each of the places, and sends it all unconfirmed entries. Earlier
+    /// acknowledgements of these entries no longer count: the bookie may have returned with another disk.
     fn begin_tenures(&mut self, places: Places) {
         for place in places.iter() {
             self.places[place].tenure.0 += 1;
@@ -182,8 +179,15 @@ impl Writer {
             // The new bookie may not know the last add confirmed.
             self.sent_confirmed = None;
         }
-        for PendingEntry { entry, acknowledged } in self.pending.clone() {
-            self.send(&entry, acknowledged.union(places.complement()));
+        self.drop_acknowledgements(places);
+        for PendingEntry { entry, .. } in self.pending.clone() {
+            self.send(&entry, places.complement());
+        }
+    }
+
+    fn drop_acknowledgements(&mut self, places: Places) {
+        for pending in self.pending.iter_mut() {
+            places.iter().for_each(|place| pending.acknowledged.remove(place));
         }
     }
 }

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use inkfast_protocol::admission::{Admission, Applicant, Decision};
 use inkfast_protocol::gate::{AddSource, Answer, Gate, GateAction, Record, RequestId, Stored};
-use inkfast_protocol::{Entry, EntryId, Refusal, WriterId};
+use inkfast_protocol::{Entry, EntryId, LedgerId, LedgerMetadata, Refusal, WriterId};
 
 /// The request id of re-replicated entries, whose answers are ignored.
 const COPY: RequestId = RequestId::MAX;
@@ -13,14 +14,19 @@ pub(crate) struct Bookie {
     pub(crate) hung: bool,
     /// The number of adds until the disk is full.
     pub(crate) capacity: usize,
+    /// How often the bookie has restarted.
+    pub(crate) process: usize,
+    /// Where the writer has resumed in its latest session with this process.
+    pub(crate) resumes_at: Option<EntryId>,
+    admission: Admission,
     gate: Gate,
     disk: Disk,
     log: VecDeque<Record>,
     /// A client has received the answer that the ledger is fenced.
     has_reported_fence: bool,
-    /// The disk was rolled back: its fence and some entries may be missing.
-    in_limbo: bool,
-    /// The entries that were lost with that.
+    /// The disk was rolled back, and is not refilled yet: entries may be missing.
+    pub(crate) in_limbo: bool,
+    /// The entries that were lost with that, until the limbo ends.
     lost: BTreeSet<EntryId>,
 }
 
@@ -40,6 +46,9 @@ impl Bookie {
         Self {
             hung: false,
             capacity: usize::MAX,
+            process: 0,
+            resumes_at: None,
+            admission: Admission::default(),
             gate,
             disk,
             log: VecDeque::new(),
@@ -49,15 +58,28 @@ impl Bookie {
         }
     }
 
+    /// Decides about the session of a writer's add.
+    pub(crate) fn admit(&mut self, ledger: LedgerId, resumes_at: EntryId) -> Decision {
+        let resumes_at = Some(resumes_at);
+        let applicant = Applicant { ledger, resumes_at, is_in_limbo: self.in_limbo };
+        let decision = self.admission.decide(applicant);
+        if decision == Decision::Accept {
+            self.resumes_at = self.resumes_at.max(resumes_at);
+        }
+        decision
+    }
+
+    /// Takes the metadata that this process has requested for the admission.
+    pub(crate) fn on_metadata(&mut self, metadata: &LedgerMetadata) {
+        self.admission.on_state(metadata.ledger, Some(metadata.state));
+    }
+
     pub(crate) fn add(
         &mut self,
         request: RequestId,
         by: Option<WriterId>,
         entry: &Entry,
     ) -> Answers {
-        if by.is_some() && self.in_limbo {
-            return vec![(request, Answer::Refused(Refusal::Fenced))];
-        }
         let Some(capacity) = self.capacity.checked_sub(1) else {
             return vec![(request, Answer::Refused(Refusal::ReadOnly("full".to_owned())))];
         };
@@ -152,6 +174,9 @@ impl Bookie {
 
     pub(crate) fn restart(&mut self) {
         self.log.clear();
+        self.process += 1;
+        self.resumes_at = None;
+        self.admission = Admission::after_restart(LedgerId::MAX);
         let confirmed = self.entries().filter_map(|e| e.header().last_add_confirmed).max();
         self.gate = Gate::new(self.disk.fenced, self.disk.writer, confirmed);
     }
@@ -164,8 +189,19 @@ impl Bookie {
         self.restart();
     }
 
-    pub(crate) fn check(&self) {
-        let is_fenced = self.gate.is_fenced() || self.in_limbo;
+    /// Ends the limbo. In an open ledger, lost entries no longer excuse a missing copy. Otherwise a recovery may
+    /// still name the bookie for write-backs that it has lost, and the bookie fetches them after the close.
+    pub(crate) fn leave_limbo(&mut self, is_open: bool) {
+        self.in_limbo = false;
+        if is_open {
+            self.lost.clear();
+        }
+    }
+
+    pub(crate) fn check(&self, ledger: LedgerId) {
+        let applicant = Applicant { ledger, resumes_at: Some(EntryId::FIRST), is_in_limbo: false };
+        let is_fenced =
+            self.gate.is_fenced() || self.admission.decide(applicant) != Decision::Accept;
         assert!(!self.has_reported_fence || is_fenced, "a fence was forgotten");
     }
 

@@ -16,7 +16,7 @@ impl World {
     pub(crate) fn check(&self) {
         let mut holders = vec![Holders::default(); self.appended.len()];
         for (number, bookie) in self.bookies.iter().enumerate() {
-            bookie.check();
+            bookie.check(self.metastore.metadata.ledger);
             for entry in bookie.entries() {
                 assert_eq!(entry, &self.appended[index(entry.id())], "a copy has other bytes");
                 holders[index(entry.id())].insert(number);

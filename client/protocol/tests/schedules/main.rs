@@ -75,6 +75,8 @@ enum Step {
     Restart(usize),
     /// The disk of a bookie is rolled back to an earlier state, and the bookie notices that.
     RollBack(usize),
+    /// A bookie whose disk was rolled back fetches its entries, and leaves the limbo.
+    Refill(usize),
     /// Bookies are chosen for the writer or a recovery, by one number for each place.
     Choose(usize, Vec<usize>),
     /// A recovery asks the bookies again that have not given a definite answer.
@@ -203,6 +205,7 @@ fn run(((replication, spares, away), first, last): Schedule) -> World {
             Step::Fill(which) => world.fill(which),
             Step::Restart(which) => world.restart(which),
             Step::RollBack(which) => world.roll_back(which),
+            Step::Refill(which) => world.refill(which),
             Step::Choose(which, picks) => world.choose(which, &picks),
             Step::Retry(which) => world.retry(which),
             Step::Deadline(which) => world.pass_deadline(which),
@@ -217,11 +220,16 @@ fn run(((replication, spares, away), first, last): Schedule) -> World {
     world
 }
 
-/// Returns a schedule in which disks are also rolled back. A recovery may never finish then.
+/// Returns a schedule in which disks are also rolled back and refilled. A recovery may never finish then.
 fn schedule_with_rollbacks() -> impl Strategy<Value = Schedule> {
-    let step = || prop_oneof![40 => last_step(), 1 => pick().prop_map(Step::RollBack)];
-    let steps = prop::collection::vec(step(), 0..STEPS_MAX[0]);
-    (schedule(), steps).prop_map(|((cluster, first, _), last)| (cluster, first, last))
+    let steps = |others: BoxedStrategy<Step>| {
+        let (roll_back, refill) = (pick().prop_map(Step::RollBack), pick().prop_map(Step::Refill));
+        prop::collection::vec(
+            prop_oneof![40 => others, 1 => roll_back, 3 => refill],
+            0..STEPS_MAX[0],
+        )
+    };
+    (cluster(), steps(step().boxed()), steps(last_step().boxed()))
 }
 
 proptest! {

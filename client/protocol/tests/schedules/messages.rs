@@ -1,11 +1,12 @@
 //! The requests of the machines, and the messages in transit between them, the bookies and the
 //! metastore.
 
+use inkfast_protocol::admission::Decision;
 use inkfast_protocol::gate::Answer;
 use inkfast_protocol::recovery::{RecoveryAction, Round};
 use inkfast_protocol::writer::{CasOutcome, WriteError, WriterAction};
 use inkfast_protocol::{
-    Entry, EntryId, LedgerMetadata, LedgerState, MetadataVersion, Places, Tenure,
+    Entry, EntryId, LedgerMetadata, LedgerState, MetadataVersion, Places, Refusal, Tenure,
 };
 
 use crate::metastore::Metastore;
@@ -26,6 +27,14 @@ pub(crate) struct Request {
 /// a recovery, to a place in a tenure.
 pub(crate) type Stream = (Option<(usize, Round)>, usize, Tenure);
 
+/// An add session of the writer.
+pub(crate) struct Session {
+    pub(crate) bookie: usize,
+    resumes_at: EntryId,
+    /// The process of the bookie that got its first add. It ends with that process.
+    process: Option<usize>,
+}
+
 #[derive(Clone)]
 pub(crate) enum MachineAction {
     /// The writer sends an entry to a place.
@@ -42,6 +51,12 @@ pub(crate) enum Message {
     Copy(RequestId, Entry),
     Cas(RequestId, CasOutcome),
     Metadata(RequestId, MetadataVersion, LedgerMetadata),
+    /// The metadata that a process of a bookie has read for its admission.
+    Admission {
+        bookie: usize,
+        process: usize,
+        metadata: LedgerMetadata,
+    },
 }
 
 impl World {
@@ -49,6 +64,11 @@ impl World {
         match message {
             Message::Request(request) => self.execute(request),
             Message::Bookie(request, answer) => self.on_answer(request, answer),
+            Message::Admission { bookie, process, metadata } => {
+                if self.bookies[bookie].process == process {
+                    self.bookies[bookie].on_metadata(&metadata);
+                }
+            }
             Message::Copy(request, entry) => {
                 self.open_requests.remove(&request);
                 if let MachineAction::Recovery(r, RecoveryAction::Read { round, .. }) =
@@ -80,7 +100,23 @@ impl World {
         let bookie = &mut self.bookies[at];
         let by = self.metastore.metadata.writer;
         let answers = match action {
-            MachineAction::Add(.., entry) => bookie.add(number, Some(by), entry),
+            MachineAction::Add(place, tenure, entry) => {
+                let session = self.streams.get_mut(&(*place, *tenure)).unwrap();
+                if *session.process.get_or_insert(bookie.process) != bookie.process {
+                    let reset = Answer::Refused(Refusal::Unknown("reset".to_owned()));
+                    return self.send(at, vec![(number, reset)]);
+                }
+                match bookie.admit(entry.header().ledger, session.resumes_at) {
+                    Decision::Accept => bookie.add(number, Some(by), entry),
+                    Decision::Refuse => vec![(number, Answer::Refused(Refusal::Fenced))],
+                    // The read takes too long for this session.
+                    Decision::ReadState => {
+                        let (process, metadata) = (bookie.process, self.metastore.metadata.clone());
+                        self.in_transit.push(Message::Admission { bookie: at, process, metadata });
+                        vec![(number, Answer::Refused(Refusal::Unknown("timed out".to_owned())))]
+                    }
+                }
+            }
             MachineAction::Recovery(_, RecoveryAction::WriteBack { entry, .. }) => {
                 bookie.add(number, None, entry)
             }
@@ -220,7 +256,9 @@ impl World {
         for place in places.iter() {
             let tenure = self.writer.tenure(place).expect("its bookie gets entries");
             let stands_there = number(&self.ensemble()[place]);
-            let bookie = *self.streams.entry((place, tenure)).or_insert(stands_there);
+            let resumes_at = EntryId::after(self.writer.last_add_confirmed());
+            let session = Session { bookie: stands_there, resumes_at, process: None };
+            let bookie = self.streams.entry((place, tenure)).or_insert(session).bookie;
             self.ask(action(place, tenure), Some(bookie), Some((None, place, tenure)));
         }
     }

@@ -238,7 +238,7 @@ impl World {
         let live = tenures.into_iter().filter(|(place, _)| !vacant.contains(*place));
         let youngest = live.filter(|(place, _)| is_spare(*place)).max_by_key(|(_, tenure)| *tenure);
         if let Some((place, tenure)) = youngest {
-            self.bookies[self.streams[&(place, tenure)]].hung = true;
+            self.bookies[self.streams[&(place, tenure)].bookie].hung = true;
             self.writer.on_refused(place, tenure, Refusal::Unknown("unreachable".to_owned()));
             self.take_actions();
         }

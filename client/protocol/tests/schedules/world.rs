@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use inkfast_protocol::gate::Answer;
 use inkfast_protocol::recovery::{Recovery, RecoveryAction, Round};
+use inkfast_protocol::replica::Span;
 use inkfast_protocol::writer::{CasOutcome, Writer, WriterAction};
 use inkfast_protocol::{
     BookieId, Entry, EntryId, LedgerState, Places, Refusal, Replication, Tenure,
@@ -11,7 +12,7 @@ use inkfast_protocol::{
 
 use crate::bookie::Bookie;
 use crate::fixtures::{bookie, entry, ledger};
-use crate::messages::{MachineAction, Message, Request, RequestId};
+use crate::messages::{MachineAction, Message, Request, RequestId, Session};
 use crate::metastore::Metastore;
 
 const ENTRIES_MAX: usize = 16;
@@ -29,8 +30,8 @@ pub(crate) struct World {
     pub(crate) open_requests: BTreeSet<RequestId>,
     /// The messages in transit, in the order in which they were sent.
     pub(crate) in_transit: Vec<Message>,
-    /// The bookie of each place of the writer in each tenure.
-    pub(crate) streams: BTreeMap<(usize, Tenure), usize>,
+    /// The writer's add session for each place and tenure.
+    pub(crate) streams: BTreeMap<(usize, Tenure), Session>,
     /// All appended entries, by id.
     pub(crate) appended: Vec<Entry>,
     pub(crate) confirmed: Option<EntryId>,
@@ -332,6 +333,26 @@ impl World {
         let bookie = which % self.bookies.len();
         let end = which / self.bookies.len() % (self.appended.len() + 1);
         self.bookies[bookie].roll_back(EntryId::new(end as u64));
+    }
+
+    /// Lets a bookie in limbo fetch its entries and leave the limbo, if the protocol allows that.
+    pub(crate) fn refill(&mut self, which: usize) {
+        let in_limbo: Vec<_> =
+            (0..self.bookies.len()).filter(|&b| self.bookies[b].in_limbo).collect();
+        let Some(&to) = in_limbo.get(which % in_limbo.len().max(1)) else { return };
+        let metadata = &self.metastore.metadata;
+        let Some(end) = metadata.refill_end(bookie(to), self.bookies[to].resumes_at) else {
+            return;
+        };
+        let spans = metadata.replica(bookie(to)).spans.into_iter();
+        let due = spans
+            .flat_map(|it| Span { end: it.end.min(end), ..it }.entries(self.replication, it.first));
+        let copy = |entry| self.bookies.iter().find_map(|bookie| bookie.entry(entry)).cloned();
+        let Some(entries) = due.map(copy).collect() else { return };
+        let is_open = metadata.state == LedgerState::Open;
+        let answers = self.bookies[to].copy(entries);
+        self.send(to, answers);
+        self.bookies[to].leave_limbo(is_open);
     }
 
     /// Copies a complete fragment's entries of one place to another bookie, and gives it the place.

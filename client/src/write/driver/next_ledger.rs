@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use inkfast_protocol::log::{OpenSegment, VersionedLedger};
 use inkfast_protocol::writer::{ByPlace, WriteError, Writer};
-use inkfast_protocol::{BookieId, EntryId, LedgerMetadata, Places, Refusal};
+use inkfast_protocol::{EntryId, LedgerMetadata, Refusal};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Duration;
 
@@ -50,35 +50,26 @@ impl WriterDriver {
         self.log.obstacle = Some(why);
     }
 
-    /// Has the log continue in another ledger if more bookies can have a whole copy of that one.
-    pub(super) fn roll_for_copies(&mut self) {
-        if self.log.ledger_bytes.is_none() || self.is_detached() {
-            return;
-        }
-        let vacant = self.writer.vacant_places();
-        if self.log.is_incomplete && vacant == Places::default() {
-            self.log.is_incomplete = false;
-            if self.last_add_confirmed().is_some() {
-                self.request_roll("a bookie is back that lacks its first entries".to_owned());
-            }
-        }
-        // A bookie that has lost its disk refuses all earlier ledgers, as after a takeover.
+    /// Rolls the log if a writable bookie refuses this ledger permanently, and no other one has taken its place.
+    /// A bookie does that if its journal is corrupt, or if it is of an earlier release and has lost its disk.
+    pub(super) fn roll_if_refused(&mut self) {
         let excluded = self.writer.excluded_bookies();
-        if excluded.is_empty() || self.writer.is_checking_owner() {
+        let may_roll = self.log.ledger_bytes.is_some() && !self.is_detached();
+        if !may_roll || excluded.is_empty() || self.writer.is_checking_owner() {
             return;
         }
         let ensemble = &self.writer.metadata().last_fragment().ensemble;
         let registry = self.bookies.connections().registry();
-        let takes_others = |bookie: &BookieId| {
-            let found = registry.registration(*bookie);
-            excluded.contains(bookie) && found.is_some_and(|found| found.read_only.is_none())
-        };
-        let later = vacant.iter().map(|place| ensemble[place]).find(takes_others);
-        if let Some(bookie) = later
-            // It may refuse every ledger.
-            && self.log.rolled_for.insert(bookie)
-        {
-            self.request_roll(format!("bookie {bookie} takes part only in later ledgers"));
+        let vacant = self.writer.vacant_places().iter().map(|place| ensemble[place]);
+        let refusing = vacant.filter(|bookie| excluded.contains(bookie)).find_map(|bookie| {
+            let found = registry.registration(bookie).filter(|found| found.read_only.is_none())?;
+            // Once for each process, which may refuse every ledger.
+            let is_new = self.log.rolled_for.get(&bookie) != Some(&found.process);
+            is_new.then_some((bookie, found.process))
+        });
+        if let Some((bookie, process)) = refusing {
+            self.log.rolled_for.insert(bookie, process);
+            self.request_roll(format!("bookie {bookie} accepts only later ledgers"));
         }
     }
 
@@ -112,7 +103,6 @@ impl WriterDriver {
         self.timers.on_next_ledger();
         (self.log.roll, self.log.obstacle) = (None, None);
         let failed = failed_places(&self.bookies, &segment.ledger.value, away);
-        self.log.is_incomplete = !failed.is_empty();
         self.on_event(|writer| writer.continue_without(&failed, segment.ledger));
         self.open_all_sessions();
         self.changed.notify_waiters();

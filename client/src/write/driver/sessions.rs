@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use inkfast_protocol::messages::{FragmentDescriptor, OpenSession};
 use inkfast_protocol::prefetch::Footprint;
-use inkfast_protocol::{BookieId, LedgerMetadata, Tenure};
+use inkfast_protocol::{BookieId, EntryId, LedgerMetadata, Tenure};
 
 use super::{WriterDriver, lock};
 use crate::bookies::{AddEvent, AddSession};
@@ -39,7 +39,7 @@ impl WriterDriver {
                 lock(&driver).on_add_event(place, tenure, bookie, event);
             }
         });
-        let request = session_request(metadata);
+        let request = session_request(metadata, EntryId::after(self.last_add_confirmed()));
         let owner = Footprint::of_weak(&self.this);
         let session = AddSession { request, queue: &self.send_queue, place, on_event, owner };
         self.bookies.open_session(bookie, session);
@@ -83,7 +83,7 @@ impl WriterDriver {
     }
 }
 
-fn session_request(metadata: &LedgerMetadata) -> OpenSession {
+fn session_request(metadata: &LedgerMetadata, resumes_at: EntryId) -> OpenSession {
     let fragment = metadata.last_fragment();
     let descriptor = FragmentDescriptor::new(metadata.replication, fragment);
     OpenSession {
@@ -91,5 +91,6 @@ fn session_request(metadata: &LedgerMetadata) -> OpenSession {
         ledger: metadata.ledger.get(),
         writer: Some(metadata.writer.0.as_bytes().to_vec()),
         fragment: Some(descriptor),
+        resumes_at: Some(resumes_at.get()),
     }
 }

@@ -166,12 +166,12 @@ impl Answers {
     }
 
     /// Returns the names of the logs.
-    pub(super) fn names(&self) -> Vec<String> {
+    pub(crate) fn names(&self) -> Vec<String> {
         self.lock().keys().cloned().collect()
     }
 
     /// Returns the position after the last record that a client was told of.
-    pub(super) fn end(&self, log: &str) -> u64 {
+    pub(crate) fn end(&self, log: &str) -> u64 {
         self.lock().get(log).map_or(0, History::end)
     }
 

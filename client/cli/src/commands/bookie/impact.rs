@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
-use inkfast::catalog::Catalog;
-use inkfast::{BookieId, Error, Impact, LedgerId};
+use inkfast::{BookieId, Client, Error, Impact, LedgerId};
 use serde::Serialize;
 
 /// How many ledgers of each kind are listed.
@@ -34,11 +33,8 @@ struct AffectedLedgers {
 impl ImpactView {
     /// Determines what the ledgers suffer if these bookies are away, in addition to those that are away
     /// already. A copy that lacks entries counts as none.
-    pub(super) async fn read(
-        catalog: &Catalog,
-        bookies: &BTreeSet<BookieId>,
-    ) -> Result<Self, Error> {
-        let status = catalog.replication_status().await?;
+    pub(super) async fn read(client: &Client, bookies: &BTreeSet<BookieId>) -> Result<Self, Error> {
+        let (catalog, status) = (client.catalog(), client.replication_status().await?);
         let mut lacking = status.under_replicated();
         let named = bookies.iter().filter_map(|bookie| status.bookies.get(bookie));
         let ledgers: BTreeSet<_> = named.flat_map(|copies| copies.ledgers.clone()).collect();

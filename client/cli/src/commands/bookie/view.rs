@@ -35,12 +35,17 @@ pub(crate) struct BookieView {
     /// Whether an operator has made the bookie read-only, or drains it.
     #[serde(skip)]
     is_read_only_by_operator: bool,
+    /// Why a registered bookie did not respond.
+    #[serde(skip)]
+    unresponsive: Option<String>,
+    /// Whether the bookie has completed its replicas, and has not recorded the end of its refill yet.
+    #[serde(skip)]
+    is_ending_refill: bool,
 }
 
 impl BookiesView {
-    /// Reads the bookies, and which copies they have.
-    pub(crate) async fn read(catalog: &Catalog) -> Result<(Self, ReplicationStatus), Error> {
-        let status = catalog.replication_status().await?;
+    /// Reads what operators have set for the bookies of a status.
+    pub(crate) async fn read(catalog: &Catalog, status: &ReplicationStatus) -> Result<Self, Error> {
         let drained = catalog.drained_bookies().await?;
         let read_only = catalog.read_only_bookies().await?;
         let mut bookies = Vec::new();
@@ -61,7 +66,7 @@ impl BookiesView {
                 bookies.push(view);
             }
         }
-        Ok((Self(bookies), status))
+        Ok(Self(bookies))
     }
 }
 
@@ -86,6 +91,8 @@ impl BookieView {
             certificate_ends_at_ms: registration.and_then(|found| found.certificate_ends_at_ms),
             warnings: registration.map(|found| found.warnings.clone()).unwrap_or_default(),
             is_read_only_by_operator: false,
+            unresponsive: copies.unresponsive.as_ref().map(ToString::to_string),
+            is_ending_refill: copies.is_refilling && copies.incomplete.is_empty(),
         }
     }
 
@@ -100,6 +107,15 @@ impl BookieView {
             && !self.is_read_only_by_operator
         {
             problems.push(format!("bookie {bookie} takes no new entries: {reason}"));
+        }
+        if let Some(why) = &self.unresponsive {
+            problems.push(format!(
+                "bookie {bookie} is registered but does not respond ({why}): check that it runs and \
+                 that its address is reachable"
+            ));
+        }
+        if self.is_ending_refill {
+            problems.push(format!("bookie {bookie} is still refilling a data directory: wait"));
         }
         let certificate = self.certificate_ends_at_ms.and_then(certificate_warning);
         problems.extend(certificate.map(|it| format!("the certificate of bookie {bookie} {it}")));

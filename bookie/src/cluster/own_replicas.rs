@@ -1,0 +1,270 @@
+//! Completes the replicas that the bookie itself should have.
+//!
+//! An entry is confirmed once an ack quorum has it, so this bookie may have missed it, or lost it with a disk.
+//! The bookie compares a [replica](inkfast_protocol::replica) with its index, fetches what is missing from other
+//! bookies, and records the result in the metastore. [`replica_checks`](super::replica_checks) decides when.
+//! Corrupt entries that the scrub has found are replaced in the same way.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use inkfast::catalog::incomplete::{Holding, MissingEntries};
+use inkfast::repair::Repairer;
+use inkfast::{Client, Error};
+use inkfast_protocol::log::VersionedLedger;
+use inkfast_protocol::replica::{Span, is_verified};
+use inkfast_protocol::{BookieId, EntryId, LedgerId, Refusal};
+use tokio::time::{Instant, sleep};
+use uuid::Uuid;
+
+use crate::directories::{LedgerDirectories, LedgerStore};
+use crate::service::writers::Writers;
+use crate::store::{STEP_ENTRIES, Store};
+
+/// Missing entries at most this far apart are copied together, with those between them.
+const RUN_GAP_MAX: u64 = 64;
+/// About this many bytes are copied before the mark says that less is missing.
+const RUN_BYTES: u64 = 64 << 20;
+/// A replica that is missing more entries is marked while they are fetched.
+const UNMARKED_ENTRIES_MAX: u64 = 1024;
+/// How long a replica is compared at a time.
+const COMPARISON_TIME: Duration = Duration::from_secs(60);
+/// How often corrupt entries are replaced.
+const CORRUPTION_INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(Clone)]
+pub(crate) struct OwnReplicas {
+    pub(crate) client: Client,
+    pub(crate) repairer: Repairer,
+    pub(crate) bookie: BookieId,
+    /// The id of this process. Only the registered process of a bookie may record replicas as complete.
+    pub(crate) process: Uuid,
+    pub(crate) directories: LedgerDirectories,
+    pub(crate) writers: Writers,
+}
+
+/// What the completion of a replica has achieved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Completion {
+    /// The replica has all entries, and gets no more unless the ledger's metadata changes.
+    Final,
+    /// The replica has its entries below this one, and the ledger's writer may add more.
+    Below(EntryId),
+    /// The bookie has lost data, and cannot tell which entries it needs without the writer or a close.
+    AwaitsEnd,
+    /// The metadata has changed meanwhile, or the bookie is not registered yet.
+    NotRecorded,
+}
+
+impl OwnReplicas {
+    /// Fetches the missing entries of a replica, and records that it is complete. `end` is an entry above all
+    /// that are known to be confirmed, if the ledger is not closed.
+    pub(super) async fn complete(
+        &self,
+        known: &VersionedLedger,
+        end: EntryId,
+    ) -> Result<Completion, Error> {
+        let (catalog, ledger) = (self.client.catalog(), known.value.ledger);
+        let Some(mut holding) = catalog.holding(self.bookie, ledger).await? else {
+            return Ok(Completion::Final);
+        };
+        let store = self.store(ledger).await?;
+        let refill_end = known.value.refill_end(self.bookie, self.writers.resumes_at(ledger));
+        let end = end.max(refill_end.unwrap_or(known.value.last_fragment().first));
+        let awaits_end = refill_end.is_none() && store.is_in_limbo(ledger);
+        let fetched = self.fetch_missing(&store, known, end, &mut holding).await;
+        if awaits_end {
+            // Also after an error: a recovery may be needed to tell which entries exist.
+            return Ok(Completion::AwaitsEnd);
+        }
+        if let Err(error) = fetched {
+            catalog.mark_copy(self.bookie, ledger).await?;
+            return Err(error);
+        }
+        let is_closed = known.value.entry_count().is_some();
+        let must_record =
+            holding.missing.is_some() || is_closed && !is_verified(known, holding.version);
+        if must_record
+            && !catalog.record_complete(self.bookie, self.process, known, holding.version).await?
+        {
+            return Ok(Completion::NotRecorded);
+        }
+        if !is_closed && known.value.last_fragment().ensemble.contains(&self.bookie) {
+            return Ok(Completion::Below(end));
+        }
+        store.forget_progress(ledger);
+        Ok(Completion::Final)
+    }
+
+    /// Ends the limbo of the directories. The caller has completed all replicas that were marked.
+    pub(super) async fn leave_limbo(&self) -> Result<(), Error> {
+        self.client.catalog().complete_directories(self.bookie, self.process).await?;
+        self.directories.stores().for_each(Store::leave_limbo);
+        tracing::info!("data directories refilled");
+        Ok(())
+    }
+
+    /// Fetches the entries below `end` that the bookie should have and does not.
+    async fn fetch_missing(
+        &self,
+        store: &Store,
+        known: &VersionedLedger,
+        end: EntryId,
+        holding: &mut Holding,
+    ) -> Result<(), Error> {
+        let (catalog, ledger) = (self.client.catalog(), known.value.ledger);
+        let mut replica = known.value.replica(self.bookie);
+        replica.spans.iter_mut().for_each(|span| span.end = span.end.min(end));
+        let progress = store.progress(&replica, Instant::now() + COMPARISON_TIME).await;
+        let from = progress.map_err(|refusal| not_examined(ledger, &refusal))?.complete_below;
+        if holding.missing.is_none() && end.get().saturating_sub(from.get()) > UNMARKED_ENTRIES_MAX
+        {
+            catalog.mark_copy(self.bookie, ledger).await?;
+            // A writer's mark comes with new metadata, so it is not cleared by mistake.
+            *holding = catalog.holding(self.bookie, ledger).await?.unwrap_or(*holding);
+        }
+        for span in replica.spans {
+            self.fetch_span(store, known, Span { first: span.first.max(from), ..span }, holding)
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn fetch_span(
+        &self,
+        store: &Store,
+        known: &VersionedLedger,
+        span: Span,
+        holding: &mut Holding,
+    ) -> Result<(), Error> {
+        let (ledger, fragment) = (known.value.ledger, known.value.fragment_of(span.first));
+        let count = span.end.get().saturating_sub(fragment.first.get());
+        let entry_bytes = known.value.payload_bytes(fragment) / count.max(1);
+        let run_entries = RUN_BYTES / entry_bytes.max(1);
+        let mut run: Option<(EntryId, EntryId)> = None;
+        let mut due = span.entries(known.value.replication, span.first).peekable();
+        while due.peek().is_some() {
+            let missing = store.missing(ledger, due.by_ref().take(STEP_ENTRIES).collect()).await;
+            for entry in missing.map_err(|refusal| not_examined(ledger, &refusal))? {
+                match &mut run {
+                    Some((first, last))
+                        if entry.get() - last.get() <= RUN_GAP_MAX
+                            && entry.get() - first.get() <= run_entries =>
+                    {
+                        *last = entry;
+                    }
+                    _ => {
+                        if let Some((first, last)) = run.replace((entry, entry)) {
+                            self.fetch(known, span.place, first, last).await?;
+                            let bytes = (last.get() - first.get() + 1) * entry_bytes;
+                            self.publish_progress(ledger, holding, bytes).await?;
+                        }
+                    }
+                }
+            }
+        }
+        match run {
+            Some((first, last)) => self.fetch(known, span.place, first, last).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Lowers the missing bytes in the mark after a long run, so that operators see the progress.
+    async fn publish_progress(
+        &self,
+        ledger: LedgerId,
+        holding: &mut Holding,
+        bytes: u64,
+    ) -> Result<(), Error> {
+        let Some(missing) = holding.missing.filter(|_| bytes >= RUN_BYTES / 2) else {
+            return Ok(());
+        };
+        let missing = MissingEntries { bytes_max: missing.bytes_max.saturating_sub(bytes) };
+        let catalog = self.client.catalog();
+        // If another mark is there, it stays, and the replica is compared once more.
+        if let Some(version) =
+            catalog.replace_mark(self.bookie, ledger, holding.version, missing).await?
+        {
+            *holding = Holding { version, missing: Some(missing) };
+        }
+        Ok(())
+    }
+
+    /// Replaces corrupt entries for as long as the bookie runs.
+    pub(crate) async fn replace_corrupt(self) {
+        loop {
+            sleep(CORRUPTION_INTERVAL).await;
+            let mut corrupt = BTreeMap::<LedgerId, Vec<EntryId>>::new();
+            for (ledger, entry) in
+                self.directories.stores().flat_map(|store| store.damaged_entries().entries)
+            {
+                corrupt.entry(ledger).or_default().push(entry);
+            }
+            let mut has_lost_copies = false;
+            for (ledger, entries) in corrupt {
+                if let Err(error) = self.replace(ledger, entries).await {
+                    tracing::warn!(%ledger, %error, "damaged copies not replaced, retrying later");
+                    has_lost_copies = true;
+                }
+            }
+            self.directories.set_has_lost_copies(has_lost_copies);
+        }
+    }
+
+    /// Fetches those of some entries whose local copy is still corrupt.
+    async fn replace(&self, ledger: LedgerId, entries: Vec<EntryId>) -> Result<(), Error> {
+        let Some(known) = self.metadata(ledger).await? else { return Ok(()) };
+        // An entry of a fragment that may grow may be unconfirmed, and have no other copy.
+        let spans = known.value.replica(self.bookie).spans;
+        for span in spans.into_iter().filter(|span| span.end != EntryId::MAX) {
+            for entry in entries.iter().filter(|entry| (span.first..span.end).contains(entry)) {
+                if self.is_corrupt(ledger, *entry).await {
+                    self.fetch(&known, span.place, *entry, *entry).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn is_corrupt(&self, ledger: LedgerId, entry: EntryId) -> bool {
+        let read = async {
+            let store = self.directories.find(ledger).await?;
+            let located = store.locate(ledger, vec![entry]).await?;
+            Ok::<_, Refusal>(store.read(ledger, located).await)
+        };
+        let read = read.await.unwrap_or_default();
+        read.iter().any(|copy| matches!(copy, Err(Refusal::Corrupt(_))))
+    }
+
+    /// Returns the metadata of a ledger; none if the ledger was deleted.
+    pub(super) async fn metadata(
+        &self,
+        ledger: LedgerId,
+    ) -> Result<Option<VersionedLedger>, Error> {
+        match self.client.catalog().ledger(ledger).await {
+            Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_)) => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    async fn store(&self, ledger: LedgerId) -> Result<LedgerStore, Error> {
+        self.directories.find(ledger).await.map_err(|refusal| not_examined(ledger, &refusal))
+    }
+
+    /// Copies entries of one fragment from the other bookies.
+    async fn fetch(
+        &self,
+        known: &VersionedLedger,
+        place: usize,
+        first: EntryId,
+        last: EntryId,
+    ) -> Result<(), Error> {
+        self.repairer.restore(known, place, self.bookie, first..=last).await?;
+        tracing::info!(ledger = %known.value.ledger, %first, %last, "missing copies restored");
+        Ok(())
+    }
+}
+
+fn not_examined(ledger: LedgerId, refusal: &Refusal) -> Error {
+    Error::Invalid(format!("the replica of ledger {ledger} cannot be examined: {refusal}"))
+}

@@ -1,0 +1,255 @@
+//! Decides when the bookie [completes](super::own_replicas) each of its replicas.
+//!
+//! * A closed ledger is checked once after each change of its metadata.
+//! * An open ledger is checked whenever its writer resumes here: the writer sends all later entries. While the
+//!   writer is not connected, the bookie asks the others from time to time how far the ledger has got.
+//! * All ledgers are checked slowly after each start and every hour, for entries that a corrupt journal has lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::stream::{self, StreamExt};
+use inkfast::Error;
+use inkfast::catalog::incomplete::ReplicaUpdate;
+use inkfast::catalog::subscription::Update;
+use inkfast_protocol::log::VersionedLedger;
+use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, LedgerState};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::own_replicas::{Completion, OwnReplicas};
+use crate::store::Store;
+
+/// The shortest time between two rounds of checks. Changes of that time are handled together.
+const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// How often the bookie looks for writers that have connected or left.
+const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// How long a ledger is without its writer before it is checked. A takeover usually closes it before.
+const WRITER_GRACE: Duration = Duration::from_secs(3);
+/// The longest time between two checks of an open ledger whose writer is not connected.
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// The delay after a failed check. It doubles each time.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// How many ledgers are checked together, and how many of them at once: more than the repairer lets pass.
+const BATCH_LEDGERS: usize = 1024;
+const LEDGERS_IN_FLIGHT: usize = 64;
+/// The time between two scans of all ledgers, and how many ledgers a scan adds to each round.
+const SCAN_INTERVAL: Duration = Duration::from_secs(3600);
+const SCAN_LEDGERS: usize = 16;
+
+/// The replicas that are not known to be final.
+struct Checks {
+    replicas: OwnReplicas,
+    pending: BTreeMap<LedgerId, Pending>,
+    /// The replicas that were marked at the last full read. A limbo ends when they are complete.
+    marked: BTreeSet<LedgerId>,
+    /// The ledgers that the slow scan has reached.
+    scanned: mpsc::Receiver<LedgerId>,
+    awaiting_end: watch::Sender<BTreeSet<LedgerId>>,
+}
+
+struct Pending {
+    /// The outcome of the last check since the metadata changed.
+    outcome: Option<Completion>,
+    /// The next check while the writer is not connected.
+    poll_at: Instant,
+    /// The earliest next check, and the delay after the next failure.
+    retry_at: Instant,
+    backoff: Duration,
+}
+
+/// Checks replicas for as long as the bookie runs. Publishes the ledgers that have to be closed before their
+/// replicas can be refilled.
+pub(crate) async fn run(replicas: OwnReplicas, awaiting_end: watch::Sender<BTreeSet<LedgerId>>) {
+    // A store that has failed never ends its rebuild, and the others must not wait for it.
+    let rebuilt = join_all(replicas.directories.stores().map(Store::rebuilt));
+    let _ = timeout(SCAN_INTERVAL, rebuilt).await;
+    let (reached, scanned) = mpsc::channel(SCAN_LEDGERS);
+    let (pending, marked) = Default::default();
+    let mut checks = Checks { replicas: replicas.clone(), pending, marked, scanned, awaiting_end };
+    tokio::join!(checks.follow_ledgers(), scan(&replicas, reached));
+}
+
+impl Checks {
+    async fn follow_ledgers(&mut self) {
+        let mut updates =
+            self.replicas.client.catalog().subscribe_to_replicas(self.replicas.bookie);
+        // No round may end a limbo before the marks are known.
+        while !self.on_update(updates.next().await) {}
+        loop {
+            self.round().await;
+            sleep(ROUND_INTERVAL_MIN).await;
+            let mut wait = ROUND_INTERVAL_MAX;
+            while let Ok(update) = timeout(wait, updates.next()).await {
+                self.on_update(update);
+                wait = Duration::ZERO;
+            }
+        }
+    }
+
+    /// Returns false after an error.
+    fn on_update(&mut self, update: Result<ReplicaUpdate, Error>) -> bool {
+        match update {
+            Ok(Update::Snapshot(unverified)) => {
+                self.pending.extend(unverified.keys().map(|ledger| (*ledger, Pending::new())));
+                let marked = unverified.into_iter().filter(|(_, is_marked)| *is_marked);
+                self.marked = marked.map(|(ledger, _)| ledger).collect();
+            }
+            Ok(Update::Changes(changes)) => {
+                changes.iter().for_each(|(ledger, now)| self.on_change(*ledger, now.as_ref()));
+            }
+            Err(error) => {
+                tracing::warn!(%error, "replicas not listed, retrying");
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Handles new metadata of a ledger; none if it was deleted.
+    fn on_change(&mut self, ledger: LedgerId, metadata: Option<&LedgerMetadata>) {
+        let Some(metadata) = metadata.filter(|it| it.bookies().contains(&self.replicas.bookie))
+        else {
+            self.pending.remove(&ledger);
+            return;
+        };
+        let mut pending = Pending::new();
+        let is_new = metadata.state == LedgerState::Open && metadata.fragments.len() == 1;
+        if is_new && !self.pending.contains_key(&ledger) {
+            // A writer that connects before its first confirmation sends every entry.
+            pending.outcome = Some(Completion::Below(EntryId::FIRST));
+        }
+        if metadata.entry_count().is_none() {
+            pending.poll_at += WRITER_GRACE;
+        }
+        self.pending.insert(ledger, pending);
+    }
+
+    /// Checks the replicas that are due, those with the fewest other copies first.
+    async fn round(&mut self) {
+        while let Ok(ledger) = self.scanned.try_recv() {
+            self.pending.entry(ledger).or_insert_with(Pending::new);
+        }
+        let (now, writers) = (Instant::now(), &self.replicas.writers);
+        let pending = self.pending.iter_mut();
+        let mut due: Vec<_> = pending
+            .filter_map(|(id, it)| it.is_due(writers.resumes_at(*id), now).then_some(*id))
+            .collect();
+        if due.iter().filter(|ledger| self.marked.contains(ledger)).count() > 1
+            && let Ok(status) = self.replicas.client.catalog().replication_status().await
+        {
+            let lacking = status.under_replicated();
+            due.sort_by_key(|it| std::cmp::Reverse(lacking.get(it).map_or(0, BTreeSet::len)));
+        }
+        for batch in due.chunks(BATCH_LEDGERS) {
+            for (ledger, outcome) in check(&self.replicas, batch.to_vec()).await {
+                self.on_checked(ledger, outcome);
+            }
+        }
+        self.marked.retain(|ledger| self.pending.contains_key(ledger));
+        let awaiting =
+            self.pending.iter().filter(|(_, it)| it.outcome == Some(Completion::AwaitsEnd));
+        self.awaiting_end.send_replace(awaiting.map(|(ledger, _)| *ledger).collect());
+        let is_in_limbo = self.replicas.directories.stores().any(|it| it.limbo_end().is_some());
+        if is_in_limbo
+            && self.marked.is_empty()
+            && let Err(error) = self.replicas.leave_limbo().await
+        {
+            tracing::debug!(%error, "end of the refill not recorded, retrying");
+        }
+    }
+
+    fn on_checked(&mut self, ledger: LedgerId, outcome: Result<Completion, Error>) {
+        let Some(pending) = self.pending.get_mut(&ledger) else { return };
+        match outcome {
+            Ok(Completion::Final) => drop(self.pending.remove(&ledger)),
+            Ok(completion @ Completion::Below(_)) => {
+                // A writer that cannot reach this bookie may still append.
+                let is_growing = pending.outcome != Some(completion);
+                let interval = if is_growing { WRITER_GRACE } else { POLL_INTERVAL_MAX };
+                let poll_at = Instant::now() + interval;
+                *pending = Pending { outcome: Some(completion), poll_at, ..Pending::new() };
+                self.marked.remove(&ledger);
+            }
+            Ok(completion) => pending.back_off(Some(completion)),
+            Err(error) => {
+                tracing::warn!(%ledger, %error, "replica not completed, retrying");
+                pending.back_off(None);
+            }
+        }
+    }
+}
+
+impl Pending {
+    fn new() -> Self {
+        let now = Instant::now();
+        Self { outcome: None, poll_at: now, retry_at: now, backoff: BACKOFF_MIN }
+    }
+
+    /// `resumes_at` is the entry from which the connected writer sends all entries.
+    fn is_due(&mut self, resumes_at: Option<EntryId>, now: Instant) -> bool {
+        match (resumes_at, self.outcome) {
+            (Some(entry), Some(Completion::Below(end))) if entry <= end => {
+                self.poll_at = now + WRITER_GRACE;
+                false
+            }
+            (Some(_), Some(Completion::AwaitsEnd)) => true,
+            (Some(_), _) => now >= self.retry_at,
+            (None, _) => now >= self.retry_at.max(self.poll_at),
+        }
+    }
+
+    fn back_off(&mut self, outcome: Option<Completion>) {
+        self.outcome = outcome;
+        self.retry_at = Instant::now() + self.backoff;
+        self.backoff = BACKOFF_MAX.min(2 * self.backoff);
+    }
+}
+
+/// Completes the replicas of some ledgers.
+async fn check(
+    replicas: &OwnReplicas,
+    ledgers: Vec<LedgerId>,
+) -> Vec<(LedgerId, Result<Completion, Error>)> {
+    let read = stream::iter(ledgers)
+        .map(|ledger| async move { (ledger, replicas.metadata(ledger).await) });
+    let read: Vec<_> = read.buffered(LEDGERS_IN_FLIGHT).collect().await;
+    let is_unbounded = |known: &&VersionedLedger| {
+        let resumes_at = replicas.writers.resumes_at(known.value.ledger);
+        known.value.refill_end(replicas.bookie, resumes_at).is_none()
+    };
+    let found = read.iter().filter_map(|(_, known)| known.as_ref().ok()?.as_ref());
+    let unbounded: Vec<_> = found.filter(is_unbounded).map(|known| known.value.clone()).collect();
+    let ends = &replicas.client.confirmed_ends(&unbounded).await;
+    let complete = |(ledger, known): (LedgerId, Result<Option<VersionedLedger>, Error>)| async move {
+        let end = ends.get(&ledger).copied().unwrap_or(EntryId::FIRST);
+        let completion = match known {
+            Ok(Some(known)) => replicas.complete(&known, end).await,
+            Ok(None) => Ok(Completion::Final),
+            Err(error) => Err(error),
+        };
+        (ledger, completion)
+    };
+    stream::iter(read).map(complete).buffer_unordered(LEDGERS_IN_FLIGHT).collect().await
+}
+
+/// Sends the ids of all ledgers of the bookie, again and again.
+async fn scan(replicas: &OwnReplicas, reached: mpsc::Sender<LedgerId>) {
+    let mut after = None;
+    loop {
+        let Ok(page) = replicas.client.catalog().ledgers_of(replicas.bookie, after).await else {
+            sleep(BACKOFF_MIN).await;
+            continue;
+        };
+        after = page.last().copied();
+        if page.is_empty() {
+            sleep(SCAN_INTERVAL).await;
+        }
+        for ledger in page {
+            // The receiver lives as long as this task.
+            let _ = reached.send(ledger).await;
+        }
+    }
+}

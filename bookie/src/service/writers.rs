@@ -1,0 +1,78 @@
+//! The writers that the bookie admits, and those that are connected to it.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use inkfast::Error;
+use inkfast::catalog::Catalog;
+use inkfast_protocol::admission::{Admission, Applicant, Decision};
+use inkfast_protocol::{EntryId, LedgerId, Refusal};
+use tokio::time::timeout;
+
+use super::connected::{Connected, Connection};
+
+/// How long the metastore may take to return a ledger's state: less than a client waits for an add.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A ledger, and the entry at which its writer has resumed.
+type SessionKey = (LedgerId, Option<EntryId>);
+/// Counts a writer as connected until it is dropped.
+pub(super) type Session = Connection<SessionKey>;
+
+/// Clones share their state. The default admits all writers, as a new bookie does.
+#[derive(Clone, Default)]
+pub(crate) struct Writers {
+    catalog: Option<Catalog>,
+    admission: Arc<Mutex<Admission>>,
+    sessions: Connected<SessionKey>,
+}
+
+impl Writers {
+    pub(crate) fn new(catalog: Catalog, admission: Admission) -> Self {
+        Self { catalog: Some(catalog), admission: Arc::new(admission.into()), ..Self::default() }
+    }
+
+    /// Refuses a writer whose fence the disks may have lost.
+    pub(super) async fn admit(&self, applicant: Applicant) -> Result<(), Refusal> {
+        let decision = self.admission().decide(applicant);
+        let (catalog, ledger) = match (decision, &self.catalog) {
+            (Decision::Accept, _) => return Ok(()),
+            (Decision::ReadState, Some(catalog)) => (catalog, applicant.ledger),
+            _ => return Err(Refusal::Fenced),
+        };
+        let unknown = |why: &dyn ToString| {
+            let why = why.to_string();
+            Refusal::Unknown(format!("cannot check whether ledger {ledger} is still open: {why}"))
+        };
+        let state = match timeout(READ_TIMEOUT, catalog.ledger(ledger)).await {
+            Ok(Ok(found)) => Some(found.value.state),
+            Ok(Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_))) => None,
+            Ok(Err(error)) => return Err(unknown(&error)),
+            Err(_) => return Err(unknown(&"the metastore timed out")),
+        };
+        if self.admission().on_state(ledger, state) { Ok(()) } else { Err(Refusal::Fenced) }
+    }
+
+    /// Notes the add session of a writer that was admitted.
+    pub(super) fn connect(&self, ledger: LedgerId, resumes_at: Option<EntryId>) -> Session {
+        self.sessions.insert((ledger, resumes_at))
+    }
+
+    pub(super) fn is_connected(&self, ledger: LedgerId) -> bool {
+        self.latest_session(ledger).is_some()
+    }
+
+    /// Returns the entry from which the writer sends this bookie all entries of its place. Returns none if the
+    /// writer is not connected, or is of an earlier release.
+    pub(crate) fn resumes_at(&self, ledger: LedgerId) -> Option<EntryId> {
+        self.latest_session(ledger)?.1
+    }
+
+    fn latest_session(&self, ledger: LedgerId) -> Option<SessionKey> {
+        self.sessions.last_in((ledger, None)..=(ledger, Some(EntryId::MAX)))
+    }
+
+    fn admission(&self) -> MutexGuard<'_, Admission> {
+        self.admission.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

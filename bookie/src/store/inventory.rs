@@ -1,0 +1,125 @@
+//! Compares the entries that a store should have with those in its index.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use inkfast_protocol::replica::{Progress, Replica};
+use inkfast_protocol::{EntryId, LedgerId, Refusal};
+use tokio::time::Instant;
+
+use super::Store;
+use super::commands::{Command, Located};
+use crate::index::Index;
+
+/// How many entries are looked up at once.
+pub(crate) const STEP_ENTRIES: usize = 1024;
+/// The most spans whose prefix is remembered.
+const PREFIXES_MAX: usize = 100_000;
+
+/// For the spans that were compared, the entry below which they are complete. So a ledger that grows is
+/// compared only from where the last comparison stopped.
+#[derive(Default)]
+pub(super) struct Prefixes(Mutex<BTreeMap<SpanKey, EntryId>>);
+
+/// A span's ledger and first entry, then its place, ensemble size and write quorum.
+type SpanKey = (LedgerId, EntryId, [usize; 3]);
+
+impl Store {
+    /// Returns how much of a replica the store has. After the deadline, it reports how far it has got. Nothing
+    /// is missing of a deleted ledger.
+    pub(crate) async fn progress(
+        &self,
+        replica: &Replica,
+        deadline: Instant,
+    ) -> Result<Progress, Refusal> {
+        self.check_index()?;
+        let Replica { ledger, replication, .. } = *replica;
+        let complete = |last| Progress { complete_below: EntryId::MAX, is_missing: false, last };
+        let last = match self.status(ledger).await {
+            Err(Refusal::Deleted) => return Ok(complete(None)),
+            status => status?.last,
+        };
+        let mut has_stepped = false;
+        for span in &replica.spans {
+            let layout = [span.place, replication.ensemble(), replication.write_quorum()];
+            let key = (ledger, span.first, layout);
+            let from = self.prefixes.lock().get(&key).copied().unwrap_or(span.first);
+            let mut due = span.entries(replication, from).peekable();
+            while let Some(&next) = due.peek() {
+                let is_missing = Some(next) > last;
+                if is_missing || has_stepped && Instant::now() >= deadline {
+                    return Ok(Progress { complete_below: next, is_missing, last });
+                }
+                has_stepped = true;
+                let stored = std::iter::from_fn(|| due.next_if(|entry| Some(*entry) <= last));
+                let step: Vec<_> = stored.take(STEP_ENTRIES).collect();
+                let end = EntryId::after(step.last().copied());
+                let missing = self.missing(ledger, step).await?.first().copied();
+                self.prefixes.insert(key, missing.unwrap_or(end));
+                if let Some(complete_below) = missing {
+                    return Ok(Progress { complete_below, is_missing: true, last });
+                }
+            }
+        }
+        Ok(complete(last))
+    }
+
+    /// Returns those of some ascending entries that the store does not have.
+    pub(crate) async fn missing(
+        &self,
+        ledger: LedgerId,
+        mut entries: Vec<EntryId>,
+    ) -> Result<Vec<EntryId>, Refusal> {
+        self.check_index()?;
+        let find = |reply| Command::Find { ledger, entries: entries.clone(), reply };
+        let Located { locations, missing, index } = self.ask(find).await?;
+        let mut in_memory = locations.iter().map(Option::is_some);
+        entries.retain(|_| in_memory.next() == Some(false));
+        if entries.is_empty() || missing == Refusal::Deleted {
+            return Ok(Vec::new());
+        }
+        // The index has every entry that was not in memory when the task looked.
+        let find = move |index: &Index| {
+            let mut indexed = index.find(ledger, &entries)?.into_iter();
+            entries.retain(|_| indexed.next() == Some(None));
+            // After the entries: the ledger may be deleted between the two queries.
+            if !entries.is_empty() && index.ledger(ledger)?.is_some_and(|it| it.deleted) {
+                entries.clear();
+            }
+            Ok(entries)
+        };
+        self.query(index, find).await
+    }
+
+    /// Makes the next comparison of a ledger start from its first entry.
+    pub(crate) fn forget_progress(&self, ledger: LedgerId) {
+        let spans = (ledger, EntryId::FIRST, [0; 3])..=(ledger, EntryId::MAX, [usize::MAX; 3]);
+        self.prefixes.lock().extract_if(spans, |_, _| true).for_each(drop);
+    }
+
+    /// Fails while the index is being rebuilt: it may still find entries that seem to be missing.
+    fn check_index(&self) -> Result<(), Refusal> {
+        match *self.gap.borrow() {
+            Some(gap) if gap.unread_before.is_some() => {
+                // The new index may have fewer entries than the one that was compared.
+                self.prefixes.lock().clear();
+                Err(Refusal::Unknown(gap.to_string()))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Prefixes {
+    fn insert(&self, span: SpanKey, complete_below: EntryId) {
+        let mut prefixes = self.lock();
+        if prefixes.len() >= PREFIXES_MAX {
+            prefixes.clear();
+        }
+        prefixes.insert(span, complete_below);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<SpanKey, EntryId>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

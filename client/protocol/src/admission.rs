@@ -1,0 +1,111 @@
+//! Decides whether a bookie accepts a writer, given that its disks may have lost fences.
+//!
+//! A disk that was replaced, rolled back or copied has forgotten its fences, and re-replication restores only
+//! entries. But every recovery changes the ledger's state in the metastore before it fences a bookie. So a bookie
+//! process accepts the writer of a ledger that is older than the process only after it has read that the ledger
+//! is still open: no fence can have existed before that read, and later ones are on the present disk.
+//!
+//! The rule does not depend on noticing the loss, and stores nothing.
+
+use std::collections::BTreeSet;
+
+use crate::{EntryId, LedgerId, LedgerState};
+
+/// The writers that one bookie process accepts. The [`Gate`](crate::gate::Gate) then checks each add.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Admission {
+    /// Ledgers from this id on were created after the process started. None for a new bookie.
+    first_new: Option<LedgerId>,
+    /// The older ledgers that were open after the process started.
+    open: BTreeSet<LedgerId>,
+}
+
+/// A writer that opens an add session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Applicant {
+    /// The writer's ledger.
+    pub ledger: LedgerId,
+    /// The writer's first unconfirmed entry. From there on it counts only acknowledgements of this session.
+    /// Writers of earlier releases send none, and also count acknowledgements of earlier sessions.
+    pub resumes_at: Option<EntryId>,
+    /// Whether the bookie may have lost entries of the ledger that it has acknowledged.
+    pub is_in_limbo: bool,
+}
+
+/// The decision about a writer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Decision {
+    /// Pass the writer's adds to the gate.
+    Accept,
+    /// Refuse the writer as fenced.
+    Refuse,
+    /// Read the ledger's metadata linearizably, and call [`Admission::on_state`].
+    ReadState,
+}
+
+impl Admission {
+    /// Creates the admission of a bookie that has run before. `first_new` is a ledger id that was allocated
+    /// after all of its earlier processes had stopped.
+    pub const fn after_restart(first_new: LedgerId) -> Self {
+        Self { first_new: Some(first_new), open: BTreeSet::new() }
+    }
+
+    /// Decides about a writer.
+    pub fn decide(&self, applicant: Applicant) -> Decision {
+        let Applicant { ledger, resumes_at, is_in_limbo } = applicant;
+        if is_in_limbo && resumes_at.is_none() {
+            // The limbo cannot end while the writer counts acknowledgements of the lost disk. The refusal
+            // makes it change its ensemble or roll its log.
+            Decision::Refuse
+        } else if Some(ledger) < self.first_new && !self.open.contains(&ledger) {
+            Decision::ReadState
+        } else {
+            Decision::Accept
+        }
+    }
+
+    /// Handles the state that [`Decision::ReadState`] requested; none if the ledger has no metadata. Returns
+    /// whether the writer is accepted.
+    pub fn on_state(&mut self, ledger: LedgerId, state: Option<LedgerState>) -> bool {
+        let is_open = state == Some(LedgerState::Open);
+        if is_open {
+            self.open.insert(ledger);
+        }
+        is_open
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn writer_of(ledger: u64) -> Applicant {
+        let ledger = LedgerId::new(ledger).unwrap();
+        Applicant { ledger, resumes_at: Some(EntryId::FIRST), is_in_limbo: false }
+    }
+
+    #[test]
+    fn the_writer_of_an_older_ledger_is_accepted_only_if_the_ledger_is_open() {
+        let mut admission = Admission::after_restart(LedgerId::new(8).unwrap());
+        let older = writer_of(7);
+        assert_eq!(admission.decide(writer_of(8)), Decision::Accept);
+        let closed = LedgerState::Closed { last: None, length: 0 };
+        for state in [None, Some(LedgerState::InRecovery), Some(closed)] {
+            assert!(!admission.on_state(older.ledger, state));
+            assert_eq!(admission.decide(older), Decision::ReadState);
+        }
+        assert!(admission.on_state(older.ledger, Some(LedgerState::Open)));
+        assert_eq!(admission.decide(older), Decision::Accept);
+        assert_eq!(admission.decide(writer_of(6)), Decision::ReadState);
+    }
+
+    #[test]
+    fn a_writer_of_an_earlier_release_is_refused_during_a_limbo() {
+        let admission = Admission::default();
+        let earlier = Applicant { resumes_at: None, ..writer_of(7) };
+        let in_limbo = |applicant| Applicant { is_in_limbo: true, ..applicant };
+        assert_eq!(admission.decide(earlier), Decision::Accept);
+        assert_eq!(admission.decide(in_limbo(earlier)), Decision::Refuse);
+        assert_eq!(admission.decide(in_limbo(writer_of(7))), Decision::Accept);
+    }
+}

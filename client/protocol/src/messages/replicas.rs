@@ -1,0 +1,58 @@
+//! The messages that ask a bookie how much of its replicas it has.
+
+use super::{ReplicaProgress, ReplicaSpan, ReplicaSpans, bad, ledger};
+use crate::replica::{Progress, Replica, Span};
+use crate::{EntryId, LedgerId, Refusal, Replication};
+
+impl ReplicaSpans {
+    /// Creates the message for a replica.
+    pub fn new(replica: &Replica) -> Self {
+        let number = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
+        let span = |span: &Span| ReplicaSpan {
+            first: span.first.get(),
+            end: span.end.get(),
+            place: number(span.place),
+        };
+        Self {
+            ledger: replica.ledger.get(),
+            ensemble_size: number(replica.replication.ensemble()),
+            write_quorum: number(replica.replication.write_quorum()),
+            spans: replica.spans.iter().map(span).collect(),
+        }
+    }
+
+    /// Returns the replica, or a refusal if it is not valid.
+    pub fn parse(&self) -> Result<Replica, Refusal> {
+        let replication =
+            Replication::new(self.ensemble_size as usize, self.write_quorum as usize, 1)
+                .map_err(Refusal::BadRequest)?;
+        let span = |span: &ReplicaSpan| {
+            let (first, end) = (EntryId::new(span.first), EntryId::new(span.end));
+            let is_valid = span.place < self.ensemble_size && first.max(end) <= EntryId::MAX;
+            let span = Span { first, end, place: span.place as usize };
+            is_valid.then_some(span).ok_or_else(|| bad("a span of a replica is out of range"))
+        };
+        let spans = self.spans.iter().map(span).collect::<Result<_, _>>()?;
+        Ok(Replica { ledger: ledger(self.ledger)?, replication, spans })
+    }
+}
+
+impl ReplicaProgress {
+    /// Creates the message for the progress of a replica.
+    pub fn new(ledger: LedgerId, progress: Progress) -> Self {
+        Self {
+            ledger: ledger.get(),
+            complete_below: progress.complete_below.get(),
+            is_missing: progress.is_missing,
+            last: progress.last.map(EntryId::get),
+        }
+    }
+
+    /// Returns the ledger and the progress; none if they are not valid.
+    pub fn parse(&self) -> Option<(LedgerId, Progress)> {
+        let (complete_below, last) =
+            (EntryId::new(self.complete_below), self.last.map(EntryId::new));
+        let progress = Progress { complete_below, is_missing: self.is_missing, last };
+        LedgerId::new(self.ledger).filter(|_| last < Some(EntryId::MAX)).map(|id| (id, progress))
+    }
+}
