@@ -32,6 +32,7 @@ mod health;
 mod help;
 mod invalid_input;
 mod logs;
+mod maintenance;
 mod metastore;
 #[path = "../metric_names.rs"]
 mod metric_names;

@@ -1,0 +1,110 @@
+//! Disks are replaced and bookies drained while writers are idle, busy or fenced, and `status` tells when that is
+//! safe.
+
+use std::fs;
+
+use crate::harness::{Cluster, Daemon, Signal, UNSTRIPED, assert_fenced, lines, wait_until};
+
+#[test]
+fn a_fenced_writer_stays_fenced_when_all_disks_are_replaced() {
+    let mut cluster = Cluster::start(3);
+    let mut writer = cluster.cli.writer(UNSTRIPED);
+    writer.send(lines(0..1));
+    writer.wait_confirmed(0);
+    let ledger = writer.ledger.clone();
+    assert_eq!(cluster.cli.recover(&ledger), 0);
+    // So that it learns nothing until no disk has its fence.
+    writer.signal(Signal::Stop);
+    (0..3).for_each(|bookie| replace_disk(&mut cluster, bookie));
+    writer.signal(Signal::Continue);
+    writer.send(lines(1..100));
+    let (outcome, confirmed) = writer.wait();
+    assert_eq!(confirmed, Some(0));
+    assert_fenced(outcome);
+    assert_eq!(cluster.cli.read(&ledger), lines(0..1));
+}
+
+#[test]
+fn idle_writers_resume_on_replaced_disks_as_often_as_needed() {
+    let mut cluster = Cluster::start(3);
+    let mut ledger = cluster.cli.writer(UNSTRIPED);
+    ledger.send(lines(0..100));
+    ledger.wait_confirmed(99);
+    let mut log = cluster.cli.start(&["log", "write", "empty", "--confirmations"]);
+    log.wait_for_line("log empty");
+    for bookie in [0, 1, 2, 0] {
+        replace_disk(&mut cluster, bookie);
+    }
+    ledger.send(lines(100..200));
+    ledger.wait_confirmed(199);
+    log.send(lines(0..1));
+    log.wait_for_line("confirmed 0");
+    let id = ledger.ledger.clone();
+    ledger.kill();
+    assert_eq!(cluster.cli.recover(&id), 199);
+    assert_only_copy_is_complete(&mut cluster, 0, &id, &lines(0..200));
+}
+
+#[test]
+fn an_idle_writer_does_not_hold_up_a_drain() {
+    let cluster = Cluster::start(4);
+    let mut writer = cluster.cli.writer(UNSTRIPED);
+    writer.send(lines(0..10));
+    writer.wait_confirmed(9);
+    let drained = cluster.ensemble(&writer.ledger)[0];
+    let id = cluster.bookies[drained].id.as_ref().unwrap();
+    cluster.cli.run(&["bookie", "drain", id]).expect_success();
+    writer.send(lines(10..20));
+    writer.wait_confirmed(19);
+}
+
+#[test]
+fn a_bookie_that_hangs_at_a_close_does_not_count_until_it_has_all_entries() {
+    let mut cluster = Cluster::start(3);
+    cluster.bookies[0].process().signal(Signal::Stop);
+    let ledger = cluster.cli.write(UNSTRIPED, lines(0..5000));
+    let others: Vec<_> = cluster.bookies[1..].iter().map(|it| it.id.clone().unwrap()).collect();
+    cluster.cli.run(&["bookie", "check-impact", &others[0], &others[1]]).expect_failure(1);
+    cluster.bookies[0].process().signal(Signal::Continue);
+    assert_only_copy_is_complete(&mut cluster, 0, &ledger, &lines(0..5000));
+}
+
+#[test]
+fn entries_that_a_bookie_has_missed_of_an_open_ledger_count_and_are_fetched() {
+    let mut cluster = Cluster::start(3);
+    let mut writer = cluster.cli.writer(UNSTRIPED);
+    cluster.bookies[0].kill();
+    writer.send(lines(0..600));
+    writer.wait_confirmed(599);
+    cluster.bookies[0].restart();
+    wait_until_healthy(&cluster);
+    cluster.bookies[1..].iter_mut().for_each(Daemon::kill);
+    cluster.bookies[0].kill();
+    let dir = cluster.bookie_dir(0);
+    let dump = ["doctor", "bookie", "--dir", dir.to_str().unwrap()];
+    let report = String::from_utf8(cluster.cli.run(&dump).expect_success()).unwrap();
+    assert!(report.contains("entries    600\n"), "{report}");
+}
+
+/// Follows the manual: stops a bookie, starts it with an empty disk, and waits for the status.
+fn replace_disk(cluster: &mut Cluster, bookie: usize) {
+    wait_until_healthy(cluster);
+    let id = cluster.bookies[bookie].id.clone().unwrap();
+    cluster.bookies[bookie].process().signal(Signal::Terminate);
+    cluster.bookies[bookie].wait_for_log("bookie stopped");
+    cluster.bookies[bookie].kill();
+    fs::remove_dir_all(cluster.bookie_dir(bookie)).unwrap();
+    cluster.bookies[bookie].restart_with(&["--rejoin-empty", &id]);
+    wait_until_healthy(cluster);
+}
+
+/// Waits for a healthy status, kills all other bookies, and reads a closed ledger.
+fn assert_only_copy_is_complete(cluster: &mut Cluster, kept: usize, ledger: &str, content: &[u8]) {
+    wait_until_healthy(cluster);
+    (0..3).filter(|bookie| *bookie != kept).for_each(|bookie| cluster.bookies[bookie].kill());
+    assert!(cluster.cli.read(ledger) == content, "the replica is incomplete");
+}
+
+fn wait_until_healthy(cluster: &Cluster) {
+    wait_until("the cluster is healthy", || cluster.cli.run(&["status"]).status == Some(0));
+}
