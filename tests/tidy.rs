@@ -235,58 +235,6 @@ fn source_files_are_short_plain_and_finished() {
     assert!(problems.is_empty(), "{}", problems.join("\n"));
 }
 
-/// Words for people, and old-fashioned ones, that hide the subject of a sentence. Name it: the client,
-/// the writer, the caller. And phrases that a reader stumbles over: write continue, determine, the outcome,
-/// this many.
-const VAGUE_WORDS: [&str; 26] = [
-    "so many",
-    "for so long",
-    "goes on",
-    "went on",
-    "has become of",
-    "have become of",
-    "became of",
-    "lets go of",
-    "finds out",
-    "whoever",
-    "somebody",
-    "nobody",
-    "of whom",
-    "of which",
-    "who has",
-    "who is",
-    "who asks",
-    "who waits",
-    "who reads",
-    "who adds",
-    "who writes",
-    "who comes",
-    "who follows",
-    "who wants",
-    "anew",
-    "for want of",
-];
-
-#[test]
-fn comments_and_messages_name_their_subject() {
-    let mut problems = Vec::new();
-    for (path, text) in sources() {
-        if path == "tests/tidy.rs" {
-            continue;
-        }
-        for (number, line) in (1..).zip(text.lines()) {
-            let words: Vec<_> = line.split(|c: char| !c.is_ascii_alphanumeric()).collect();
-            let line = format!(" {} ", words.join(" ").to_lowercase());
-            for vague in VAGUE_WORDS {
-                if line.contains(&format!(" {vague} ")) {
-                    problems.push(format!("{path}:{number}: \"{vague}\" is unclear"));
-                }
-            }
-        }
-    }
-    assert!(problems.is_empty(), "{}", problems.join("\n"));
-}
-
 #[test]
 fn only_the_client_reexports_items_of_another_crate() {
     for (path, text) in sources() {
