@@ -109,12 +109,10 @@
 //!
 //! # Not here
 //! * Damaged segments are kept as long as the bookie, so that a rebuild finds the damage again.
-//! * The metastore's records of deletions are kept, even after all bookies have collected the
-//!   ledger.
 //! * No ledger moves from one directory to another, and a lost directory cannot be given up: drain the
 //!   bookie, and start it with empty directories.
-//! * Copies that a repair has made in vain, or that a bookie has of ledgers that were moved away, are
-//!   kept until the ledger is deleted.
+//! * Replicas of ledgers that were moved to other bookies are removed only at startup, by
+//!   `cluster/unneeded_copies`. A running bookie keeps them until the ledger is deleted.
 
 pub use daemon::{Bookie, Config, Options};
 pub use error::Error;

@@ -8,6 +8,7 @@
 //! | `logs/<name>:` | the metadata of a log, whose ledgers come and go with it |
 //! | `leaders/<name>:` | what the writer of a log has announced, under its lease |
 //! | `cursors/<log id>/<name>` | the position of a consumer of a log |
+//! | `retention/<log id>` | the retention policy of a log |
 //! | `requests/<request>` | the id of the ledger that this request created |
 //! | `deleted/<id>` | the metadata of a deleted ledger, whose entries the bookies may delete |
 //! | `collected/<bookie>` | up to which version of deletion records the bookie has deleted the entries |

@@ -20,7 +20,7 @@ pub enum Error {
     /// has this `epoch`, and otherwise yours is not in the log. If the position was trimmed or the log was
     /// deleted, it can no longer be determined.
     ///
-    /// The writer has ended. [`LogWriter::closed`](crate::LogWriter::fenced) tells why, and which bookies did
+    /// The writer has ended. [`LogWriter::closed`](crate::LogWriter::closed) tells why, and which bookies did
     /// not answer.
     #[error("the record may or may not be at position {position} of the log, with epoch {epoch}")]
     Unknown {

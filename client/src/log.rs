@@ -42,7 +42,7 @@ const READ_TRIES_MAX: usize = 10;
 
 /// A named log: a sequence of records with one writer at a time.
 ///
-/// A record has a *position*, counted from 0, that never changes. Each [`writer`](Self::writer) has an
+/// A record has a *position*, counted from 0, that never changes. Each [writer](Self::take_over) has an
 /// *epoch*, which is higher than that of every writer before.
 ///
 /// ```

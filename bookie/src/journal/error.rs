@@ -27,7 +27,7 @@ pub enum JournalError {
         why: String,
     },
     /// The directory holds no segment.
-    #[error("the journal has no segment file (journal-...): the data of this directory is lost")]
+    #[error("the journal has no segment file (log-...): the data of this directory is lost")]
     NoSegment,
     /// The task that writes ended before its time.
     #[error("the journal's writer stopped unexpectedly")]

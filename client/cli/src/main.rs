@@ -1,18 +1,20 @@
-//! The command `inkfast`: servers, ledgers, administration and benchmarks.
+//! The command `inkfast`: servers, logs, ledgers, administration and benchmarks.
 //!
 //! [`commands`] has one module for each command. A module reads from top to bottom: the arguments,
 //! the work, the output.
 //!
-//! * `demo` writes a file, loses the writer, recovers the ledger and compares.
+//! * `demo` writes a file, drops the writer, takes over the log and compares.
 //! * `start` runs a metastore, a bookie, or a whole cluster in one process.
 //! * `certs` creates, shows and renews the certificates by which servers and clients identify each other.
 //! * `access` decides which clients may use which logs.
 //! * `status` shows the whole cluster.
 //! * `bookie` takes bookies out of the cluster, and sets how the ledgers of lost ones are repaired.
+//! * `log` writes, reads, tails, trims, shows, lists and deletes logs, and sets their retention.
 //! * `ledger` writes, reads, recovers, shows, lists and deletes ledgers.
 //! * `metastore` shows and changes the members of the metastore, makes backups and restores them.
 //! * `doctor` examines the directories of a stopped bookie.
 //! * `bench` measures appends, reads, the metastore, or the machine itself.
+//! * `completions` and `man` generate shell completions and man pages.
 //!
 //! # Output
 //! Standard output has data only. An error is one line on standard error with the next step

@@ -2,7 +2,7 @@
 //!
 //! SlateDB stores a database as objects. By default its write-ahead log consists of objects, too, so a
 //! durable write takes as long as an object store needs for a request: tens of milliseconds. On an Inkfast
-//! log it takes about one.
+//! log it takes a few milliseconds.
 //!
 //! ```
 //! use std::sync::Arc;

@@ -26,7 +26,7 @@ use crate::{Error, LedgerWriter};
 /// A writer recovers by itself while it can. It ends for good when another client has taken the log over
 /// ([`Error::Fenced`]), and when too few bookies or no metastore answered for as long as the
 /// [deadlines](crate::Deadlines::quorum) allow ([`Error::WriterEnded`]). Take the log over again then.
-/// [`fenced`](Self::fenced) returns the reason.
+/// [`closed`](Self::closed) returns the reason.
 ///
 /// Dropping it without [`close`](Self::close) is like the death of the process: the next writer recovers
 /// the last ledger, which takes some milliseconds more. Appends that are not confirmed by then end with
@@ -38,7 +38,7 @@ pub struct LogWriter {
     /// Held for writing while the log continues in another ledger.
     rolling: Arc<RwLock<()>>,
     task: AbortHandle,
-    /// Watches the ledger's metadata, from the first call of [`fenced`](Self::fenced) on.
+    /// Watches the ledger's metadata, from the first call of [`closed`](Self::closed) on.
     fence_watch: OnceLock<AbortHandle>,
     /// Ends the announcement when it is dropped.
     announced: Option<oneshot::Sender<()>>,

@@ -9,7 +9,7 @@ use super::{LedgerEnd, RecoveryAction, RecoveryError, Round, refusals_of};
 use crate::{Entry, EntryId, Fragment, LedgerMetadata, Places, Refusal, Replication};
 
 /// How many entries are read or written back at the same time, at least. With the largest entries
-/// and three copies in flight, they take 96 MiB.
+/// and three copies in flight, they take 1.5 GiB.
 const WINDOW_MIN: usize = 32;
 /// The most entries that are read or written back at the same time, if they are small.
 const WINDOW_MAX: usize = 1024;
