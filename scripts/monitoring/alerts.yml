@@ -1,4 +1,4 @@
-# Alerts for Prometheus. Each says what to do. The operator's manual lists the metrics.
+# Alerting rules for Prometheus, each with a remedy. bookie/docs/monitoring.md lists the metrics.
 groups:
   - name: inkfast
     rules:
@@ -7,7 +7,7 @@ groups:
         for: 1m
         annotations:
           summary: "{{ $labels.instance }} does not answer"
-          description: Start the server again. If its disk is lost, see "When a bookie is lost" in the manual.
+          description: Start the server again. If its disk is lost, see bookie/docs/failures.md or metastore/docs/members.md.
       - alert: InkfastProblems
         expr: max(inkfast_cluster_problems) > 0
         for: 5m
@@ -19,7 +19,9 @@ groups:
         for: 1m
         annotations:
           summary: "Only {{ $value }} bookies take new entries"
-          description: Start the bookies that are away, or free disk space. New logs need three bookies.
+          description: >
+            Restart the bookies that are down, or free disk space. With the default quorums, new records get
+            fewer than three replicas, and appends fail with fewer than two writable bookies.
       - alert: InkfastBookieReadOnly
         expr: inkfast_bookie_writable == 0
         for: 5m
@@ -70,7 +72,7 @@ groups:
           summary: The metastore has no leader
           description: >
             Writers continue, but no log can be taken over. Start the members that are away: a majority must
-            run. See "When the majority is lost" in the manual of the metastore.
+            run. See metastore/docs/disaster-recovery.md.
       - alert: InkfastElections
         expr: changes(inkfast_metastore_term[15m]) > 5
         annotations:

@@ -6,7 +6,7 @@ use crate::harness::Process;
 
 #[test]
 fn every_command_of_the_first_week_works() {
-    let page = include_str!("../../bookie/first-week.md");
+    let page = include_str!("../../bookie/docs/first-week.md");
     let blocks = page.split("\n```sh\n").skip(1).map(|rest| rest.split("\n```").next().unwrap());
     let commands = blocks.collect::<Vec<_>>().join("\n");
     // A network of loopback for this process alone, so that the ports of the page are free.
