@@ -91,7 +91,7 @@ fn replace_disk(cluster: &mut Cluster, bookie: usize) {
     wait_until_healthy(cluster);
     let id = cluster.bookies[bookie].id.clone().unwrap();
     cluster.bookies[bookie].process().signal(Signal::Terminate);
-    cluster.bookies[bookie].wait_for_log("bookie stopped");
+    cluster.bookies[bookie].process().wait_for_log("bookie stopped");
     cluster.bookies[bookie].kill();
     fs::remove_dir_all(cluster.bookie_dir(bookie)).unwrap();
     cluster.bookies[bookie].restart_with(&["--rejoin-empty", &id]);

@@ -85,8 +85,7 @@ impl Catalog {
 impl ReplicationStatus {
     /// Returns whether every replica is complete and available.
     pub fn is_healthy(&self) -> bool {
-        let is_sound = |it: &BookieCopies| it.unresponsive.is_none() && !it.is_refilling;
-        self.bookies.values().all(is_sound) && self.under_replicated().is_empty()
+        self.bookies.values().all(|it| !it.is_refilling) && self.under_replicated().is_empty()
     }
 
     /// Notes that a bookie has not shown that its replica of a ledger is complete.

@@ -65,7 +65,10 @@ impl Daemon {
 
     /// Does the same as [`respawn`](Self::respawn), with more arguments.
     pub(crate) fn respawn_with(&mut self, args: &[&str]) -> StartingDaemon {
-        self.args.extend(args.iter().map(|&arg| arg.to_owned()));
+        let args: Vec<_> = args.iter().map(|&arg| arg.to_owned()).collect();
+        if !self.args.ends_with(&args) {
+            self.args.extend(args);
+        }
         self.respawn()
     }
 

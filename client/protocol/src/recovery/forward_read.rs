@@ -16,8 +16,8 @@ const WINDOW_MAX: usize = 1024;
 /// The most bytes that a window of more than [`WINDOW_MIN`] entries has, if each of them is as large
 /// as the largest so far.
 const WINDOW_BYTES: usize = 8 << 20;
-/// More entries are requested once one of this many parts of the window is free. Each request costs
-/// a bookie a disk read, so a window that is refilled entry by entry advances at the disk's latency.
+/// A window that has grown is refilled once one of this many parts is free. Each request costs a bookie a disk
+/// read, so small entries that are requested one by one advance at the disk's latency.
 const WINDOW_PARTS: usize = 4;
 
 /// Reads always from the ensemble that the metadata named when the round began, even if its bookies
@@ -126,7 +126,7 @@ impl ForwardRead {
             self.pending.pop_last();
         }
         let free = window.saturating_sub(self.pending.len() + self.write_backs.unwritten_count());
-        if free < window / WINDOW_PARTS {
+        if window > WINDOW_MIN && free < window / WINDOW_PARTS {
             return Ok(None);
         }
         for _ in 0..free {

@@ -108,7 +108,7 @@ impl BookieView {
         {
             problems.push(format!("bookie {bookie} takes no new entries: {reason}"));
         }
-        if let Some(why) = &self.unresponsive {
+        if let Some(why) = self.unresponsive.as_ref().filter(|_| self.ledgers > 0) {
             problems.push(format!(
                 "bookie {bookie} is registered but does not respond ({why}): check that it runs and \
                  that its address is reachable"
