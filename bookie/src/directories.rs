@@ -32,10 +32,10 @@ use ownership::Directory;
 
 mod assignment;
 pub(crate) mod free_space;
-mod generation;
 mod health;
 pub(crate) mod identity;
 mod incarnation;
+mod numbers;
 pub(crate) mod open_directory;
 pub(crate) mod ownership;
 #[cfg(test)]
@@ -200,6 +200,11 @@ impl LedgerDirectories {
 
     pub(crate) fn stores(&self) -> impl Iterator<Item = &Store> {
         self.0.open.iter().map(|directory| &directory.store)
+    }
+
+    /// Returns the first ledger of which no directory can have lost entries; none if no directory is in limbo.
+    pub(crate) fn limbo_end(&self) -> Option<LedgerId> {
+        self.stores().filter_map(Store::limbo_end).max()
     }
 
     /// Returns all stores, each with the free space of its directory.

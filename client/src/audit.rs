@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
+use futures::stream::{self, StreamExt};
 use inkfast_protocol::messages::{CheckReplicas, ReplicaProgress, ReplicaSpans};
 use inkfast_protocol::replica::Progress;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, Refusal};
@@ -14,6 +15,8 @@ use crate::{Client, Error};
 
 /// The most spans in one request, unless a single ledger has more.
 const REQUEST_SPANS_MAX: usize = 256;
+/// How many requests are in flight to a bookie of an earlier release, which takes one for each ledger.
+const OLDER_REQUESTS_MAX: usize = 64;
 /// How long a replica may lag. Entries that are in flight, and small gaps, arrive within this time.
 const LAG_MAX: Duration = Duration::from_millis(1500);
 /// How long bookies may take to compare large replicas.
@@ -132,12 +135,12 @@ impl<'a> Audit<'a> {
         let is_supported =
             |bookie: &BookieId| !matches!(self.bookies.get(bookie), Some(Response::Unsupported));
         for AuditedLedger { metadata, end, progress, pending } in self.ledgers.values_mut() {
-            pending.retain(is_supported);
             // Later responses include later entries, so the end only falls. But the first response of a bookie
             // may have entries that no other has reported.
             let newest = metadata.confirmed_end_max(progress);
             *end = if joined.contains(&metadata.ledger) { newest } else { newest.min(*end) };
             pending.extend(progress.keys());
+            pending.retain(is_supported);
             pending.retain(|it| progress.get(it).is_none_or(|it| it.complete_below < *end));
         }
     }
@@ -161,10 +164,27 @@ impl<'a> Audit<'a> {
                         return (Response::Checked { is_refilling }, progress);
                     }
                 }
-                Err(Refusal::BadRequest(_)) => return (Response::Unsupported, progress),
+                Err(Refusal::BadRequest(_)) => {
+                    return (Response::Unsupported, self.ask_older(bookie).await);
+                }
                 Err(refusal) => return (Response::Failed(refusal), progress),
             }
         }
+    }
+
+    /// Asks a bookie of an earlier release for its last entry of each ledger that is not closed. The other bookies
+    /// need these entries too.
+    async fn ask_older(&self, bookie: BookieId) -> Vec<ReplicaProgress> {
+        let ledgers = self.ledgers.values().filter(|it| it.pending.contains(&bookie));
+        let open = ledgers.filter(|it| it.metadata.entry_count().is_none());
+        let open: Vec<_> = open.map(|audited| audited.metadata.ledger).collect();
+        let ask = |ledger| async move {
+            let (_, last) = self.connections.end_on(bookie, ledger).await.ok()?;
+            let progress = Progress { complete_below: EntryId::FIRST, is_missing: false, last };
+            Some(ReplicaProgress::new(ledger, progress))
+        };
+        let responses = stream::iter(open).map(ask).buffer_unordered(OLDER_REQUESTS_MAX);
+        responses.collect::<Vec<_>>().await.into_iter().flatten().collect()
     }
 
     /// Returns the bookies that have failed or have pending replicas.

@@ -59,6 +59,49 @@ fn an_idle_writer_does_not_hold_up_a_drain() {
 }
 
 #[test]
+fn a_writer_that_has_never_appended_follows_one_drain_after_another() {
+    let mut cluster = Cluster::start(3);
+    let mut writer = cluster.cli.writer(UNSTRIPED);
+    for drained in [0, 3] {
+        cluster.add_bookie();
+        let id = cluster.bookies[drained].id.as_ref().unwrap();
+        cluster.cli.run(&["bookie", "drain", id]).expect_success();
+    }
+    writer.send(lines(0..1));
+    writer.wait_confirmed(0);
+}
+
+#[test]
+fn a_writer_returns_to_a_bookie_whose_corrupt_disk_was_replaced() {
+    let mut cluster = Cluster::start(3);
+    let mut writer = cluster.cli.writer(UNSTRIPED);
+    for entry in 0..30 {
+        writer.send(format!("entry {entry:03} {}\n", "x".repeat(3000)));
+        writer.wait_confirmed(entry);
+    }
+    wait_until_healthy(&cluster);
+    cluster.bookies[0].kill();
+    let dir = cluster.bookie_dir(0);
+    fs::remove_file(dir.join("index.redb")).unwrap();
+    let journal = dir.join("log-0000000000000001");
+    let mut bytes = fs::read(&journal).unwrap();
+    let first = bytes.windows(9).position(|text| text == b"entry 000").unwrap();
+    bytes[first..first + 1000].fill(0xa5);
+    bytes[first - 64..first].fill(0xa5);
+    fs::write(journal, bytes).unwrap();
+    cluster.bookies[0].restart();
+    let mut entry = 30;
+    wait_until("the bookie refuses the writer", || {
+        writer.send(lines(entry..entry + 1));
+        writer.wait_confirmed(entry);
+        entry += 1;
+        writer.log().contains("corrupt")
+    });
+    start_with_empty_disk(&mut cluster, 0);
+    wait_until_healthy(&cluster);
+}
+
+#[test]
 fn a_bookie_that_hangs_at_a_close_does_not_count_until_it_has_all_entries() {
     let mut cluster = Cluster::start(3);
     cluster.bookies[0].process().signal(Signal::Stop);
@@ -89,13 +132,17 @@ fn entries_that_a_bookie_has_missed_of_an_open_ledger_count_and_are_fetched() {
 /// Follows the manual: stops a bookie, starts it with an empty disk, and waits for the status.
 fn replace_disk(cluster: &mut Cluster, bookie: usize) {
     wait_until_healthy(cluster);
+    start_with_empty_disk(cluster, bookie);
+    wait_until_healthy(cluster);
+}
+
+fn start_with_empty_disk(cluster: &mut Cluster, bookie: usize) {
     let id = cluster.bookies[bookie].id.clone().unwrap();
     cluster.bookies[bookie].process().signal(Signal::Terminate);
     cluster.bookies[bookie].process().wait_for_log("bookie stopped");
     cluster.bookies[bookie].kill();
     fs::remove_dir_all(cluster.bookie_dir(bookie)).unwrap();
     cluster.bookies[bookie].restart_with(&["--rejoin-empty", &id]);
-    wait_until_healthy(cluster);
 }
 
 /// Waits for a healthy status, kills all other bookies, and reads a closed ledger.

@@ -96,10 +96,13 @@ impl OwnReplicas {
         Ok(Completion::Final)
     }
 
-    /// Ends the limbo of the directories. The caller has completed all replicas that were marked.
-    pub(super) async fn leave_limbo(&self) -> Result<(), Error> {
+    /// Ends the limbo of the directories. The caller has completed all replicas that it concerns.
+    pub(super) async fn leave_limbo(&self) -> Result<(), crate::Error> {
         self.client.catalog().complete_directories(self.bookie, self.process).await?;
-        self.directories.stores().for_each(Store::leave_limbo);
+        for directory in self.directories.open_directories() {
+            let left = directory.leave_limbo().await;
+            left.map_err(|error| crate::Error::directory(directory.path(), error.to_string()))?;
+        }
         tracing::info!("data directories refilled");
         Ok(())
     }

@@ -43,8 +43,8 @@ const SCAN_LEDGERS: usize = 16;
 struct Checks {
     replicas: OwnReplicas,
     pending: BTreeMap<LedgerId, Pending>,
-    /// The replicas that were marked at the last full read. A limbo ends when they are complete.
-    marked: BTreeSet<LedgerId>,
+    /// The pending replicas that may have lost entries with a disk. The limbo ends when there are none.
+    to_refill: BTreeSet<LedgerId>,
     /// The ledgers that the slow scan has reached.
     scanned: mpsc::Receiver<LedgerId>,
     awaiting_end: watch::Sender<BTreeSet<LedgerId>>,
@@ -67,8 +67,9 @@ pub(crate) async fn run(replicas: OwnReplicas, awaiting_end: watch::Sender<BTree
     let rebuilt = join_all(replicas.directories.stores().map(Store::rebuilt));
     let _ = timeout(SCAN_INTERVAL, rebuilt).await;
     let (reached, scanned) = mpsc::channel(SCAN_LEDGERS);
-    let (pending, marked) = Default::default();
-    let mut checks = Checks { replicas: replicas.clone(), pending, marked, scanned, awaiting_end };
+    let (pending, to_refill) = Default::default();
+    let mut checks =
+        Checks { replicas: replicas.clone(), pending, to_refill, scanned, awaiting_end };
     tokio::join!(checks.follow_ledgers(), scan(&replicas, reached));
 }
 
@@ -76,7 +77,7 @@ impl Checks {
     async fn follow_ledgers(&mut self) {
         let mut updates =
             self.replicas.client.catalog().subscribe_to_replicas(self.replicas.bookie);
-        // No round may end a limbo before the marks are known.
+        // No round may end a limbo before the replicas are known.
         while !self.on_update(updates.next().await) {}
         loop {
             self.round().await;
@@ -93,9 +94,11 @@ impl Checks {
     fn on_update(&mut self, update: Result<ReplicaUpdate, Error>) -> bool {
         match update {
             Ok(Update::Snapshot(unverified)) => {
-                self.pending.extend(unverified.keys().map(|ledger| (*ledger, Pending::new())));
-                let marked = unverified.into_iter().filter(|(_, is_marked)| *is_marked);
-                self.marked = marked.map(|(ledger, _)| ledger).collect();
+                self.pending.extend(unverified.iter().map(|ledger| (*ledger, Pending::new())));
+                // Not only the marked ones: a restored metastore has forgotten the marks.
+                let limbo_end = self.replicas.directories.limbo_end();
+                self.to_refill =
+                    unverified.into_iter().filter(|it| Some(*it) < limbo_end).collect();
             }
             Ok(Update::Changes(changes)) => {
                 changes.iter().for_each(|(ledger, now)| self.on_change(*ledger, now.as_ref()));
@@ -137,7 +140,7 @@ impl Checks {
         let mut due: Vec<_> = pending
             .filter_map(|(id, it)| it.is_due(writers.resumes_at(*id), now).then_some(*id))
             .collect();
-        if due.iter().filter(|ledger| self.marked.contains(ledger)).count() > 1
+        if due.iter().filter(|ledger| self.to_refill.contains(ledger)).count() > 1
             && let Ok(status) = self.replicas.client.catalog().replication_status().await
         {
             let lacking = status.under_replicated();
@@ -148,13 +151,13 @@ impl Checks {
                 self.on_checked(ledger, outcome);
             }
         }
-        self.marked.retain(|ledger| self.pending.contains_key(ledger));
+        self.to_refill.retain(|ledger| self.pending.contains_key(ledger));
         let awaiting =
             self.pending.iter().filter(|(_, it)| it.outcome == Some(Completion::AwaitsEnd));
         self.awaiting_end.send_replace(awaiting.map(|(ledger, _)| *ledger).collect());
-        let is_in_limbo = self.replicas.directories.stores().any(|it| it.limbo_end().is_some());
+        let is_in_limbo = self.replicas.directories.limbo_end().is_some();
         if is_in_limbo
-            && self.marked.is_empty()
+            && self.to_refill.is_empty()
             && let Err(error) = self.replicas.leave_limbo().await
         {
             tracing::debug!(%error, "end of the refill not recorded, retrying");
@@ -171,7 +174,7 @@ impl Checks {
                 let interval = if is_growing { WRITER_GRACE } else { POLL_INTERVAL_MAX };
                 let poll_at = Instant::now() + interval;
                 *pending = Pending { outcome: Some(completion), poll_at, ..Pending::new() };
-                self.marked.remove(&ledger);
+                self.to_refill.remove(&ledger);
             }
             Ok(completion) => pending.back_off(Some(completion)),
             Err(error) => {

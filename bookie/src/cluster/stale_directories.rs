@@ -8,8 +8,8 @@
 //!   ends earlier has lost the rest.
 //!
 //! A stale directory is in *limbo*: it may lack records of every ledger that exists. Entries that it
-//! has are served, and all others are unknown, never absent. The metastore keeps the first ledger id for which
-//! this does not hold, and a mark for each of the bookie's replicas below it. The limbo ends when the bookie has
+//! has are served, and all others are unknown, never absent. The metastore and the directory keep the first
+//! ledger id for which this does not hold, and the bookie's replicas below it are marked. The limbo ends when the bookie has
 //! completed them all. Lost fences are the concern of the [admission](inkfast_protocol::admission).
 
 use std::path::Path;
@@ -74,7 +74,7 @@ async fn check_one(
     let mut state = DirectoryState {
         incarnation: incarnation.max(known.incarnation) + 1,
         durable_batch,
-        incomplete_below: known.incomplete_below,
+        incomplete_below: known.incomplete_below.max(directory.stored_limbo_end().await),
     };
     let record = async |state: &DirectoryState| {
         catalog.start_directory(bookie, journal, version, state, registration).await
@@ -104,7 +104,7 @@ async fn check_one(
         }
     }
     if let Some(complete_from) = state.complete_from() {
-        directory.store.enter_limbo(complete_from);
+        directory.enter_limbo(complete_from).await;
         // Before the bookie is registered, so that its copies never count as whole.
         catalog.mark_copies_below(bookie, complete_from).await?;
     }
@@ -273,6 +273,23 @@ mod tests {
         world.roll_back(earlier);
         let (directories, _) = world.start(7).await;
         assert!(matches!(missing(&directories, 0).await, Refusal::Unknown(_)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_limbo_outlasts_a_metastore_that_has_forgotten_it() {
+        let mut world = World::new().await;
+        let (directories, _) = world.start(5).await;
+        check(&world.catalog, Start { is_copy: true, ..START }, &directories).await.unwrap();
+        drop(directories);
+
+        world.catalog = Catalog::new(Arc::new(MemoryMetastore::new()));
+        let (directories, _) = world.start(6).await;
+        assert!(matches!(missing(&directories, 0).await, Refusal::Unknown(_)));
+        directories.open_directories().next().unwrap().leave_limbo().await.unwrap();
+        drop(directories);
+
+        world.catalog = Catalog::new(Arc::new(MemoryMetastore::new()));
+        assert_eq!(missing(&world.start(7).await.0, 0).await, Refusal::Absent);
     }
 
     #[tokio::test(start_paused = true)]

@@ -12,8 +12,9 @@ use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::free_space::{SpaceGauge, measure};
+use super::numbers::{GENERATION, LIMBO_END};
 use super::ownership::Directory;
-use super::{ANSWER_TIMEOUT, generation, identity, incarnation};
+use super::{ANSWER_TIMEOUT, identity, incarnation};
 use crate::Error;
 use crate::journal::ReplayReport;
 use crate::memory_budget::MemoryBudget;
@@ -103,10 +104,36 @@ impl OpenDirectory {
     /// journal says so: it matters when the bookie restarts while members from before a restore run.
     pub(crate) async fn remember_generation(&self, generation: u64) {
         let disk = self.directory.disk.clone();
-        let remember = move || generation::remember(&*disk, generation);
+        let remember = move || GENERATION.raise(&*disk, generation);
         if let Err(error) = self.executor.run(remember).await {
             tracing::warn!(dir = %self.path().display(), %error, "generation of the metastore not written");
         }
+    }
+
+    /// Returns the end of a limbo that the directory itself knows of.
+    pub(crate) async fn stored_limbo_end(&self) -> Option<u64> {
+        let disk = self.directory.disk.clone();
+        Some(self.executor.run(move || LIMBO_END.read(&*disk)).await).filter(|end| *end > 0)
+    }
+
+    /// Puts the store in limbo for all ledgers below this one. The metastore knows that already. The directory
+    /// remembers it too, if it can, because the metastore may be restored from a backup before the limbo ends.
+    pub(crate) async fn enter_limbo(&self, end: LedgerId) {
+        self.store.enter_limbo(end);
+        let disk = self.directory.disk.clone();
+        if let Err(error) = self.executor.run(move || LIMBO_END.raise(&*disk, end.get())).await {
+            tracing::warn!(dir = %self.path().display(), %error, "limbo not recorded in the directory");
+        }
+    }
+
+    /// Ends the limbo. After an error it continues.
+    pub(crate) async fn leave_limbo(&self) -> io::Result<()> {
+        if self.store.limbo_end().is_some() {
+            let disk = self.directory.disk.clone();
+            self.executor.run(move || LIMBO_END.remove(&*disk)).await?;
+            self.store.leave_limbo();
+        }
+        Ok(())
     }
 
     /// Asks the store whether it has records of a ledger.

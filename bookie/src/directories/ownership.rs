@@ -19,7 +19,8 @@ use inkfast_protocol::BookieId;
 use uuid::Uuid;
 
 use super::identity::{self, BookieIdentity, DirectoryIdentity};
-use super::{generation, incarnation};
+use super::incarnation;
+use super::numbers::GENERATION;
 use crate::Error;
 
 /// Older programs ignore hidden files.
@@ -62,7 +63,7 @@ impl CheckedDirectories {
 
     /// Returns the newest generation of the metastore that any directory knows. Blocks.
     pub(crate) fn generation(&self) -> u64 {
-        let known = self.formatted.iter().map(|(dir, _)| generation::read(&*dir.disk));
+        let known = self.formatted.iter().map(|(dir, _)| GENERATION.read(&*dir.disk));
         known.max().unwrap_or(0)
     }
 

@@ -38,7 +38,7 @@ impl BookieService {
                 replicas.push(ReplicaProgress::new(replica.ledger, progress));
             }
         }
-        let is_refilling = self.directories.stores().any(|store| store.limbo_end().is_some());
+        let is_refilling = self.directories.limbo_end().is_some();
         Ok(ReplicasProgress { replicas, is_refilling })
     }
 }

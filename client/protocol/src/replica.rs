@@ -78,7 +78,7 @@ impl LedgerMetadata {
     /// replica is complete if it has its entries below that one.
     ///
     /// A writer that has died may have left unconfirmed entries on single bookies. Nobody can tell these from
-    /// confirmed ones, so they count too, up to the first entry that its whole write set is missing.
+    /// confirmed ones, so they count too, up to the first entry that no bookie reports and no ack quorum can have.
     pub fn confirmed_end_max(&self, progress: &BTreeMap<BookieId, Progress>) -> EntryId {
         if let Some(count) = self.entry_count() {
             return EntryId::new(count);
@@ -87,8 +87,11 @@ impl LedgerMetadata {
         let of_place = |place: usize| progress.get(&fragment.ensemble[place]);
         let responses = || (0..fragment.ensemble.len()).filter_map(of_place);
         let is_unwritten = |entry: &EntryId| {
-            let mut write_set = self.replication.write_set(entry.get()).filter_map(of_place);
-            write_set.all(|it| it.is_missing && it.complete_below == *entry)
+            let write_set = || self.replication.write_set(entry.get());
+            let lacks = |it: &Progress| it.is_missing && it.complete_below == *entry;
+            let without = write_set().filter(|place| of_place(*place).is_some_and(lacks)).collect();
+            let is_stored = write_set().filter_map(of_place).any(|it| it.complete_below > *entry);
+            !is_stored && self.replication.is_unwritten(entry.get(), without)
         };
         let missing = responses().filter(|it| it.is_missing).map(|it| it.complete_below);
         let unwritten = missing.filter(|entry| *entry >= fragment.first).filter(is_unwritten).min();

@@ -39,9 +39,9 @@ pub struct Holding {
     pub missing: Option<MissingEntries>,
 }
 
-/// The replicas of a bookie that are not known to be complete, each with whether it is marked; or changes of any
-/// ledgers. A ledger without metadata was deleted, or cannot be read by this release.
-pub type ReplicaUpdate = Update<BTreeMap<LedgerId, bool>, (LedgerId, Option<LedgerMetadata>)>;
+/// The replicas of a bookie that are not known to be complete, or changes of any ledgers. A ledger without metadata
+/// was deleted, or cannot be read by this release.
+pub type ReplicaUpdate = Update<Vec<LedgerId>, (LedgerId, Option<LedgerMetadata>)>;
 
 impl Catalog {
     /// Replaces a ledger's metadata if it still has `version`, and marks no copy as incomplete. See
@@ -96,16 +96,15 @@ impl Catalog {
     pub(super) async fn unverified_replicas(
         &self,
         bookie: BookieId,
-    ) -> Result<(BTreeMap<LedgerId, bool>, Version), Error> {
+    ) -> Result<(Vec<LedgerId>, Version), Error> {
         let holdings = self.holdings_of(bookie).await?;
-        let mut unverified = BTreeMap::new();
+        let mut unverified = Vec::new();
         let mut visit = |known: VersionedLedger| {
             let holding = holdings.get(&known.value.ledger);
             if known.value.bookies().contains(&bookie)
                 && !holding.is_some_and(|it| it.proves(&known))
             {
-                let is_marked = holding.is_some_and(|it| it.missing.is_some());
-                unverified.insert(known.value.ledger, is_marked);
+                unverified.push(known.value.ledger);
             }
         };
         let revision = self.for_each_ledger(&mut visit).await?;

@@ -236,7 +236,7 @@ mod tests {
         catalog.mark_copies_below(bookie, end).await.unwrap();
         assert_eq!(lacking(&catalog).await, [closed.ledger, earlier]);
         let (unverified, _) = catalog.unverified_replicas(bookie).await.unwrap();
-        assert_eq!(unverified, [(closed.ledger, true), (earlier, true), (later, false)].into());
+        assert_eq!(unverified, [closed.ledger, earlier, later]);
     }
 
     async fn record_complete(catalog: &Catalog, bookie: BookieId, ledger: LedgerId) -> bool {

@@ -38,6 +38,8 @@ pub(crate) struct WriterDriver {
     sessions: ByPlace<Option<Tenure>>,
     /// The places whose last acknowledgement said that a tail follows the ledger.
     followed: Places,
+    /// The process of each bookie that has refused the ledger permanently.
+    refused_by: BTreeMap<BookieId, String>,
     in_flight: InFlight,
     counts: Counts,
     budget: InFlightBudget,
@@ -128,6 +130,7 @@ impl WriterDriver {
                 send_queue: SendQueue::new(places),
                 sessions: ByPlace::from_elem(None, places),
                 followed: Places::default(),
+                refused_by: BTreeMap::new(),
                 in_flight: InFlight::default(),
                 counts: Counts::default(),
                 budget: bookies.in_flight_budget(),
@@ -226,6 +229,7 @@ impl WriterDriver {
         event(&mut self.writer);
         self.roll_if_refused();
         self.run_actions();
+        self.open_all_sessions();
     }
 
     /// Handles the timers that have ended, and chooses bookies for vacant places.
@@ -351,6 +355,7 @@ impl WriterDriver {
 
     /// Chooses bookies for the vacant places, as far as there are any.
     fn choose_bookies(&mut self) {
+        self.readmit_restarted();
         let registry = self.bookies.connections().registry();
         let metadata = self.writer.metadata();
         let ensemble = &metadata.last_fragment().ensemble;

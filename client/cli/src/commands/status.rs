@@ -213,7 +213,7 @@ async fn describe_incomplete(catalog: &Catalog, incomplete: &BTreeMap<LedgerId, 
     );
     if has_open {
         text.push_str(
-            "; if an open ledger stays listed, its writer is of an earlier release or cannot reach \
+            "; if an open ledger stays listed, its writer may be of an earlier release or unable to reach \
              the bookie: restart the writer",
         );
     }

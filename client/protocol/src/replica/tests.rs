@@ -56,6 +56,17 @@ fn a_refill_of_the_last_fragment_needs_the_writer_or_a_close() {
     assert_eq!(ledger.refill_end(bookie(1), None), at(12));
 }
 
+#[test]
+fn one_bookie_alone_cannot_tell_that_an_entry_was_never_confirmed() {
+    let ledger = open_ledger(Replication::DEFAULT);
+    let (gap, last) = (EntryId::new(1), EntryId::new(101));
+    let with_gap = Progress { complete_below: gap, is_missing: true, last: Some(last) };
+    let mut progress = BTreeMap::from([(bookie(0), with_gap)]);
+    assert_eq!(ledger.confirmed_end_max(&progress), last.next());
+    progress.insert(bookie(1), with_gap);
+    assert_eq!(ledger.confirmed_end_max(&progress), gap);
+}
+
 proptest! {
     /// Each bookie has the entries whose bit is set.
     #[test]

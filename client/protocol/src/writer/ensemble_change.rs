@@ -44,6 +44,12 @@ impl Writer {
         &self.excluded
     }
 
+    /// Allows a bookie to be chosen again although it has refused this ledger. If the reason still holds, it
+    /// refuses again.
+    pub fn readmit(&mut self, bookie: BookieId) {
+        self.excluded.remove(&bookie);
+    }
+
     /// Handles the choice of bookies for some of the vacant places.
     ///
     /// Choosing the bookie that already has the place means that it answers again. During an

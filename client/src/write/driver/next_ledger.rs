@@ -104,7 +104,7 @@ impl WriterDriver {
         (self.log.roll, self.log.obstacle) = (None, None);
         let failed = failed_places(&self.bookies, &segment.ledger.value, away);
         self.on_event(|writer| writer.continue_without(&failed, segment.ledger));
-        self.open_all_sessions();
+        self.refused_by.clear();
         self.changed.notify_waiters();
     }
 

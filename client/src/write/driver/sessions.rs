@@ -45,6 +45,18 @@ impl WriterDriver {
         self.bookies.open_session(bookie, session);
     }
 
+    /// Lets the writer choose bookies again that have refused its ledger, and have restarted since. They may have
+    /// a new disk, or a new release.
+    pub(super) fn readmit_restarted(&mut self) {
+        let registry = self.bookies.connections().registry();
+        let has_restarted = |bookie: &BookieId, process: &mut String| {
+            registry.registration(*bookie).is_some_and(|found| found.process != *process)
+        };
+        for (bookie, _) in self.refused_by.extract_if(.., has_restarted) {
+            self.writer.readmit(bookie);
+        }
+    }
+
     pub(super) fn on_add_event(
         &mut self,
         place: usize,
@@ -74,6 +86,10 @@ impl WriterDriver {
                 let ledger = self.ledger();
                 tracing::info!(%ledger, place, %bookie, %refusal, "bookie takes no more adds");
                 self.counts.bookie_failures += 1;
+                if !refusal.is_temporary() {
+                    let found = self.bookies.connections().registry().registration(bookie);
+                    self.refused_by.insert(bookie, found.unwrap_or_default().process);
+                }
                 self.writer.on_refused(place, tenure, refusal);
                 // A place that could wait for a resting bookie may need it now.
                 self.choose_soon();

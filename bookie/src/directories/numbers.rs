@@ -1,0 +1,80 @@
+//! Numbers that a data directory keeps because a restored metastore may have forgotten them.
+//!
+//! Each has a hidden file, which older programs ignore: 8 bytes, little-endian, and their CRC32C. A missing or
+//! corrupt file counts as 0.
+
+use std::io;
+
+use inkfast_disk::Disk;
+
+use super::identity::replace_file;
+
+const BYTES: usize = 12;
+
+/// The file of a number.
+#[derive(Clone, Copy)]
+pub(super) struct NumberFile(&'static str);
+
+/// The newest generation of the metastore that the bookie knows. Each restore raises it, and a bookie that
+/// restarts must not go back to members from before.
+pub(super) const GENERATION: NumberFile = NumberFile(".metastore-generation");
+/// While the directory is in limbo, the first ledger that cannot have lost entries.
+pub(super) const LIMBO_END: NumberFile = NumberFile(".incomplete-below");
+
+impl NumberFile {
+    /// Reads the number. Blocks.
+    pub(super) fn read(self, disk: &dyn Disk) -> u64 {
+        let mut contents = [0; BYTES];
+        if disk.open(self.0).and_then(|file| file.read_at(0, &mut contents)).is_err() {
+            return 0;
+        }
+        match contents.split_first_chunk() {
+            Some((number, checksum)) if crc32c::crc32c(number).to_le_bytes() == *checksum => {
+                u64::from_le_bytes(*number)
+            }
+            _ => 0,
+        }
+    }
+
+    /// Writes a number durably, unless the file has one that is at least as high. Blocks.
+    pub(super) fn raise(self, disk: &dyn Disk, number: u64) -> io::Result<()> {
+        if number <= self.read(disk) {
+            return Ok(());
+        }
+        let number = number.to_le_bytes();
+        replace_file(disk, self.0, || {
+            [&number[..], &crc32c::crc32c(&number).to_le_bytes()].concat()
+        })
+    }
+
+    /// Removes the file durably. Blocks.
+    pub(super) fn remove(self, disk: &dyn Disk) -> io::Result<()> {
+        match disk.remove(self.0) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => disk.sync_names(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use inkfast_disk::MemoryDisk;
+
+    use super::*;
+
+    #[test]
+    fn a_directory_never_goes_back_to_an_earlier_generation() {
+        let disk = MemoryDisk::new();
+        assert_eq!(GENERATION.read(&disk), 0);
+        GENERATION.raise(&disk, 0).unwrap();
+        assert!(disk.list().unwrap().is_empty(), "nothing is written before the first restore");
+        for (generation, expected) in [(7, 7), (6, 7), (9, 9)] {
+            GENERATION.raise(&disk, generation).unwrap();
+            assert_eq!(GENERATION.read(&disk), expected);
+        }
+        disk.flip_bit(GENERATION.0, 3, 1);
+        assert_eq!(GENERATION.read(&disk), 0);
+        GENERATION.raise(&disk, 9).unwrap();
+        assert_eq!(GENERATION.read(&disk), 9);
+    }
+}
