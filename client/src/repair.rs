@@ -31,6 +31,8 @@ mod tests;
 const LEDGERS_MAX: u32 = 32;
 /// A ledger with more bytes to copy is large.
 const SMALL_BYTES: u64 = 256 << 10;
+/// The assumed size of an entry whose fragment has no known size.
+const ENTRY_BYTES_GUESS: u64 = 64 << 10;
 /// After this many bytes the metadata is changed, so that a repair that fails later has not failed as a
 /// whole.
 const COMMIT_BYTES: u64 = 256 << 20;
@@ -112,7 +114,13 @@ impl Repairer {
         entries: RangeInclusive<EntryId>,
     ) -> Result<(), Error> {
         // Less than the fragment may be missing: then other ledgers wait longer than they had to.
-        let bytes = known.value.payload_bytes(known.value.fragment_of(*entries.start()));
+        let bytes = match known.value.payload_bytes(known.value.fragment_of(*entries.start())) {
+            // The size of a fragment that may grow is not known.
+            0 => {
+                (entries.end().get() - entries.start().get() + 1).saturating_mul(ENTRY_BYTES_GUESS)
+            }
+            bytes => bytes,
+        };
         let _slots = self.take_slots(bytes).await;
         self.copy_entries(known, entries, &BTreeMap::from([(place, bookie)])).await
     }

@@ -3,7 +3,9 @@
 
 use std::fs;
 
-use crate::harness::{Cluster, Daemon, Signal, UNSTRIPED, assert_fenced, lines, wait_until};
+use crate::harness::{
+    Cluster, Daemon, Process, Signal, UNSTRIPED, assert_fenced, lines, wait_until,
+};
 
 #[test]
 fn a_fenced_writer_stays_fenced_when_all_disks_are_replaced() {
@@ -74,11 +76,15 @@ fn a_writer_that_has_never_appended_follows_one_drain_after_another() {
 #[test]
 fn a_writer_returns_to_a_bookie_whose_corrupt_disk_was_replaced() {
     let mut cluster = Cluster::start(3);
-    let mut writer = cluster.cli.writer(UNSTRIPED);
-    for entry in 0..30 {
+    let write = ["ledger", "write", "--confirmations"];
+    let mut writer = cluster.cli.start_by(r#"RUST_LOG=info exec "$0" "$@""#, &write);
+    let mut entries = 0..;
+    let mut append = |writer: &mut Process| {
+        let entry = entries.next().unwrap();
         writer.send(format!("entry {entry:03} {}\n", "x".repeat(3000)));
-        writer.wait_confirmed(entry);
-    }
+        writer.wait_for_line(&format!("confirmed {entry}"));
+    };
+    (0..30).for_each(|_| append(&mut writer));
     wait_until_healthy(&cluster);
     cluster.bookies[0].kill();
     let dir = cluster.bookie_dir(0);
@@ -90,14 +96,11 @@ fn a_writer_returns_to_a_bookie_whose_corrupt_disk_was_replaced() {
     bytes[first - 64..first].fill(0xa5);
     fs::write(journal, bytes).unwrap();
     cluster.bookies[0].restart();
-    let mut entry = 30;
     wait_until("the bookie refuses the writer", || {
-        writer.send(lines(entry..entry + 1));
-        writer.wait_confirmed(entry);
-        entry += 1;
+        append(&mut writer);
         writer.log().contains("corrupt")
     });
-    start_with_empty_disk(&mut cluster, 0);
+    cluster.bookies[0].replace_disk();
     wait_until_healthy(&cluster);
 }
 
@@ -132,17 +135,8 @@ fn entries_that_a_bookie_has_missed_of_an_open_ledger_count_and_are_fetched() {
 /// Follows the manual: stops a bookie, starts it with an empty disk, and waits for the status.
 fn replace_disk(cluster: &mut Cluster, bookie: usize) {
     wait_until_healthy(cluster);
-    start_with_empty_disk(cluster, bookie);
+    cluster.bookies[bookie].replace_disk();
     wait_until_healthy(cluster);
-}
-
-fn start_with_empty_disk(cluster: &mut Cluster, bookie: usize) {
-    let id = cluster.bookies[bookie].id.clone().unwrap();
-    cluster.bookies[bookie].process().signal(Signal::Terminate);
-    cluster.bookies[bookie].process().wait_for_log("bookie stopped");
-    cluster.bookies[bookie].kill();
-    fs::remove_dir_all(cluster.bookie_dir(bookie)).unwrap();
-    cluster.bookies[bookie].restart_with(&["--rejoin-empty", &id]);
 }
 
 /// Waits for a healthy status, kills all other bookies, and reads a closed ledger.

@@ -109,10 +109,6 @@ impl Writer {
         self.process.end_input();
     }
 
-    pub(crate) fn log(&self) -> String {
-        self.process.log()
-    }
-
     pub(crate) fn signal(&self, signal: Signal) {
         self.process.signal(signal);
     }

@@ -1,10 +1,11 @@
 //! Servers as processes.
 
+use std::fs;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::process::Process;
+use super::process::{Process, Signal};
 
 /// A server that can be killed and started again at its address.
 pub(crate) struct Daemon {
@@ -61,6 +62,16 @@ impl Daemon {
             self.kill();
         }
         *self = self.respawn_with(args).wait_ready();
+    }
+
+    /// Stops a bookie in order, and starts it with an empty directory in place of its only one.
+    pub(crate) fn replace_disk(&mut self) {
+        self.process().signal(Signal::Terminate);
+        self.process.take().unwrap().wait().expect_success();
+        let dir = self.args.iter().skip_while(|arg| *arg != "--dir").nth(1).unwrap();
+        fs::remove_dir_all(self.home.join(dir)).unwrap();
+        let id = self.id.clone().unwrap();
+        self.restart_with(&["--rejoin-empty", &id]);
     }
 
     /// Does the same as [`respawn`](Self::respawn), with more arguments.

@@ -240,6 +240,28 @@ fn the_status_names_the_bookies_that_are_missing_after_a_restore() {
     cluster.cli.run(&["status"]).expect_success();
 }
 
+/// A new disk and a bookie that has missed the entries must not end the ledger before them.
+#[test]
+fn a_restore_during_a_refill_loses_no_entry() {
+    let mut cluster = MetastoreCluster::start(1, 3);
+    let mut writer = cluster.cli.writer(UNSTRIPED);
+    let ledger = writer.ledger.clone();
+    cluster.cli.run(&["metastore", "backup", "backup"]).expect_success();
+    cluster.bookies[2].kill();
+    writer.send(lines(0..100));
+    writer.wait_confirmed(99);
+    writer.kill();
+    cluster.bookies[1].kill();
+    cluster.bookies[0].replace_disk();
+    cluster.bookies[2].restart();
+
+    cluster.members[0].kill();
+    restore(&mut cluster, "backup");
+    cluster.bookies[0].process().wait_for_log("ledger without a writer has lost copies");
+    cluster.bookies[1].restart();
+    assert_eq!(cluster.cli.recover(&ledger), 99);
+}
+
 #[test]
 fn the_last_of_three_members_can_be_restored_from_its_directory() {
     let mut cluster = MetastoreCluster::start(3, 3);
