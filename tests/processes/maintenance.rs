@@ -1,30 +1,9 @@
-//! Disks are replaced and bookies drained while writers are idle, busy or fenced, and `status` tells when that is
+//! Disks are replaced and bookies drained while writers are idle or busy, and `status` tells when that is
 //! safe.
 
 use std::fs;
 
-use crate::harness::{
-    Cluster, Daemon, Process, Signal, UNSTRIPED, assert_fenced, lines, wait_until,
-};
-
-#[test]
-fn a_fenced_writer_stays_fenced_when_all_disks_are_replaced() {
-    let mut cluster = Cluster::start(3);
-    let mut writer = cluster.cli.writer(UNSTRIPED);
-    writer.send(lines(0..1));
-    writer.wait_confirmed(0);
-    let ledger = writer.ledger.clone();
-    assert_eq!(cluster.cli.recover(&ledger), 0);
-    // So that it learns nothing until no disk has its fence.
-    writer.signal(Signal::Stop);
-    (0..3).for_each(|bookie| replace_disk(&mut cluster, bookie));
-    writer.signal(Signal::Continue);
-    writer.send(lines(1..100));
-    let (outcome, confirmed) = writer.wait();
-    assert_eq!(confirmed, Some(0));
-    assert_fenced(outcome);
-    assert_eq!(cluster.cli.read(&ledger), lines(0..1));
-}
+use crate::harness::{Cluster, Daemon, Process, Signal, UNSTRIPED, lines, wait_until};
 
 #[test]
 fn idle_writers_resume_on_replaced_disks_as_often_as_needed() {
@@ -119,8 +98,11 @@ fn a_bookie_that_hangs_at_a_close_does_not_count_until_it_has_all_entries() {
 fn entries_that_a_bookie_has_missed_of_an_open_ledger_count_and_are_fetched() {
     let mut cluster = Cluster::start(3);
     let mut writer = cluster.cli.writer(UNSTRIPED);
+    writer.send(lines(0..1));
+    writer.wait_confirmed(0);
+    wait_until_healthy(&cluster);
     cluster.bookies[0].kill();
-    writer.send(lines(0..600));
+    writer.send(lines(1..600));
     writer.wait_confirmed(599);
     cluster.bookies[0].restart();
     wait_until_healthy(&cluster);

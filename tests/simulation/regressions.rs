@@ -4,6 +4,7 @@
 mod clocks;
 mod copied_disks;
 mod incomplete_round;
+mod lost_fence;
 mod metastore_leader;
 mod metastore_start;
 mod returned_bookie;

@@ -37,6 +37,7 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     shape.clients().for_each(|client| cluster.kill(client, None));
     (0..shape.metastores).chain([bookie]).for_each(|server| cluster.start(server));
     let mut admin = Admin { cluster, random: Rng::with_seed(fastrand::u64(..)) };
+    admin.restore_members()?;
     admin.change_permissions(bookie)?;
     shape.bookies().for_each(|bookie| admin.cluster.kill(bookie, None));
     if shape.metastores >= 3 {

@@ -12,6 +12,18 @@ use crate::workloads::metastore::{leader_status, operate};
 const STEPS: usize = 5;
 
 impl Admin<'_> {
+    /// Makes every machine a voter. An earlier removal may have taken effect without a response.
+    pub(super) fn restore_members(&mut self) -> Result<(), Violation> {
+        let members = 0..self.cluster.shape.metastores;
+        self.write("before the changes", 1)?;
+        for member in members.clone() {
+            if !self.is_member(member)? {
+                self.cluster.replace_member(member);
+            }
+        }
+        members.into_iter().try_for_each(|member| self.wait_for_voter(member))
+    }
+
     pub(super) fn change_members(&mut self) -> Result<(), Violation> {
         let members = self.cluster.shape.metastores;
         let mut down = BTreeSet::new();
@@ -43,13 +55,11 @@ impl Admin<'_> {
 
     /// Requests the removal of a member, whatever the others do. Returns whether it was removed.
     fn remove(&mut self, member: usize) -> Result<bool, Violation> {
-        let address = self.cluster.address(member);
-        let removed = address.clone();
+        let removed = self.cluster.address(member);
         let removal = self.cluster.operate(|store| operate::remove_member(store, removed));
         self.finish("a removal", removal)?;
         self.write("after a removal", 1)?;
-        let is_member = self.cluster.operate(|store| operate::has_member(store, address));
-        let is_member = self.finish("a list of members", is_member)?;
+        let is_member = self.is_member(member)?;
         self.cluster.count_operation(if is_member {
             "removals refused"
         } else {
@@ -58,9 +68,20 @@ impl Admin<'_> {
         Ok(!is_member)
     }
 
+    fn is_member(&mut self, member: usize) -> Result<bool, Violation> {
+        let address = self.cluster.address(member);
+        let is_member = self.cluster.operate(|store| operate::has_member(store, address));
+        self.finish("a list of members", is_member)
+    }
+
     /// Starts a member with an empty volume, and waits until it is the only one at its address.
     fn replace(&mut self, member: usize) -> Result<(), Violation> {
         self.cluster.replace_member(member);
+        self.wait_for_voter(member)?;
+        self.write("after a replacement", 1)
+    }
+
+    fn wait_for_voter(&mut self, member: usize) -> Result<(), Violation> {
         let (address, count) = (self.cluster.address(member), self.cluster.shape.metastores);
         let replaced = self.cluster.operate(async move |store| {
             loop {
@@ -76,7 +97,6 @@ impl Admin<'_> {
                 sleep(RETRY_PAUSE).await;
             }
         });
-        self.finish("the replacement of a member by a new one at its address", replaced)?;
-        self.write("after a replacement", 1)
+        self.finish("the replacement of a member by a new one at its address", replaced).map(drop)
     }
 }

@@ -9,9 +9,7 @@ use fastrand::Rng;
 use inkfast::catalog::Catalog;
 use inkfast::catalog::access::{ALL_CLIENTS, ClientAccess, Grant};
 use inkfast::{Client, Config, LogOptions, Replication};
-use inkfast_metastore::{
-    Condition, Error, MemberStatus, Metastore, RemoteMetastore, Transaction, Version,
-};
+use inkfast_metastore::{Condition, Error, Metastore, RemoteMetastore, Transaction, Version};
 use inkfast_protocol::log::LogMetadata;
 use inkfast_protocol::messages::kind;
 use inkfast_wire::{Endpoint, Frame, Remote, Role, Target};
@@ -21,7 +19,7 @@ use uuid::Uuid;
 
 use super::{Admin, Violation};
 use crate::workloads::RETRY_PAUSE;
-use crate::workloads::metastore::{connect, leader_status};
+use crate::workloads::metastore::connect;
 
 const STEPS: usize = 8;
 /// The name starts like the keys of logs.
@@ -209,19 +207,14 @@ impl Admin<'_> {
         self.write("after a block", 1)?;
         self.cluster.run_for(SPREAD_TIME);
         let (config, addresses) = (self.client_config(), vec![self.cluster.address(bookie)]);
-        let admin = self.cluster.client_config(self.cluster.shape.operator());
         let served = self.spawn(async move {
-            // A member that was removed gets no changes, and so knows of no block.
-            let leader = leader_status(&connect(&admin, admin.metastore.clone())).await;
-            let members = leader.map(|leader| leader.members).unwrap_or_default();
-            let is_member = |status: &MemberStatus| members.iter().any(|it| it.id == status.id);
             let statuses = connect(&config, config.metastore.clone()).status().await;
             let endpoint = Endpoint::client(&config.net, &config.identity, Uuid::new_v4(), None);
             let target = Target { role: Role::Bookie, instance: None, addresses };
             let bookie = Remote::new(&endpoint.unwrap(), target);
             let frame = Frame { kind: kind::GET_LOAD, body: Bytes::new() };
             bookie.request(frame, REQUEST_TIMEOUT).await.is_ok()
-                || statuses.iter().any(|(_, status)| status.as_ref().is_ok_and(is_member))
+                || statuses.iter().any(|(_, status)| status.is_ok())
         });
         if self.finish("the requests of a blocked client", served)? {
             return Err("a server has responded to a blocked client".to_owned());
