@@ -191,11 +191,8 @@ impl Bookie {
         )
         .await?;
         let endpoint = listen(&config, &bookie).await?;
-        let address = endpoint.local_addr();
         // Before the first stream is served.
-        let (states, admission) =
-            check_history(&remote, predecessor, process, &directories).await?;
-        let writers = Writers::new(catalog.clone(), admission);
+        let (states, writers) = check_history(&remote, predecessor, process, &directories).await?;
         unneeded_copies::remove(&catalog, bookie.id, &directories).await;
         let mut maintenance =
             start_maintenance(&directories, catalog.clone(), bookie.id, config.scrub_rate);
@@ -208,7 +205,7 @@ impl Bookie {
         let registrar = Registrar {
             metastore: remote,
             bookie: bookie.id,
-            addresses: advertised(config.advertise, address),
+            addresses: advertised(config.advertise, endpoint.local_addr()),
             rack: config.rack,
             certificate: Some(config.identity),
             space: directories.space(),
@@ -228,7 +225,7 @@ impl Bookie {
         let stores = store_tasks.into_iter().map(|task| Task::new("store", task));
         let mut started = Self {
             id: bookie.id,
-            address,
+            address: endpoint.local_addr(),
             endpoint,
             metastore,
             stores: stores.chain([Task::new("health monitor", monitor)]).collect(),

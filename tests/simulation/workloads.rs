@@ -16,6 +16,7 @@ pub(crate) mod check;
 mod delete;
 pub(crate) mod flood;
 pub(crate) mod idle_writers;
+mod late_add;
 pub(crate) mod logs;
 pub(crate) mod metastore;
 pub(crate) mod old_writers;

@@ -70,7 +70,7 @@ impl OwnReplicas {
         };
         let store = self.store(ledger).await?;
         let refill_end = known.value.refill_end(self.bookie, self.writers.resumes_at(ledger));
-        let end = end.max(refill_end.unwrap_or(known.value.last_fragment().first));
+        let end = end.max(refill_end.unwrap_or_else(|| known.value.last_fragment().first));
         let awaits_end = refill_end.is_none() && store.is_in_limbo(ledger);
         let fetched = self.fetch_missing(&store, known, end, &mut holding).await;
         if awaits_end {

@@ -21,6 +21,7 @@ use crate::cluster::stale_directories::{self, Start};
 use crate::directories::LedgerDirectories;
 use crate::directories::open_directory::OpenDirectory;
 use crate::directories::ownership::{self, ClaimedDirectories};
+use crate::service::writers::Writers;
 
 /// Determines which bookie the directories belong to, or formats them for a new one. Waits for the
 /// metastore, and until no other process of the bookie is registered.
@@ -162,7 +163,7 @@ pub(super) async fn check_history(
     mut predecessor: Predecessor,
     process: Uuid,
     directories: &LedgerDirectories,
-) -> Result<(Vec<DirectoryState>, Admission), Error> {
+) -> Result<(Vec<DirectoryState>, Writers), Error> {
     let catalog = predecessor.catalog.clone();
     while let Err(error) = fence_writers(&catalog, directories).await {
         wait_if_unavailable(metastore, error).await?;
@@ -187,7 +188,7 @@ async fn check_start(
     catalog: &Catalog,
     start: Start,
     directories: &LedgerDirectories,
-) -> Result<Option<(Vec<DirectoryState>, Admission)>, Error> {
+) -> Result<Option<(Vec<DirectoryState>, Writers)>, Error> {
     let is_new = catalog.directories_of(start.bookie).await?.is_empty();
     let Some(states) = stale_directories::check(catalog, start, directories).await? else {
         return Ok(None);
@@ -196,7 +197,7 @@ async fn check_start(
         true => Admission::default(),
         false => Admission::after_restart(catalog.next_ledger_id().await?),
     };
-    Ok(Some((states, admission)))
+    Ok(Some((states, Writers::new(catalog.clone(), admission))))
 }
 
 /// Returns the journal of each directory, and the incarnation that this process has given the directory.

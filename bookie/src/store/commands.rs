@@ -19,8 +19,8 @@ use crate::metrics::DirectoryMetrics;
 pub(super) const REOPENING: &str =
     "the index is damaged: the store is being reopened with a new one";
 /// Why a store in limbo does not know an entry.
-pub(super) const IN_LIMBO: &str = "the data directory was rolled back to an earlier state, and a fence or \
-                                  entries of the ledger may be lost";
+pub(super) const IN_LIMBO: &str =
+    "the data directory was replaced or rolled back, and may have lost entries of the ledger";
 /// The least that an entry takes of the memory budget, so that the number of entries is bounded
 /// too.
 const ENTRY_BUDGET_BYTES_MIN: usize = 1 << 10;

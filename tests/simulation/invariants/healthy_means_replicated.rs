@@ -48,7 +48,7 @@ pub(crate) fn check(
     ledger: &LedgerMetadata,
     confirmed_end: EntryId,
 ) -> Result<(), String> {
-    let end = ledger.entry_count().map_or(ledger.last_fragment().first, EntryId::new);
+    let end = ledger.entry_count().map_or_else(|| ledger.last_fragment().first, EntryId::new);
     for entry in (0..end.max(confirmed_end).get()).map(EntryId::new) {
         for place in ledger.replication.write_set(entry.get()) {
             let bookie = ledger.fragment_of(entry).ensemble[place];

@@ -5,10 +5,13 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{FutureExt, TryStreamExt};
-use inkfast::{CreateOptions, Error, LedgerState, LedgerWriter, Log, LogOptions, LogWriter};
+use inkfast::{
+    CreateOptions, EntryId, Error, LedgerId, LedgerMetadata, LedgerState, LedgerWriter, Log,
+    LogOptions, LogWriter,
+};
 use tokio::time::{sleep, timeout};
 
-use super::{RETRY_PAUSE, Session};
+use super::{RETRY_PAUSE, Session, late_add};
 
 /// Longer than a writer waits for a quorum, and then for the outcome of its records.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(190);
@@ -18,14 +21,15 @@ pub(crate) struct IdleWriters(Vec<IdleWriter>);
 
 struct IdleWriter {
     writer: Writer,
-    is_fenced: bool,
+    /// The metadata of its ledger before the fence, if it was fenced.
+    fenced: Option<LedgerMetadata>,
     /// How many appends were confirmed.
     confirmed: usize,
 }
 
 enum Writer {
     Ledger(LedgerWriter),
-    Log(Log, LogWriter),
+    Log(Log, Box<LogWriter>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,26 +78,33 @@ impl IdleWriter {
                 // The watch continues without this future.
                 writer.closed().now_or_never();
             }
-            Writer::Log(log, writer)
+            Writer::Log(log, Box::new(writer))
         };
         let confirmed = fastrand::usize(..6);
         for _ in 0..confirmed {
             writer.append().await?;
         }
+        let known = session.client.ledger_metadata(writer.ledger()).await?;
         match &writer {
             _ if !is_fenced => {}
             Writer::Ledger(writer) => drop(session.client.recover_ledger(writer.id()).await?),
             Writer::Log(log, _) => drop(log.take_over().await?.close().await?),
         }
-        Ok(Self { writer, is_fenced, confirmed })
+        Ok(Self { writer, fenced: is_fenced.then_some(known), confirmed })
     }
 
     /// Appends, and checks the outcome. Returns the event to count.
     async fn resume(self, session: &Session) -> Result<&'static str, String> {
-        let Self { writer, is_fenced, confirmed } = self;
-        let name = writer.name();
+        let Self { writer, fenced, confirmed } = self;
+        let (name, is_fenced) = (writer.name(), fenced.is_some());
         let appended = timeout(APPEND_TIMEOUT, writer.append()).await;
         let appended = appended.map_err(|_| format!("an append to idle {name} has not ended"))?;
+        if let Some(known) = fenced
+            && has_fenced_ensemble(session, &known).await
+            && late_add::is_confirmed(session, &known, EntryId::new(confirmed as u64 + 1)).await
+        {
+            return Err(format!("an ack quorum has forgotten the fence of {name}"));
+        }
         let unread = |error| format!("idle {name} cannot be read: {error}");
         let (is_open, stored) = writer.finish(session).await.map_err(unread)?;
         match appended {
@@ -108,6 +119,13 @@ impl IdleWriter {
             Err(_) => Ok("idle writers fenced by bookies"),
         }
     }
+}
+
+/// Returns whether the recovery has fenced the ensemble in this metadata: the writer had not left it before.
+async fn has_fenced_ensemble(session: &Session, known: &LedgerMetadata) -> bool {
+    let now = session.client.ledger_metadata(known.ledger).await;
+    known.state == LedgerState::Open
+        && now.is_ok_and(|now| now.fragments.len() == known.fragments.len())
 }
 
 impl Writer {
@@ -133,6 +151,14 @@ impl Writer {
                 let records: Vec<_> = log.read(..).try_collect().await?;
                 Ok((!is_fenced, records.len()))
             }
+        }
+    }
+
+    /// Returns the writer's first ledger.
+    fn ledger(&self) -> LedgerId {
+        match self {
+            Self::Ledger(writer) => writer.id(),
+            Self::Log(_, writer) => LedgerId::new(writer.epoch()).unwrap(),
         }
     }
 

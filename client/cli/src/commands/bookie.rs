@@ -348,7 +348,8 @@ async fn watch_drain(bookie: BookieId, config: Option<&Path>) -> Result<(), Comm
                 Ok(Repaired::Complete) => {}
                 Ok(Repaired::AwaitsRecovery) => print_line(format_args!(
                     "ledger {first} is open: waiting for its writer to replace the bookie, or for the \
-                     recovery of the ledger if the writer has died"
+                     recovery of the ledger if the writer has died; if this persists, restart the \
+                     writer or run `inkfast ledger recover {first}`"
                 ))?,
                 Err(error) => print_line(error)?,
             }

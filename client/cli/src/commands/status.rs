@@ -15,7 +15,7 @@ use metrics::gauge;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::bookie::view::{BookiesView, megabytes};
+use super::bookie::view::{BookiesView, up_to};
 use super::metastore::{self, StatusView};
 use crate::config::{self, User};
 use crate::error::CommandError;
@@ -213,16 +213,11 @@ async fn describe_incomplete(catalog: &Catalog, incomplete: &BTreeMap<LedgerId, 
     );
     if has_open {
         text.push_str(
-            "; if an open ledger stays listed, its writer may be of an earlier release or unable to reach \
-             the bookie: restart the writer",
+            "; if an open ledger stays listed, restart its writer, or run `inkfast ledger recover ID` \
+             if it has none (with --accept-loss if several disks were lost at once)",
         );
     }
     text
-}
-
-/// Describes an upper bound of missing bytes. Open ledgers have none.
-fn up_to(bytes: u64) -> String {
-    if bytes == 0 { String::new() } else { format!(", up to {}", megabytes(bytes)) }
 }
 
 impl fmt::Display for ClusterView {

@@ -29,7 +29,8 @@ type Latest = watch::Receiver<Option<Leader>>;
 /// Stands by for a log that often changes hands, and for one that seldom does. The streams of the second
 /// wait long enough for the metastore to forget their revisions.
 pub(crate) async fn stand_by(session: Session) {
-    join(run(&session, "busy-service", 2000), run(&session, "quiet-service", 200_000)).await;
+    let busy = Box::pin(run(&session, "busy-service", 2000));
+    join(busy, Box::pin(run(&session, "quiet-service", 200_000))).await;
 }
 
 /// Takes turns after pauses of up to `pause_ms`.

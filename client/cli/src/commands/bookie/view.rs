@@ -141,6 +141,11 @@ pub(crate) fn megabytes(bytes: u64) -> String {
     format!("{} MB", bytes.div_ceil(1 << 20))
 }
 
+/// Describes an upper bound of missing bytes, to follow other text. Open ledgers have none.
+pub(crate) fn up_to(bytes: u64) -> String {
+    if bytes == 0 { String::new() } else { format!(", up to {}", megabytes(bytes)) }
+}
+
 impl fmt::Display for BookiesView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "BOOKIE      LEDGERS     FREE GB  RACK          ADDRESS, ID")?;
@@ -154,8 +159,8 @@ impl fmt::Display for BookiesView {
                 write!(f, "  ({reason})")?;
             }
             if view.incomplete_ledgers > 0 {
-                let (ledgers, bytes) = (view.incomplete_ledgers, megabytes(view.missing_bytes));
-                write!(f, "  (lacks entries of {ledgers} ledgers, up to {bytes})")?;
+                let (ledgers, bytes) = (view.incomplete_ledgers, up_to(view.missing_bytes));
+                write!(f, "  (lacks entries of {ledgers} ledgers{bytes})")?;
             }
         }
         Ok(())
