@@ -11,9 +11,9 @@ use crate::faults;
 use crate::process::{self, Outcome};
 use crate::run::{Report, run};
 
-/// The seeds that `cargo test` runs. They are cheap, and differ much: the first loses data, the second is about
-/// the metastore, and the third repairs the ledgers of a lost bookie.
-const QUICK_SEEDS: [u64; 3] = [54, 113, 112];
+/// The seeds that `cargo test` runs. They are cheap, and differ much: the second is about the metastore and loses
+/// data, and in the third the operator drains a bookie and replaces disks.
+const QUICK_SEEDS: [u64; 3] = [54, 8, 9];
 /// After this many seeds, everything must have happened at least once.
 const ALL_EVENTS_SEEDS: usize = 64;
 /// Random seeds are lower, so that they are short.
