@@ -169,7 +169,7 @@ impl Catalog {
         }
     }
 
-    /// Notes that no data directory of a bookie lacks entries any more. The caller has completed all
+    /// Records that all data directories of a bookie are refilled. The caller has completed all
     /// replicas. Fails if `process` is not the registered one of the bookie.
     pub async fn complete_directories(&self, bookie: BookieId, process: Uuid) -> Result<(), Error> {
         let known = self.directories_of(bookie).await?.into_iter();

@@ -1,4 +1,4 @@
-//! Detects that the leader lacks entries that this member has applied.
+//! Detects that the leader is missing entries that this member has applied.
 //!
 //! Raft rules that out as long as no member forgets. But a member whose directory was restored from a disk
 //! snapshot can form a majority with one that was behind, and elect a leader without committed entries. The

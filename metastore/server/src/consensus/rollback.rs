@@ -59,7 +59,7 @@ impl RollbackCheck {
         Self { id, log, has_followed: AtomicBool::new(false), failure: SetOnce::new() }
     }
 
-    /// Fails if a leader [lacks entries](super::divergence) that this member has applied.
+    /// Fails if a leader [is missing entries](super::divergence) that this member has applied.
     pub(super) async fn check_leader(
         &self,
         leader: &LeaderHistory,
