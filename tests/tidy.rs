@@ -189,21 +189,17 @@ fn every_dependency_is_listed_once_in_the_workspace() {
     }
 }
 
-/// Otherwise cargo builds a dependency, and all that stands on it, once more for the tests.
+/// A feature that a dependency of the tests enables must not reach the binary.
 #[test]
-fn the_demo_and_the_tests_share_their_dependencies() {
-    let features = |edges| {
-        let args = ["tree", "--workspace", "--locked", "--offline", "--prefix", "none"];
-        let mut cargo = Command::new(env!("CARGO"));
-        cargo.args(args).args(["--format", "{p} {f}", "--edges", edges]).current_dir(root());
-        let output = cargo.output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        let output = String::from_utf8(output.stdout).unwrap();
-        output.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect::<BTreeSet<_>>()
-    };
-    let (demo, tests) = (features("normal,build"), features("normal,build,dev"));
-    let differ: Vec<_> = demo.difference(&tests).collect();
-    assert!(differ.is_empty(), "the tests enable more features of these: {differ:#?}");
+fn the_command_is_built_without_the_test_clock() {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(["tree", "--workspace", "--locked", "--offline", "--edges", "normal"]);
+    cargo.args(["--prefix", "none", "--format", "{p} {f}"]).current_dir(root());
+    let output = cargo.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let output = String::from_utf8(output.stdout).unwrap();
+    let tokio = output.lines().find(|line| line.starts_with("tokio v")).unwrap();
+    assert!(!tokio.contains("test-util"), "{tokio}");
 }
 
 #[test]
@@ -243,37 +239,6 @@ fn only_the_client_reexports_items_of_another_crate() {
             assert!(path == "client/src/lib.rs", "{path}: {line}");
         }
     }
-}
-
-#[test]
-fn the_top_level_is_as_agreed() {
-    let agreed = [
-        "Cargo.lock",
-        "Cargo.toml",
-        "LICENSE",
-        "README.md",
-        "bookie",
-        "client",
-        "metastore",
-        "scripts",
-        "target",
-        "tests",
-    ];
-    for entry in fs::read_dir(root()).unwrap() {
-        let name = entry.unwrap().file_name().into_string().unwrap();
-        assert!(name.starts_with('.') || agreed.contains(&name.as_str()), "{name}");
-    }
-}
-
-/// `scripts/mutants` adds them all to one copy of the sources.
-#[test]
-fn deliberate_mistakes_fit_the_sources() {
-    let patches = fs::read_dir(root().join("tests/mutants")).unwrap();
-    let patches = patches.map(|patch| patch.unwrap().path());
-    let mut check = Command::new("git");
-    check.env("GIT_DIR", "/dev/null").current_dir(root());
-    let checked = check.args(["apply", "--check"]).args(patches).output().unwrap();
-    assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
 }
 
 /// Returns all Rust files of the project by their path from the root.

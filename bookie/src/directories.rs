@@ -6,14 +6,15 @@
 use std::convert::Infallible;
 use std::mem;
 use std::ops::Deref;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
 use inkfast_disk::{Executor, MinFree, Space};
 use inkfast_protocol::gate::AddSource;
 use inkfast_protocol::{LedgerId, Refusal};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -300,7 +301,7 @@ impl LedgerDirectories {
     }
 
     fn assignments(&self) -> MutexGuard<'_, Assignments> {
-        self.0.assignments.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.assignments.lock()
     }
 }
 

@@ -9,12 +9,13 @@
 //! The [`registry`] knows which bookies run, and which have failed lately.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use inkfast_protocol::messages::OpenSession;
 use inkfast_protocol::{BookieId, LedgerId};
 use inkfast_wire::Endpoint;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 use crate::catalog::Catalog;
@@ -144,6 +145,6 @@ impl Bookies {
     }
 
     fn add_streams(&self) -> MutexGuard<'_, BTreeMap<BookieId, Vec<AddStream>>> {
-        self.0.add_streams.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.add_streams.lock()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
@@ -12,6 +12,7 @@ use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::Load;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, Refusal, Replication, WriterId};
 use inkfast_wire::Endpoint;
+use parking_lot::{Mutex, MutexGuard};
 use uuid::Uuid;
 
 use crate::bookies::Bookies;
@@ -471,7 +472,7 @@ impl Client {
     }
 
     fn pending_requests(&self) -> MutexGuard<'_, BTreeMap<Uuid, WriterId>> {
-        self.pending_requests.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending_requests.lock()
     }
 }
 

@@ -1,9 +1,10 @@
 //! Time: deadlines that do not run while the process is suspended, and the wall clock.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use tokio::time::{Duration, Instant, sleep, sleep_until};
 
 /// How often a running process looks at the clock.
@@ -48,7 +49,7 @@ impl Clock {
 
     /// Returns by how much a deadline that began at `since` is extended.
     pub(crate) fn suspended_since(&self, since: Instant) -> Duration {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         state.look(Instant::now());
         let later = state.suspensions.iter().filter(|suspension| suspension.noticed_at > since);
         // A deadline that began between the end of a suspension and its notice has lost only the
@@ -111,7 +112,7 @@ impl State {
 
 async fn tick(state: Weak<Mutex<State>>) {
     while let Some(state) = state.upgrade() {
-        state.lock().unwrap_or_else(PoisonError::into_inner).look(Instant::now());
+        state.lock().look(Instant::now());
         drop(state);
         sleep(TICK).await;
     }

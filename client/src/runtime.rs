@@ -2,9 +2,10 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::task::Poll;
 
+use parking_lot::RwLock;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -54,7 +55,7 @@ impl ClientRuntime {
         let mut begun = false;
         poll_fn(|context| {
             // It also fails if the runtime is ending, which waits for this lock.
-            let Ok(has_ended) = self.has_ended.try_read() else {
+            let Some(has_ended) = self.has_ended.try_read() else {
                 return Poll::Ready(Err(Error::RuntimeEnded { begun }));
             };
             if *has_ended {
@@ -74,7 +75,7 @@ impl ClientRuntime {
 impl Drop for EndNotice {
     fn drop(&mut self) {
         // Timers panic when they are polled after the end, so calls that are being polled come first.
-        *self.has_ended.write().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.has_ended.write() = true;
     }
 }
 

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
@@ -91,7 +92,7 @@ impl MemoryMetastore {
 impl State {
     /// Locks the state, after it has ended all expired leases.
     fn lock(&self) -> Result<MutexGuard<'_, Inner>, Error> {
-        let mut inner = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.0.lock();
         for lease in inner.leases.take_expired(Instant::now()) {
             // No client waits for the answer.
             let _ = inner.apply(Operation::EndLease(lease))?;

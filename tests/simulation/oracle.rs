@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use inkfast::{Entry, EntryId, Error, LedgerId};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::invariants;
 use crate::workloads::{logs, metastore};
@@ -218,7 +219,7 @@ impl Oracle {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -10,7 +10,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::ready;
@@ -19,6 +18,7 @@ use inkfast::catalog::Catalog;
 use inkfast::repair::{Repaired, Repairer};
 use inkfast::{Client, Error, LedgerId};
 use inkfast_protocol::BookieId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -237,7 +237,7 @@ impl Repairs {
 
 impl Recoveries {
     fn awaiting(&self) -> MutexGuard<'_, BTreeSet<LedgerId>> {
-        self.awaiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.awaiting.lock()
     }
 }
 

@@ -7,11 +7,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use inkfast_disk::{Disk, Executor, MinFree, Space, SpaceLevel, Watermarks};
 use inkfast_protocol::Refusal;
 use inkfast_protocol::gate::AddSource;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::{Duration, Instant};
 
@@ -123,7 +123,7 @@ impl SpaceGauge {
     }
 
     fn last(&self) -> MutexGuard<'_, Measurement> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last.lock()
     }
 }
 

@@ -3,10 +3,10 @@
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use inkfast_disk::{Executor, MinFree, SpaceLevel};
 use inkfast_protocol::{LedgerId, Refusal};
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use uuid::Uuid;
@@ -232,11 +232,11 @@ impl OpenDirectory {
     }
 
     pub(super) fn unanswered(&self) -> Option<LedgerId> {
-        *self.unanswered.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.unanswered.lock()
     }
 
     pub(super) fn set_unanswered(&self, ledger: Option<LedgerId>) {
-        *self.unanswered.lock().unwrap_or_else(PoisonError::into_inner) = ledger;
+        *self.unanswered.lock() = ledger;
     }
 }
 

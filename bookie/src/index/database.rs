@@ -1,9 +1,10 @@
 //! The redb database of the index. It is opened again after an error of the disk.
 
 use std::fmt::Display;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use inkfast_disk::DiskFile;
+use parking_lot::RwLock;
 use prost::Message;
 use redb::{Builder, Database, ReadTransaction, ReadableDatabase, WriteTransaction};
 use tokio::sync::Notify;
@@ -72,11 +73,11 @@ impl IndexDatabase {
         &self,
         work: impl FnOnce(&Database) -> Result<T, IndexError>,
     ) -> Result<T, IndexError> {
-        let mut open = self.open.read().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.read();
         if open.is_none() {
             drop(open);
             self.open_again()?;
-            open = self.open.read().unwrap_or_else(PoisonError::into_inner);
+            open = self.open.read();
         }
         let Some(OpenDatabase { redb, pages }) = &*open else { return Err(failed_before()) };
         let result = work(redb).map_err(|error| pages.damaged_or(error));
@@ -86,13 +87,13 @@ impl IndexDatabase {
         if matches!(result, Err(IndexError::Io(_))) {
             drop(open);
             // The write lock waits for all other calls: two databases must not write to one file.
-            *self.open.write().unwrap_or_else(PoisonError::into_inner) = None;
+            *self.open.write() = None;
         }
         result
     }
 
     fn open_again(&self) -> Result<(), IndexError> {
-        let mut open = self.open.write().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.write();
         if open.is_none() {
             // The same open file, not the file that has its name now, which may be another index.
             let pages = Pages::open(Arc::clone(&self.file), self.journal)?;

@@ -23,10 +23,11 @@ use std::fmt::{self, Debug, Formatter};
 use std::io;
 use std::mem;
 use std::ops::{Range, RangeInclusive};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::{Buf, BufMut};
 use inkfast_disk::{BLOCK_BYTES, DiskFile};
+use parking_lot::{Mutex, MutexGuard};
 use redb::StorageBackend;
 use uuid::Uuid;
 
@@ -192,11 +193,11 @@ impl Pages {
     }
 
     fn checksums(&self) -> MutexGuard<'_, Checksums> {
-        self.checksums.lock().unwrap_or_else(PoisonError::into_inner)
+        self.checksums.lock()
     }
 
     fn header(&self) -> MutexGuard<'_, FileHeader> {
-        self.header.lock().unwrap_or_else(PoisonError::into_inner)
+        self.header.lock()
     }
 }
 

@@ -4,8 +4,7 @@
 //! at a time, and leave the disk alone for two thirds of the time: the three bookies of a ledger together still
 //! read as fast as one disk. Otherwise they run at full speed.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Duration, Instant, sleep_until};
 
 /// How long the journal counts as being written after a batch.
@@ -43,7 +42,7 @@ impl ReadThrottle {
     }
 
     fn written_at(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.written_at.lock().unwrap_or_else(PoisonError::into_inner)
+        self.written_at.lock()
     }
 }
 

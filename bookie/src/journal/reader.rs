@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use inkfast_disk::{BLOCK_BYTES, Disk, Executor};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
@@ -132,7 +133,7 @@ impl Reader {
 
     /// Keeps a durable batch, which ends at `position`, in memory.
     pub(crate) fn cache_batch(&self, position: JournalPosition, bytes: &[u8]) {
-        self.tail_cache.write().unwrap_or_else(PoisonError::into_inner).push(position, bytes);
+        self.tail_cache.write().push(position, bytes);
     }
 
     /// Closes the file of a segment. Call it once the segment was dropped, to free its disk space.
@@ -184,7 +185,7 @@ impl Reader {
     }
 
     fn tail_cache(&self) -> RwLockReadGuard<'_, TailCache> {
-        self.tail_cache.read().unwrap_or_else(PoisonError::into_inner)
+        self.tail_cache.read()
     }
 }
 
@@ -362,11 +363,11 @@ impl OpenSegments {
     }
 
     fn open(&self) -> MutexGuard<'_, BTreeMap<SegmentNumber, Arc<Segment>>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 
     fn free_buffers(&self) -> MutexGuard<'_, Vec<HugeBuffer>> {
-        self.free_buffers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.free_buffers.lock()
     }
 }
 

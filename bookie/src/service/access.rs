@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::future::pending;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use inkfast::Error as CatalogError;
@@ -12,6 +12,7 @@ use inkfast::catalog::guard::blocked;
 use inkfast::catalog::subscription::Subscription;
 use inkfast_protocol::{LedgerId, Refusal};
 use inkfast_wire::{PeerName, Role};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -180,6 +181,6 @@ impl Rules {
     }
 
     fn subjects(&self) -> MutexGuard<'_, HashMap<LedgerId, Arc<Subject>>> {
-        self.subjects.lock().unwrap_or_else(PoisonError::into_inner)
+        self.subjects.lock()
     }
 }

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// A set of what is connected, for example of the ledgers whose writers are. Clones are the same set.
 #[derive(Clone)]
@@ -30,7 +32,7 @@ impl<K: Ord + Clone> Connected<K> {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<K, usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

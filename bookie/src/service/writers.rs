@@ -1,12 +1,13 @@
 //! The writers that the bookie admits, and those that are connected to it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use inkfast::Error;
 use inkfast::catalog::Catalog;
 use inkfast_protocol::admission::{Admission, Applicant, Decision};
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;
 
 use super::connected::{Connected, Connection};
@@ -73,6 +74,6 @@ impl Writers {
     }
 
     fn admission(&self) -> MutexGuard<'_, Admission> {
-        self.admission.lock().unwrap_or_else(PoisonError::into_inner)
+        self.admission.lock()
     }
 }

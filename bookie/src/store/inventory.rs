@@ -1,10 +1,10 @@
 //! Compares the entries that a store should have with those in its index.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use inkfast_protocol::replica::{Progress, Replica};
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::Store;
@@ -120,6 +120,6 @@ impl Prefixes {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<SpanKey, EntryId>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

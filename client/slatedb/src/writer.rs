@@ -1,7 +1,8 @@
 //! Writes the log of a database.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use async_trait::async_trait;
 use bytes::Bytes;
 use inkfast::{Append, Error, Log, LogWriter};
@@ -215,7 +216,7 @@ impl Status {
 
     fn tell(&self, event: &WalEvent) {
         // Without the lock: a listener may subscribe another one.
-        let listeners = self.listeners.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let listeners = self.listeners.lock().clone();
         listeners.iter().for_each(|listener| listener(event.clone()));
     }
 }
@@ -227,7 +228,7 @@ impl WalObserver for Status {
     }
 
     fn subscribe(&self, listener: WalStatusListener) -> Result<(), WalError> {
-        self.listeners.lock().unwrap_or_else(PoisonError::into_inner).push(listener);
+        self.listeners.lock().push(listener);
         Ok(())
     }
 }

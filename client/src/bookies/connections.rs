@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::future::pending;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use inkfast_protocol::messages::{
     CheckReplicas, Fence, FenceStatus, GetLoad, Load, Refused, ReplicasProgress, kind,
 };
 use inkfast_protocol::{BookieId, EntryId, LedgerId, Refusal};
 use inkfast_wire::{Connection, Endpoint, Frame, Remote, Role, Stream, Target};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::{Duration, sleep, sleep_until};
 
@@ -311,7 +312,7 @@ impl Connections {
     }
 
     fn remotes(&self) -> MutexGuard<'_, BTreeMap<(BookieId, Traffic), RegisteredBookie>> {
-        self.0.remotes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.remotes.lock()
     }
 }
 

@@ -3,8 +3,9 @@
 
 use std::collections::VecDeque;
 use std::mem;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// A queue of sessions that have entries to send. One task takes sessions from it.
@@ -43,7 +44,7 @@ impl ReadyList {
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<u32>> {
-        self.ready.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ready.lock()
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::mem;
 use std::slice;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use inkfast_protocol::messages::{encode_number, kind};
@@ -13,6 +13,7 @@ use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::writer::ByPlace;
 use inkfast_protocol::{Entry, EntryId, Places, SmallQueue};
 use inkfast_wire::{FRAME_HEADER_BYTES, FrameBatch};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::backlog::Backlog;
 use super::ready_list::ReadyFlag;
@@ -385,7 +386,7 @@ impl Drop for Replica {
 }
 
 fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
+    shared.lock()
 }
 
 #[cfg(test)]

@@ -6,11 +6,12 @@
 
 use std::collections::VecDeque;
 use std::mem;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::stream::{StreamExt, iter};
 use inkfast_metastore::limits::TRANSACTION_OPERATIONS_MAX;
 use inkfast_metastore::{Error, Metastore, Transaction, Version};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 /// How many transactions are in flight when the transactions of a group are committed singly.
@@ -106,7 +107,7 @@ impl GroupCommit {
     }
 
     fn queue(&self) -> MutexGuard<'_, VecDeque<Pending>> {
-        self.0.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.queue.lock()
     }
 }
 

@@ -3,12 +3,13 @@
 //! The announcement is written with the takeover, under a lease. When the lease ends, the writer is probably
 //! dead. Nothing is decided by that: if it is alive after all, the next takeover fences it.
 
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures::stream;
 use inkfast_protocol::LedgerId;
 use inkfast_protocol::log::check_name;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Duration, sleep};
 

@@ -1,12 +1,13 @@
 //! The task of a log's writer: adds the next ledger when one is needed, and determines the outcome of
 //! the unconfirmed records of a writer that was fenced.
 
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use futures::future::{FutureExt, join_all};
 use inkfast_protocol::log::{Fate, Fates, Roll, Settlement, VersionedLog};
 use inkfast_protocol::writer::Writer;
 use inkfast_protocol::{BookieId, LedgerMetadata, LedgerState, MetadataVersion};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock};
 use tokio::time::{Duration, Instant, sleep, sleep_until};
 

@@ -1,11 +1,12 @@
 //! The reader of a ledger: its metadata, and how far it is confirmed.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, LedgerState, Places, Refusal};
+use parking_lot::Mutex;
 use tokio::time::{Duration, sleep};
 
 use crate::Error;
@@ -187,7 +188,7 @@ impl LedgerReader {
     }
 
     fn known<T>(&self, work: impl FnOnce(&mut Known) -> T) -> T {
-        work(&mut self.known.lock().unwrap_or_else(PoisonError::into_inner))
+        work(&mut self.known.lock())
     }
 }
 

@@ -1,8 +1,9 @@
 //! The budget of repairs, in bytes a second. Only a part of it is used while bookies take longer to write
 //! copies than they could: they are busy with the appends of writers.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::time::{Duration, Instant, sleep_until};
 
 /// Waits that are shorter are added up: a timer is not exact to a millisecond.
@@ -83,7 +84,7 @@ impl Pace {
     }
 
     fn with<T>(&self, work: impl FnOnce(&mut State) -> T) -> T {
-        work(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        work(&mut self.0.lock())
     }
 }
 

@@ -3,11 +3,12 @@
 use std::fmt;
 use std::mem;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, SmallQueue};
+use parking_lot::{Mutex, MutexGuard};
 use tracing::Span;
 
 use super::spans::AppendSpans;
@@ -159,7 +160,7 @@ impl Drop for Confirmations {
 }
 
 fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
+    shared.lock()
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::prefetch::Footprint;
@@ -11,6 +11,7 @@ use inkfast_protocol::writer::{ByPlace, WriteError, Writer, WriterAction};
 use inkfast_protocol::{
     BookieId, EntryId, LedgerId, LedgerMetadata, MetadataVersion, Places, Tenure,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
@@ -434,7 +435,7 @@ impl Drop for WriterDriver {
 }
 
 pub(crate) fn lock(driver: &Mutex<WriterDriver>) -> MutexGuard<'_, WriterDriver> {
-    driver.lock().unwrap_or_else(PoisonError::into_inner)
+    driver.lock()
 }
 
 mod next_ledger;

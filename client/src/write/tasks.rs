@@ -1,10 +1,11 @@
 //! The two tasks of a writer beside its streams: one for its timers, one for its metadata requests.
 
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use inkfast_protocol::log::OpenSegment;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::writer::Writer;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::writer::WriteError;
 use inkfast_protocol::{EntryId, LedgerId, PAYLOAD_BYTES_MAX};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::WriterStatus;

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::{BLOCK_BYTES, Disk, DiskFile, Space, read_uncached};
 
@@ -200,14 +202,15 @@ impl MemoryDisk {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock()
     }
 
     /// Returns the state once the syncs of a file do not hang.
     fn state_to_sync(&self, id: u64) -> MutexGuard<'_, State> {
         let hangs = |state: &mut State| state.contents(id).syncs_hang;
-        let resumed = self.0.syncs_resumed.wait_while(self.state(), hangs);
-        resumed.unwrap_or_else(PoisonError::into_inner)
+        let mut state = self.state();
+        self.0.syncs_resumed.wait_while(&mut state, hangs);
+        state
     }
 
     fn file(&self, id: u64) -> Arc<dyn DiskFile> {

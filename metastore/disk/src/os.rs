@@ -6,8 +6,9 @@ use std::num::NonZeroU64;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate, fstatvfs};
 use rustix::io::Errno;
 
@@ -61,7 +62,7 @@ impl OsDisk {
 impl Drop for OsDisk {
     fn drop(&mut self) {
         // To close the files is not enough: a child process that another thread is starting has them open, too.
-        let locked = self.locked.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let locked = self.locked.get_mut();
         for file in locked.iter().chain([&self.directory]) {
             let _ = file.unlock();
         }
@@ -134,7 +135,7 @@ impl Disk for OsDisk {
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
         let file = options.open(self.path.join(name))?;
         try_lock(&file, &self.path)?;
-        self.locked.lock().unwrap_or_else(PoisonError::into_inner).push(file);
+        self.locked.lock().push(file);
         Ok(())
     }
 }
@@ -287,7 +288,7 @@ mod tests {
         let first = OsDisk::open(dir.path()).unwrap();
         first.lock_file("lock").unwrap();
         let copy = |file: &File| file.try_clone().unwrap();
-        let _inherited = (copy(&first.directory), copy(&first.locked.lock().unwrap()[0]));
+        let _inherited = (copy(&first.directory), copy(&first.locked.lock()[0]));
         drop(first);
         OsDisk::open(dir.path()).unwrap().lock_file("lock").unwrap();
     }

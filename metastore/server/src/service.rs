@@ -1,8 +1,8 @@
 //! Answers requests: reads from the state, changes through the consensus, and keep-alives of leases
 //! from memory.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use inkfast_metastore::guard::Guard;
 use inkfast_metastore::messages::{Request, encode_command};
@@ -11,6 +11,7 @@ use inkfast_metastore::state::{
 };
 use inkfast_metastore::validation::{check_address, check_key, check_operation, check_scan};
 use inkfast_metastore::{Error, MemberStatus};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -264,11 +265,11 @@ impl MetastoreService {
     }
 
     fn leases(&self) -> MutexGuard<'_, LeaseDeadlines> {
-        self.leases.lock().unwrap_or_else(PoisonError::into_inner)
+        self.leases.lock()
     }
 
     fn clock(&self) -> MutexGuard<'_, CommandClock> {
-        self.clock.lock().unwrap_or_else(PoisonError::into_inner)
+        self.clock.lock()
     }
 }
 

@@ -1,10 +1,11 @@
 //! The members whose addresses are known, and the connections to them.
 
 use std::borrow::Cow;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use inkfast_wire::{Connection, Endpoint, Error as WireError, Frame, Remote, Role, Target};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;
 use uuid::Uuid;
 
@@ -77,7 +78,7 @@ impl Members {
     }
 
     pub(super) fn conflict(&self) -> MutexGuard<'_, Option<String>> {
-        self.conflict.lock().unwrap_or_else(PoisonError::into_inner)
+        self.conflict.lock()
     }
 
     /// Returns all members, the configured ones first.
@@ -112,12 +113,12 @@ impl Members {
 
     /// Returns the first choice for requests that any member can answer.
     pub(super) fn preferred(&self) -> Option<Arc<Member>> {
-        self.preferred.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.preferred.lock().clone()
     }
 
     /// Makes a member the first choice for requests that any member can answer.
     pub(super) fn set_preferred(&self, member: &Arc<Member>) {
-        *self.preferred.lock().unwrap_or_else(PoisonError::into_inner) = Some(member.clone());
+        *self.preferred.lock() = Some(member.clone());
     }
 
     /// Describes the last outcome of each member, for error messages.
@@ -132,7 +133,7 @@ impl Members {
     }
 
     fn learned(&self) -> MutexGuard<'_, Vec<Arc<Member>>> {
-        self.learned.lock().unwrap_or_else(PoisonError::into_inner)
+        self.learned.lock()
     }
 }
 
@@ -204,15 +205,15 @@ impl Member {
     pub(super) fn note(&self, outcome: impl Into<Cow<'static, str>>) {
         let outcome = outcome.into();
         tracing::debug!(address = self.address, %outcome, "metastore member contacted");
-        *self.last_outcome.lock().unwrap_or_else(PoisonError::into_inner) = outcome;
+        *self.last_outcome.lock() = outcome;
     }
 
     fn last_connection(&self) -> MutexGuard<'_, Option<Connection>> {
-        self.connection.lock().unwrap_or_else(PoisonError::into_inner)
+        self.connection.lock()
     }
 
     fn last_outcome(&self) -> Cow<'static, str> {
-        self.last_outcome.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.last_outcome.lock().clone()
     }
 }
 

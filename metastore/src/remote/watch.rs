@@ -1,10 +1,11 @@
 //! Watches at the leader, which continue at the next one when it is lost.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use inkfast_wire::Error as WireError;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -76,7 +77,7 @@ impl WatchContext {
     /// A watch without changes is silent for seconds. The heartbeat notices a lost leader earlier,
     /// with one small request for all watches.
     fn heartbeat(&self) -> Arc<AbortOnDrop> {
-        let mut heartbeat = self.heartbeat.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut heartbeat = self.heartbeat.lock();
         if let Some(running) = heartbeat.upgrade()
             && !running.0.is_finished()
         {

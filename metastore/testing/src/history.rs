@@ -37,10 +37,11 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use inkfast_metastore::state::Answer;
 use inkfast_metastore::{Error, KeyValue, Metastore, Page, Scan, Transaction, Version};
+use parking_lot::{Mutex, MutexGuard};
 
 mod check;
 mod client;
@@ -220,6 +221,6 @@ impl History {
     }
 
     fn lock(&self) -> MutexGuard<'_, Log> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+        self.log.lock()
     }
 }

@@ -3,9 +3,10 @@
 use std::{
     collections::BTreeMap,
     net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{PeerName, Role, frame_budget::FrameBudget};
@@ -43,7 +44,7 @@ impl ConnectionLimits {
 
     /// Returns the budget for incomplete frames that all connections with a certificate share.
     pub(crate) fn frame_budget(&self, name: &PeerName) -> Arc<FrameBudget> {
-        let mut budgets = self.frames.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut budgets = self.frames.lock();
         budgets.retain(|_, budget| budget.strong_count() > 0);
         budgets.get(name).and_then(Weak::upgrade).unwrap_or_else(|| {
             let budget = Arc::default();
@@ -90,7 +91,7 @@ impl Handshakes {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Option<IpAddr>, usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,10 +1,11 @@
 //! What a process knows about its cluster: its id, and the newest generation of its metastore.
 
 use std::sync::{
-    Mutex, OnceLock, PoisonError,
+    OnceLock,
     atomic::{AtomicU64, Ordering},
 };
 
+use parking_lot::Mutex;
 use uuid::Uuid;
 
 /// The cluster of a process, as far as it is known.
@@ -60,14 +61,14 @@ impl KnownCluster {
     }
 
     pub(crate) fn own(&self) -> OwnGeneration {
-        *self.own.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.own.lock()
     }
 
     pub(crate) fn set_own(&self, generation: OwnGeneration) {
         if let OwnGeneration::Known(generation) = generation {
             self.learn(generation);
         }
-        *self.own.lock().unwrap_or_else(PoisonError::into_inner) = generation;
+        *self.own.lock() = generation;
     }
 
     /// Checks that a server belongs to our cluster, if that is known. With `checks_generation`, a metastore

@@ -5,12 +5,13 @@ use std::{
     net::SocketAddr,
     ops::RangeInclusive,
     sync::{
-        Arc, PoisonError, RwLock, Weak,
+        Arc, Weak,
         atomic::{AtomicU32, Ordering},
     },
     time::Duration,
 };
 
+use parking_lot::RwLock;
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
@@ -258,7 +259,7 @@ impl Endpoint {
     /// address stays in use as long as the caller keeps a [`Connection`] or a stream of this
     /// endpoint.
     pub async fn close(&self, reason: &str) {
-        let quinn = self.inner.quinn.write().unwrap_or_else(PoisonError::into_inner).take();
+        let quinn = self.inner.quinn.write().take();
         let Some(quinn) = quinn else { return };
         quinn.close(CLOSE_DONE, reason.as_bytes());
         if timeout(CLOSE_DEADLINE, quinn.wait_idle()).await.is_err() {
@@ -314,7 +315,7 @@ impl Endpoint {
 
     /// Returns quinn's endpoint, unless this endpoint is closed. The handle keeps the socket open.
     fn quinn(&self) -> Option<quinn::Endpoint> {
-        self.inner.quinn.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.inner.quinn.read().clone()
     }
 
     /// Resolves `host:port` to at least one address.

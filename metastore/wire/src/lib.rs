@@ -137,6 +137,7 @@
 
 mod admission;
 mod authority;
+mod backoff;
 mod cluster;
 mod congestion;
 mod connect;
@@ -166,6 +167,7 @@ mod validity;
 
 pub use admission::DEFAULT_MAX_CLIENTS;
 pub use authority::CertificateAuthority;
+pub use backoff::Backoff;
 pub use connection::{Connection, Peer};
 pub use endpoint::{Endpoint, ServerConfig, check_listen_address};
 pub use error::Error;

@@ -3,10 +3,10 @@
 use std::{
     collections::HashMap,
     net::{IpAddr, SocketAddr},
-    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use quinn::ConnectionError;
 use tokio::time::Instant;
 
@@ -40,7 +40,7 @@ impl RefusalLog {
     }
 
     fn is_due(&self, client: IpAddr, why: &str) -> bool {
-        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.logged.lock();
         logged.retain(|_, at| at.elapsed() < PAUSE);
         let refusal = (client, why.to_owned());
         let is_due = logged.len() < LOGGED_MAX && !logged.contains_key(&refusal);

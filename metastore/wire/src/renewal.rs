@@ -3,9 +3,11 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::SystemTime,
 };
+
+use parking_lot::Mutex;
 
 use crate::{
     IdentityError, PeerName, Role,
@@ -81,7 +83,7 @@ impl CurrentCredentials {
     /// Looks at them each time: connections are few, and their handshakes take much longer. So a step that is
     /// complete on all machines holds for all later connections.
     pub(crate) fn get(&self) -> Arc<Credentials> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if let Some(files) = &self.files
             && files.versions() != state.versions
         {

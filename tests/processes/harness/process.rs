@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// A process that takes longer hangs. The longest correct wait is that of a recovery, which gives
 /// up after 60 s.
@@ -235,7 +236,7 @@ impl fmt::Display for Outcome {
 /// this process, and so occupies a port that another child is about to bind.
 fn spawn_alone(command: &mut Command) -> Child {
     static SPAWNING: Mutex<()> = Mutex::new(());
-    let _guard = SPAWNING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = SPAWNING.lock();
     command.spawn().unwrap()
 }
 

@@ -2,11 +2,12 @@
 //! each commit writes one.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use inkfast_metastore::{Change, MemberStatus, Page, RemoteMetastore, Scan, Version};
 use inkfast_metastore_testing::history::History;
 use inkfast_wire::Endpoint;
+use parking_lot::{Mutex, MutexGuard};
 use uuid::Uuid;
 
 pub(crate) mod administration;
@@ -131,6 +132,6 @@ impl Answers {
     }
 
     fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        self.seen.lock()
     }
 }

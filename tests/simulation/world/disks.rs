@@ -4,10 +4,11 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use inkfast_disk::{Disk, DiskFactory, MemoryDisk, Unsynced};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::uncounted_disk::UncountedDisk;
 
@@ -77,7 +78,7 @@ impl MachineDisks {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::damage::{DamagedEntries, DamagedRanges};
@@ -51,7 +51,7 @@ pub(crate) struct DamagedSegments(Mutex<BTreeMap<SegmentNumber, DamagedEntries>>
 
 impl DamagedSegments {
     pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<SegmentNumber, DamagedEntries>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Adds an entry that a read has found damaged.

@@ -1,7 +1,7 @@
 //! The network as openraft uses it: sends requests to other members.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use uuid::Uuid;
 
@@ -78,11 +79,11 @@ impl Network {
     }
 
     fn interrupted(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
-        self.interrupted.lock().unwrap_or_else(PoisonError::into_inner)
+        self.interrupted.lock()
     }
 
     fn addresses(&self) -> MutexGuard<'_, BTreeMap<NodeId, Address>> {
-        self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.addresses.lock()
     }
 }
 

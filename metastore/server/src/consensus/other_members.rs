@@ -5,7 +5,7 @@
 //! the shortest of a few requests, so that a busy machine does not look like a distant one.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use inkfast_metastore::{Error, MemberInfo};
 use inkfast_wire::Frame;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout_at};
 use uuid::Uuid;
@@ -207,7 +208,7 @@ impl proto::Report {
 
 impl OtherMembers {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Uuid, OtherMember>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn note(

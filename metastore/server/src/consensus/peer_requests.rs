@@ -1,7 +1,7 @@
 //! Answers the requests of other members.
 
 use std::mem;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,6 +9,7 @@ use inkfast_wire::Frame;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use tokio::time::{Instant, sleep};
 
@@ -109,7 +110,7 @@ impl SnapshotReceiver {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Transfer>> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock()
     }
 }
 

@@ -8,10 +8,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use openraft::raft::AppendEntriesResponse;
+use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 use uuid::Uuid;
 
@@ -31,14 +32,14 @@ pub(super) struct Acknowledged(Arc<Mutex<BTreeMap<NodeId, (u64, u64)>>>);
 impl Acknowledged {
     /// Returns the index of the last entry that a member has acknowledged in this term.
     pub(super) fn index(&self, member: NodeId, term: u64) -> Option<u64> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.lock();
         all.get(&member).filter(|known| known.0 == term).map(|known| known.1)
     }
 
     /// Notes that a member has all entries up to this one.
     pub(super) fn note(&self, member: NodeId, term: u64, last: Option<LogId>) {
         let Some(last) = last else { return };
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         let known = all.entry(member).or_default();
         *known = (*known).max((term, last.index));
     }

@@ -1,7 +1,7 @@
 //! The state machine: applies committed entries to the state, and informs leases and watches.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures::{Stream, TryStreamExt};
 use inkfast_metastore::messages::decode_command;
@@ -9,6 +9,7 @@ use inkfast_metastore::state::{self, Answer, ChangeFeed, LeaseDeadlines, Operati
 use inkfast_metastore::{Change, LeaseId, Version};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -154,7 +155,7 @@ impl RaftStateMachine<Types> for StateMachine {
             .store
             .read(move |rows| Ok((LeaseDeadlines::load(rows, now)?, state::revision(rows)?)));
         let (leases, revision) = read.await.map_err(io::Error::other)?;
-        *self.leases.lock().unwrap_or_else(PoisonError::into_inner) = leases;
+        *self.leases.lock() = leases;
         self.feed.reset(revision);
         Ok(())
     }
@@ -196,7 +197,7 @@ fn apply_all(
         }
         outcomes.push(outcome);
     }
-    let mut leases = leases.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut leases = leases.lock();
     for lease in changed_leases {
         leases.update(rows, lease, now)?;
     }

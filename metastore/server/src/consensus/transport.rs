@@ -16,11 +16,11 @@
 //! not know 22, and answer it as an invalid request of a client.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use inkfast_wire::{Connection, Endpoint, Error, Frame, Remote, Role, Target};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -84,12 +84,12 @@ impl WireTransport {
     /// `from`.
     pub(crate) fn note_move(&self, id: Uuid, from: &str, to: &str) {
         let moved = Move { from: from.to_owned(), to: to.to_owned() };
-        self.moved.lock().unwrap_or_else(PoisonError::into_inner).insert(id, moved);
+        self.moved.lock().insert(id, moved);
     }
 
     /// Returns where to look for a member with this address in the membership, the best address first.
     fn addresses(&self, id: Uuid, address: &str) -> Vec<String> {
-        let moved = self.moved.lock().unwrap_or_else(PoisonError::into_inner);
+        let moved = self.moved.lock();
         let found = moved.get(&id).filter(|moved| moved.from == address);
         found.map(|moved| moved.to.clone()).into_iter().chain([address.to_owned()]).collect()
     }
@@ -99,7 +99,7 @@ impl WireTransport {
     ///
     /// The newest generation is then known to this process, which tells it to its clients: they leave.
     fn look_for_restore(&self, address: &str) {
-        let mut checked_at = self.checked_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut checked_at = self.checked_at.lock();
         if checked_at.is_some_and(|at| at.elapsed() < RESTORE_CHECK_INTERVAL) {
             return;
         }
@@ -124,7 +124,7 @@ impl WireTransport {
     /// Returns the connection to a member, a new one if its address has changed.
     fn remote(&self, id: Uuid, address: &str) -> Remote {
         let addresses = self.addresses(id, address);
-        let mut remotes = self.remotes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut remotes = self.remotes.lock();
         let known = remotes.get(&id).filter(|remote| remote.target().addresses == addresses);
         known.cloned().unwrap_or_else(|| {
             let target = Target { role: Role::Metastore, instance: Some(id), addresses };

@@ -3,7 +3,6 @@
 //! The leader has the deadlines in memory only, so a keep-alive costs no entry of the log. A new
 //! leader gives every lease its whole TTL again.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use inkfast_metastore::state::{self, Answer, Operation};
@@ -60,9 +59,7 @@ impl MetastoreService {
         tracing::info!(%lease, %error, "ending a lease failed, it is live again if it still exists");
         let leases = self.leases.clone();
         let now = Instant::now();
-        let update = move |rows: &_| {
-            leases.lock().unwrap_or_else(PoisonError::into_inner).update(rows, lease, now)
-        };
+        let update = move |rows: &_| leases.lock().update(rows, lease, now);
         if let Err(error) = self.store.read(update).await {
             tracing::warn!(%lease, %error, "reading a lease failed");
         }

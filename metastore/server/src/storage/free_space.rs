@@ -4,9 +4,8 @@
 //! a reserve for the log, for copies of changed pages, and for deletions, which write before they free
 //! anything.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use inkfast_disk::{MinFree, Space, SpaceLevel, Watermarks};
+use parking_lot::{Mutex, MutexGuard};
 
 /// The reserve, unless it is configured.
 const DEFAULT_MIN_FREE: MinFree = MinFree::Percent(5);
@@ -90,7 +89,7 @@ impl SpaceGauge {
     }
 
     fn last(&self) -> MutexGuard<'_, Measurement> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

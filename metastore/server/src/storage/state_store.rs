@@ -8,13 +8,14 @@
 use std::io;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use inkfast_disk::{Disk, Executor, Space};
 use inkfast_metastore::state::StateError;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use redb::{
     Database, Durability, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction,
 };
@@ -192,7 +193,7 @@ impl StateStore {
             let mut unsynced = store.lock_to_write();
             store.with_disk(|disk| rename_durably(disk, name, STATE))?;
             *unsynced = Unsynced::default();
-            let mut open = store.shared.open.write().unwrap_or_else(PoisonError::into_inner);
+            let mut open = store.shared.open.write();
             let open = open.as_mut().ok_or_else(closed)?;
             open.file = Arc::new(StateFile(RwLock::new(Some(database))));
             Ok(())
@@ -250,7 +251,7 @@ impl StateStore {
     pub(crate) async fn close(&self) {
         let close = move |store: &Self| {
             let mut unsynced = store.lock_to_write();
-            let open = store.shared.open.write().unwrap_or_else(PoisonError::into_inner).take();
+            let open = store.shared.open.write().take();
             let Some(open) = open else { return Ok(()) };
             let synced = sync(&mut unsynced, &open.file);
             open.file.close();
@@ -284,7 +285,7 @@ impl StateStore {
         &self,
         work: impl FnOnce(&dyn Disk) -> io::Result<T>,
     ) -> Result<T, StateError> {
-        match &*self.shared.open.read().unwrap_or_else(PoisonError::into_inner) {
+        match &*self.shared.open.read() {
             Some(open) => work(&*open.disk).map_err(state_error),
             None => Err(closed()),
         }
@@ -295,7 +296,7 @@ impl StateStore {
     }
 
     fn file(&self) -> Result<Arc<StateFile>, StateError> {
-        let open = self.shared.open.read().unwrap_or_else(PoisonError::into_inner);
+        let open = self.shared.open.read();
         open.as_ref().map(|open| open.file.clone()).ok_or_else(closed)
     }
 
@@ -306,11 +307,11 @@ impl StateStore {
     }
 
     fn log_growth(&self) -> MutexGuard<'_, LogGrowth> {
-        self.shared.log_growth.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.log_growth.lock()
     }
 
     fn lock_to_write(&self) -> MutexGuard<'_, Unsynced> {
-        self.shared.unsynced.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.unsynced.lock()
     }
 }
 
@@ -333,14 +334,14 @@ impl StateFile {
         &self,
         work: impl FnOnce(&Database) -> Result<T, StateError>,
     ) -> Result<T, StateError> {
-        match &*self.0.read().unwrap_or_else(PoisonError::into_inner) {
+        match &*self.0.read() {
             Some(database) => work(database),
             None => Err(closed()),
         }
     }
 
     fn close(&self) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).take();
+        self.0.write().take();
     }
 }
 

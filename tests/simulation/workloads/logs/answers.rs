@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use inkfast::{Error, Record};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::content;
 use crate::oracle::Oracle;
@@ -181,7 +182,7 @@ impl Answers {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, History>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

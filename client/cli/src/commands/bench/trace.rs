@@ -2,11 +2,11 @@
 //! the bookies.
 
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use futures::future::join_all;
 use inkfast::{Client, Error};
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use tracing::span::{Attributes, Id};
 use tracing::{Event, Level, Subscriber};
@@ -114,5 +114,5 @@ impl fmt::Display for Trace {
 }
 
 fn stages() -> MutexGuard<'static, Vec<Latencies>> {
-    STAGES.lock().unwrap_or_else(PoisonError::into_inner)
+    STAGES.lock()
 }

@@ -85,15 +85,14 @@ fn applied_entries_update_leases_and_watches() {
         let batch = watcher.next().await.unwrap();
         assert_eq!((batch.changes.len(), batch.seen), (1, Version::new(1)));
         let leases = machine.leases.clone();
-        let keep_alive =
-            |lease| leases.lock().unwrap().keep_alive(LeaseId::new(lease), Instant::now());
+        let keep_alive = |lease| leases.lock().keep_alive(LeaseId::new(lease), Instant::now());
         assert!(keep_alive(1) && keep_alive(2) && !keep_alive(3));
         apply(&mut machine, 3, [Operation::EndLease(LeaseId::new(1))]).await.unwrap();
         assert!(!keep_alive(1) && keep_alive(2));
         let batch = watcher.next().await.unwrap();
         assert_eq!((batch.changes[0].now.clone(), batch.seen), (None, Version::new(2)));
         tokio::time::advance(ttl).await;
-        assert_eq!(leases.lock().unwrap().take_expired(Instant::now()), [LeaseId::new(2)]);
+        assert_eq!(leases.lock().take_expired(Instant::now()), [LeaseId::new(2)]);
     });
 }
 
@@ -124,7 +123,7 @@ fn installed_snapshot_replaces_leases_and_ends_older_watches() {
         apply(&mut machine, 6, [put_leased("key", 2)]).await.unwrap();
         assert_eq!(watcher.next().await.unwrap().changes.len(), 1);
         tokio::time::advance(ttl).await;
-        let expired = machine.leases.lock().unwrap().take_expired(Instant::now());
+        let expired = machine.leases.lock().take_expired(Instant::now());
         assert_eq!(expired, [LeaseId::new(2), LeaseId::new(3)]);
     });
 }

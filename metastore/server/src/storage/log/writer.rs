@@ -1,11 +1,12 @@
 //! The task that writes the queued changes of the log to its file.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 
 use inkfast_disk::{Disk, Executor};
 use inkfast_metastore::state::StateError;
 use openraft::storage::IOFlushed;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::in_memory::InMemoryLog;
@@ -66,7 +67,7 @@ impl Shared {
     }
 
     pub(super) fn log(&self) -> MutexGuard<'_, InMemoryLog> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+        self.log.lock()
     }
 
     /// Runs blocking work on the file. Fails if the disk does not answer.
@@ -75,7 +76,7 @@ impl Shared {
         work: impl FnOnce(&LogFile) -> Result<T, StateError> + Send + 'static,
     ) -> io::Result<T> {
         let shared = self.clone();
-        let run = move || match &*shared.open.read().unwrap_or_else(PoisonError::into_inner) {
+        let run = move || match &*shared.open.read() {
             Some(open) => work(&open.file),
             None => Err(StateError("the log has been closed".into())),
         };
@@ -85,7 +86,7 @@ impl Shared {
     pub(super) async fn close(self: &Arc<Self>) -> Result<(), StateError> {
         let shared = self.clone();
         let close = move || {
-            shared.open.write().unwrap_or_else(PoisonError::into_inner).take();
+            shared.open.write().take();
             Ok(())
         };
         run_within(self.executor, DISK_DEADLINE, close).await
