@@ -5,15 +5,19 @@ use std::mem;
 use std::ops::RangeInclusive;
 
 use crate::writer::list;
-use crate::{BookieId, Entry, EntryId, LedgerMetadata, Refusal};
+use crate::{BookieId, Entry, EntryId, LedgerMetadata, LedgerState, Refusal};
 
 /// The most bytes that the reader holds before it can deliver them. It also requests about as many
 /// bytes at a time.
 const WINDOW_BYTES_MAX: usize = 8 << 20;
 /// The most entries that are requested and not delivered.
 const WINDOW_ENTRIES_MAX: usize = 8192;
-/// The assumed size of an entry until the first one arrives.
-const ENTRY_BYTES_GUESS: usize = 64 << 10;
+/// Until the first entry arrives, the entries of a closed ledger are assumed to have its average size, and at
+/// least this one.
+const CLOSED_ENTRY_BYTES_MIN: usize = 64 << 10;
+/// The same for a ledger of unknown length. A guess that is too low fills every queue between the bookies and the
+/// user; one that is too high costs a round trip.
+const OPEN_ENTRY_BYTES_GUESS: usize = 1 << 20;
 /// About this many bytes of consecutive entries are requested from one bookie, which reads them
 /// from its disk at once, before another bookie takes its turn.
 const BOOKIE_RUN_BYTES: usize = 512 << 10;
@@ -208,7 +212,7 @@ impl Reader {
             }
             self.lowest = self.lowest.next();
         }
-        let largest_bytes = self.largest_bytes.unwrap_or(ENTRY_BYTES_GUESS);
+        let largest_bytes = self.largest_bytes.unwrap_or_else(|| self.guess_entry_bytes());
         let window_entries = (WINDOW_BYTES_MAX / largest_bytes).clamp(1, WINDOW_ENTRIES_MAX);
         // Request many entries at a time, once a quarter of the window is free: a request for each
         // single entry would be expensive.
@@ -224,6 +228,14 @@ impl Reader {
             self.ended = true;
             self.actions.push_back(ReaderAction::Done);
         }
+    }
+
+    fn guess_entry_bytes(&self) -> usize {
+        let LedgerState::Closed { last: Some(last), length } = self.metadata.state else {
+            return OPEN_ENTRY_BYTES_GUESS;
+        };
+        let average = usize::try_from(length / last.next().get()).unwrap_or(usize::MAX);
+        average.max(CLOSED_ENTRY_BYTES_MIN)
     }
 
     /// Requests an entry from the next bookie of its write set.

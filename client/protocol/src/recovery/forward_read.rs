@@ -8,13 +8,14 @@ use super::write_back::WriteBacks;
 use super::{LedgerEnd, RecoveryAction, RecoveryError, Round, refusals_of};
 use crate::{Entry, EntryId, Fragment, LedgerMetadata, Places, Refusal, Replication};
 
-/// How many entries are read or written back at the same time, at least. With the largest entries
-/// and three copies in flight, they take 1.5 GiB.
-const WINDOW_MIN: usize = 32;
-/// The most entries that are read or written back at the same time, if they are small.
+/// How many entries are read or written back at the same time at first.
+const WINDOW_FIRST: usize = 32;
+/// The largest window, for small entries.
 const WINDOW_MAX: usize = 1024;
-/// The most bytes that a window of more than [`WINDOW_MIN`] entries has, if each of them is as large
-/// as the largest so far.
+/// The smallest window, for large entries: one is read while the one before it is written back.
+const WINDOW_MIN: usize = 2;
+/// The most bytes in a window of more than [`WINDOW_MIN`] entries, if each of them is as large as the
+/// largest so far. Bookies run recoveries too, within their memory limit.
 const WINDOW_BYTES: usize = 8 << 20;
 /// A window that has grown is refilled once one of this many parts is free. Each request costs a bookie a disk
 /// read, so small entries that are requested one by one advance at the disk's latency.
@@ -126,7 +127,7 @@ impl ForwardRead {
             self.pending.pop_last();
         }
         let free = window.saturating_sub(self.pending.len() + self.write_backs.unwritten_count());
-        if window > WINDOW_MIN && free < window / WINDOW_PARTS {
+        if window > WINDOW_FIRST && free < window / WINDOW_PARTS {
             return Ok(None);
         }
         for _ in 0..free {
@@ -142,7 +143,8 @@ impl ForwardRead {
     /// Returns how many entries are read or written back at the same time: more and more, because
     /// most ledgers have few entries after the last add confirmed.
     fn window(&self) -> usize {
-        self.found_count.min(WINDOW_BYTES / self.largest_bytes).clamp(WINDOW_MIN, WINDOW_MAX)
+        let fitting = WINDOW_BYTES / self.largest_bytes;
+        self.found_count.max(WINDOW_FIRST).min(fitting).clamp(WINDOW_MIN, WINDOW_MAX)
     }
 
     /// Returns whether progress depends on a retry.
@@ -283,10 +285,24 @@ mod tests {
     #[test]
     fn the_window_grows_with_what_was_found_and_shrinks_with_large_entries() {
         let mut forward_read = ForwardRead::new(Round(1), &largest(), None);
-        assert_eq!(find(&mut forward_read, 0, b""), WINDOW_MIN);
+        assert_eq!(find(&mut forward_read, 0, b""), WINDOW_FIRST);
         assert_eq!(find(&mut forward_read, 100, b"small"), 128);
         assert_eq!(find(&mut forward_read, 10_000, b"small"), WINDOW_MAX);
         assert_eq!(find(&mut forward_read, 1, &[0; 1 << 17]), 63);
-        assert_eq!(find(&mut forward_read, 1, &[0; 1 << 20]), WINDOW_MIN);
+        assert_eq!(find(&mut forward_read, 1, &[0; 1 << 20]), 7);
+        assert_eq!(find(&mut forward_read, 1, &vec![0; 16 << 20]), WINDOW_MIN);
+    }
+
+    #[test]
+    fn large_entries_of_the_first_window_are_dropped_as_they_arrive() {
+        let mut forward_read = ForwardRead::new(Round(1), &largest(), None);
+        forward_read.advance(&mut VecDeque::new()).unwrap();
+        for id in (0..WINDOW_FIRST).rev() {
+            forward_read.on_copy(entry(id, &[0; 1 << 20]));
+            forward_read.advance(&mut VecDeque::new()).unwrap();
+            let read = forward_read.pending.values().filter(|it| it.copy.is_some()).count();
+            let held = read + forward_read.write_backs.unwritten_count();
+            assert!(held << 20 <= WINDOW_BYTES, "{held} entries are in memory");
+        }
     }
 }
