@@ -1,5 +1,5 @@
-//! Repairing a ledger after bookies were lost for good: copies their entries to other bookies, and then
-//! names these in the metadata.
+//! Re-replication: copies the entries of lost or drained bookies to other bookies, and then records these in
+//! the ledger's metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -33,8 +33,7 @@ const LEDGERS_MAX: u32 = 32;
 const SMALL_BYTES: u64 = 256 << 10;
 /// The assumed size of an entry whose fragment has no known size.
 const ENTRY_BYTES_GUESS: u64 = 64 << 10;
-/// After this many bytes the metadata is changed, so that a repair that fails later has not failed as a
-/// whole.
+/// The metadata is updated after this many bytes, so that a repair keeps its progress if it fails later.
 const COMMIT_BYTES: u64 = 256 << 20;
 /// How often the metadata may change under a repair.
 const TRIES_MAX: usize = 16;
@@ -48,13 +47,13 @@ pub struct Repairer {
     pace: Pace,
 }
 
-/// What a repair has achieved.
+/// The result of a repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Repaired {
-    /// The ledger names none of these bookies any more.
+    /// The ledger no longer uses any of the lost or drained bookies.
     Complete,
-    /// The ledger is not closed, and its last fragment names one of the bookies. A writer that lives will
-    /// replace the bookie. If it has died, recover the ledger and repair it again.
+    /// The ledger is not closed, and its last fragment uses one of the bookies. A live writer will
+    /// replace the bookie. If the writer is dead, recover the ledger and repair it again.
     AwaitsRecovery,
 }
 
@@ -64,16 +63,16 @@ impl Repairer {
         Self { bookies, catalog, slots, pace: Pace::new(DEFAULT_RATE) }
     }
 
-    /// Sets how many bytes of entries are copied a second at most: 32 MiB unless it was set.
+    /// Sets the rate limit of re-replication. The default is 32 MiB/s.
     pub fn set_rate(&self, bytes_per_second: u64) {
         self.pace.set(bytes_per_second);
     }
 
-    /// Copies the entries of lost and of drained bookies to others, from any copies that are left. A lost
-    /// bookie that runs again is not replaced.
+    /// Copies the entries of lost and of drained bookies to others, from any remaining replica. A lost
+    /// bookie that is up again is not replaced.
     ///
-    /// Fails if no bookie is left that could take the copies, or if an entry cannot be read. What was
-    /// repaired until then stays.
+    /// Fails if no other bookie is writable, or if an entry cannot be read. Fragments that are already
+    /// recorded in the metadata stay repaired.
     pub async fn repair(
         &self,
         ledger: LedgerId,
@@ -104,7 +103,7 @@ impl Repairer {
         Err(Error::Invalid(format!("the metadata of ledger {ledger} keeps changing; try again")))
     }
 
-    /// Copies entries to a bookie that has a place in their ensemble and lacks them. The range must be
+    /// Copies missing entries to a bookie of their ensemble. The range must be
     /// within one fragment. Unconfirmed entries may be among them: such a copy is like a late add of the writer.
     pub async fn restore(
         &self,
@@ -126,7 +125,7 @@ impl Repairer {
     }
 
     /// Returns whether a writer of the ledger is connected to a bookie of the last ensemble, or may be
-    /// because a bookie that runs does not answer, or is of an earlier release and does not say.
+    /// because a running bookie does not respond, or is of an earlier release that cannot tell.
     pub async fn may_have_writer(&self, ledger: LedgerId) -> Result<bool, Error> {
         let metadata = self.catalog.ledger(ledger).await?.value;
         if metadata.state != LedgerState::Open {
@@ -189,8 +188,7 @@ impl Repairer {
         let chosen = placement::replacements(&candidates, metadata.replication, &vacancies, false);
         if chosen.is_empty() {
             return Err(Error::NotEnoughBookies(format!(
-                "no bookie can take the lost copies of ledger {}: every bookie that takes writes \
-                 has a copy already",
+                "cannot re-replicate ledger {}: every writable bookie already has a replica",
                 metadata.ledger
             )));
         }
@@ -214,7 +212,7 @@ impl Repairer {
         // Other repairs have to continue while an entry has no copy that can be read.
         let reader =
             LedgerReader::new(connections, self.catalog.clone(), known.clone()).without_patience();
-        // They lack the entries, at least at present.
+        // The targets do not have the entries yet.
         let reader = reader.asking_last(replacements.values().copied().collect());
         // Otherwise the reader would stop at the last add confirmed that the bookies know.
         reader.note_confirmed(Some(last));

@@ -46,7 +46,8 @@ fn a_cluster_exports_every_metric_of_the_alerts_and_of_the_dashboard() {
     cluster.wait_for_line("ready");
     let http = address_in(&cluster.log());
     let cli = Cli::new(home.path(), home.path().join("data/client.toml"));
-    let ledger = cli.write(&[], lines(0..1000));
+    // With a smaller ack quorum, the slowest bookie may get some entries later, or twice.
+    let ledger = cli.write(&["--ack-quorum", "3"], lines(0..1000));
     cli.read(&ledger);
 
     // Those of the whole cluster are measured from time to time.

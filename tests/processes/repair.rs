@@ -191,7 +191,7 @@ fn a_bookie_can_rejoin_with_an_empty_directory() {
     cluster.bookies[1].restart();
     assert_eq!(last_entry(recovery.wait()), 999);
 
-    cluster.bookies[0].process().wait_for_log("missing copies restored");
+    cluster.bookies[0].process().wait_for_log("missing entries re-replicated");
     let log = cluster.bookies[0].process().log();
     let is_own = |line: &str| line.contains("copy not readable") && line.contains(&id);
     assert!(!log.lines().any(is_own), "it warns of its own answers: {log}");
@@ -260,7 +260,7 @@ fn a_bookie_gets_the_entries_that_it_has_missed() {
     let (ledger, content) = load.close();
 
     cluster.bookies[0].restart();
-    cluster.bookies[0].process().wait_for_log("missing copies restored");
+    cluster.bookies[0].process().wait_for_log("missing entries re-replicated");
     cluster.bookies[1].kill();
     cluster.bookies[2].kill();
     assert!(cluster.cli.read(&ledger) == content, "the bookie lacks entries");

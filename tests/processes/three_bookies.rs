@@ -33,7 +33,7 @@ fn a_log_is_taken_over_and_rolled_without_one_of_three_bookies() {
     library.run(append(&second, 1000..1100));
     library.run(second.close()).unwrap();
     for ledger in missed {
-        let restored = format!("missing copies restored ledger={ledger} ");
+        let restored = format!("missing entries re-replicated ledger={ledger} ");
         cluster.bookies[0].process().wait_for_log(&restored);
     }
     for lost in 0..3 {

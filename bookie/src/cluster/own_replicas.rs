@@ -206,7 +206,7 @@ impl OwnReplicas {
             let mut has_lost_copies = false;
             for (ledger, entries) in corrupt {
                 if let Err(error) = self.replace(ledger, entries).await {
-                    tracing::warn!(%ledger, %error, "damaged copies not replaced, retrying later");
+                    tracing::warn!(%ledger, %error, "corrupt replicas not replaced, retrying later");
                     has_lost_copies = true;
                 }
             }
@@ -263,11 +263,11 @@ impl OwnReplicas {
         last: EntryId,
     ) -> Result<(), Error> {
         self.repairer.restore(known, place, self.bookie, first..=last).await?;
-        tracing::info!(ledger = %known.value.ledger, %first, %last, "missing copies restored");
+        tracing::info!(ledger = %known.value.ledger, %first, %last, "missing entries re-replicated");
         Ok(())
     }
 }
 
 fn not_examined(ledger: LedgerId, refusal: &Refusal) -> Error {
-    Error::Invalid(format!("the replica of ledger {ledger} cannot be examined: {refusal}"))
+    Error::Invalid(format!("cannot check the replica of ledger {ledger}: {refusal}"))
 }

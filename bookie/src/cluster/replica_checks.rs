@@ -15,6 +15,7 @@ use inkfast::catalog::incomplete::ReplicaUpdate;
 use inkfast::catalog::subscription::Update;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, LedgerState};
+use inkfast_wire::Backoff;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -29,9 +30,9 @@ const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(1);
 const WRITER_GRACE: Duration = Duration::from_secs(3);
 /// The longest time between two checks of an open ledger whose writer is not connected.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(60);
-/// The delay after a failed check. It doubles each time.
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// How long after its writer has closed a ledger it is checked. The close waits only for an ack quorum, so the
+/// last adds may still be on their way to this bookie's disk, and would be fetched a second time.
+const CLOSE_GRACE: Duration = Duration::from_secs(1);
 /// How many ledgers are checked together, and how many of them at once: more than the repairer lets pass.
 const BATCH_LEDGERS: usize = 1024;
 const LEDGERS_IN_FLIGHT: usize = 64;
@@ -55,9 +56,9 @@ struct Pending {
     outcome: Option<Completion>,
     /// The next check while the writer is not connected.
     poll_at: Instant,
-    /// The earliest next check, and the delay after the next failure.
+    /// The earliest next check.
     retry_at: Instant,
-    backoff: Duration,
+    backoff: Backoff,
 }
 
 /// Checks replicas for as long as the bookie runs. Publishes the ledgers that have to be closed before their
@@ -126,11 +127,15 @@ impl Checks {
         }
         if metadata.entry_count().is_none() {
             pending.poll_at += WRITER_GRACE;
+        } else if let Some(Pending { outcome: Some(Completion::Below(_)), .. }) =
+            self.pending.get(&ledger)
+        {
+            pending.retry_at += CLOSE_GRACE;
         }
         self.pending.insert(ledger, pending);
     }
 
-    /// Checks the replicas that are due, those with the fewest other copies first.
+    /// Checks the replicas that are due, those with the fewest other replicas first.
     async fn round(&mut self) {
         while let Ok(ledger) = self.scanned.try_recv() {
             self.pending.entry(ledger).or_insert_with(Pending::new);
@@ -143,8 +148,8 @@ impl Checks {
         if due.iter().filter(|ledger| self.to_refill.contains(ledger)).count() > 1
             && let Ok(status) = self.replicas.client.catalog().replication_status().await
         {
-            let lacking = status.under_replicated();
-            due.sort_by_key(|it| std::cmp::Reverse(lacking.get(it).map_or(0, BTreeSet::len)));
+            let missing = status.under_replicated();
+            due.sort_by_key(|it| std::cmp::Reverse(missing.get(it).map_or(0, BTreeSet::len)));
         }
         for batch in due.chunks(BATCH_LEDGERS) {
             for (ledger, outcome) in check(&self.replicas, batch.to_vec()).await {
@@ -188,7 +193,8 @@ impl Checks {
 impl Pending {
     fn new() -> Self {
         let now = Instant::now();
-        Self { outcome: None, poll_at: now, retry_at: now, backoff: BACKOFF_MIN }
+        let backoff = Backoff::from_millis(1000, 30_000);
+        Self { outcome: None, poll_at: now, retry_at: now, backoff }
     }
 
     /// `resumes_at` is the entry from which the connected writer sends all entries.
@@ -206,8 +212,7 @@ impl Pending {
 
     fn back_off(&mut self, outcome: Option<Completion>) {
         self.outcome = outcome;
-        self.retry_at = Instant::now() + self.backoff;
-        self.backoff = BACKOFF_MAX.min(2 * self.backoff);
+        self.retry_at = Instant::now() + self.backoff.next_delay();
     }
 }
 
@@ -241,9 +246,10 @@ async fn check(
 /// Sends the ids of all ledgers of the bookie, again and again.
 async fn scan(replicas: &OwnReplicas, reached: mpsc::Sender<LedgerId>) {
     let mut after = None;
+    let mut backoff = Backoff::from_millis(1000, 2000);
     loop {
         let Ok(page) = replicas.client.catalog().ledgers_of(replicas.bookie, after).await else {
-            sleep(BACKOFF_MIN).await;
+            backoff.wait().await;
             continue;
         };
         after = page.last().copied();

@@ -79,7 +79,7 @@ async fn check_one(
     let record = async |state: &DirectoryState| {
         catalog.start_directory(bookie, journal, version, state, registration).await
     };
-    if is_behind || is_copy {
+    if is_behind || is_copy || directory.has_lost_limbo_end().await {
         // The ledgers that exist have lower ids.
         let complete_from = catalog.next_ledger_id().await?;
         tracing::error!(

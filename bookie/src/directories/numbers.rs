@@ -36,6 +36,11 @@ impl NumberFile {
         }
     }
 
+    /// Returns whether the file exists and has no valid number. Blocks.
+    pub(super) fn is_unreadable(self, disk: &dyn Disk) -> bool {
+        self.read(disk) == 0 && disk.list().is_ok_and(|names| names.iter().any(|it| it == self.0))
+    }
+
     /// Writes a number durably, unless the file has one that is at least as high. Blocks.
     pub(super) fn raise(self, disk: &dyn Disk, number: u64) -> io::Result<()> {
         if number <= self.read(disk) {
@@ -76,5 +81,15 @@ mod tests {
         assert_eq!(GENERATION.read(&disk), 0);
         GENERATION.raise(&disk, 9).unwrap();
         assert_eq!(GENERATION.read(&disk), 9);
+    }
+
+    #[test]
+    fn a_corrupt_file_differs_from_a_missing_one() {
+        let disk = MemoryDisk::new();
+        assert!(!LIMBO_END.is_unreadable(&disk));
+        LIMBO_END.raise(&disk, 7).unwrap();
+        assert!(!LIMBO_END.is_unreadable(&disk));
+        disk.flip_bit(LIMBO_END.0, 3, 1);
+        assert!(LIMBO_END.is_unreadable(&disk));
     }
 }

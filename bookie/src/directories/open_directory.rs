@@ -116,6 +116,12 @@ impl OpenDirectory {
         Some(self.executor.run(move || LIMBO_END.read(&*disk)).await).filter(|end| *end > 0)
     }
 
+    /// Returns whether the directory was in limbo, and its record of the limbo's end is unreadable.
+    pub(crate) async fn has_lost_limbo_end(&self) -> bool {
+        let disk = self.directory.disk.clone();
+        self.executor.run(move || LIMBO_END.is_unreadable(&*disk)).await
+    }
+
     /// Puts the store in limbo for all ledgers below this one. The metastore knows that already. The directory
     /// remembers it too, if it can, because the metastore may be restored from a backup before the limbo ends.
     pub(crate) async fn enter_limbo(&self, end: LedgerId) {

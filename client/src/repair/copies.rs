@@ -77,7 +77,7 @@ impl<'a> Copies<'a> {
                 }
                 Some((place, AddEvent::Ended(refusal), _)) => {
                     return Err(Error::NotEnoughBookies(format!(
-                        "bookie {} takes no copies of ledger {}: {refusal}",
+                        "bookie {} refused the replica of ledger {}: {refusal}",
                         self.bookies[&place], self.ledger
                     )));
                 }

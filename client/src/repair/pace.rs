@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::time::{Duration, Instant, sleep_until};
 
 /// Waits that are shorter are added up: a timer is not exact to a millisecond.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
+const DELAY_MIN: Duration = Duration::from_millis(10);
 
 /// The rate changes in steps of this part, and never falls below one step.
 const PARTS: u64 = 16;
@@ -78,7 +78,7 @@ impl Pace {
             state.free_at = state.free_at.max(now) + Duration::from_nanos(nanoseconds);
             state.free_at
         });
-        if free_at >= now + PAUSE_MIN {
+        if free_at >= now + DELAY_MIN {
             sleep_until(free_at).await;
         }
     }
