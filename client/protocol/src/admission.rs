@@ -1,17 +1,18 @@
 //! Decides whether a bookie accepts a writer, given that its disks may have lost fences.
 //!
-//! A disk that was replaced, rolled back or copied has forgotten its fences, and re-replication restores only
-//! entries. But every recovery changes the ledger's state in the metastore before it fences a bookie. So a bookie
-//! process accepts the writer of a ledger that is older than the process only after it has read that the ledger
-//! is still open: no fence can have existed before that read, and later ones are on the present disk.
+//! A disk that was replaced, rolled back or copied may be missing fences, and re-replication restores only
+//! entries. However, every recovery changes the ledger's state in the metastore before it fences any
+//! bookie. A bookie process therefore accepts the writer of a ledger that predates the process only after
+//! reading that the ledger is still open: no fence can have existed before that read, and later fences are
+//! on the current disk.
 //!
-//! The rule does not depend on noticing the loss, and stores nothing.
+//! The rule does not depend on detecting the loss, and needs no persistent state.
 
 use std::collections::BTreeSet;
 
 use crate::{EntryId, LedgerId, LedgerState};
 
-/// The writers that one bookie process accepts. The [`Gate`](crate::gate::Gate) then checks each add.
+/// Tracks which writers a bookie process accepts. The [`Gate`](crate::gate::Gate) then checks each add.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Admission {
     /// Ledgers from this id on were created after the process started. None for a new bookie.
@@ -25,14 +26,15 @@ pub struct Admission {
 pub struct Applicant {
     /// The writer's ledger.
     pub ledger: LedgerId,
-    /// The writer's first unconfirmed entry. From there on it counts only acknowledgements of this session.
-    /// Writers of earlier releases send none, and also count acknowledgements of earlier sessions.
+    /// The writer's first unconfirmed entry. From this entry on, the writer counts only acknowledgements from
+    /// this session. Writers of earlier releases omit it, and also count acknowledgements from earlier
+    /// sessions.
     pub resumes_at: Option<EntryId>,
     /// Whether the bookie may have lost entries of the ledger that it has acknowledged.
     pub is_in_limbo: bool,
 }
 
-/// The decision about a writer.
+/// The admission decision for a writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Decision {
     /// Pass the writer's adds to the gate.
@@ -44,13 +46,13 @@ pub enum Decision {
 }
 
 impl Admission {
-    /// Creates the admission of a bookie that has run before. `first_new` is a ledger id that was allocated
-    /// after all of its earlier processes had stopped.
+    /// Creates the admission state of a restarted bookie. `first_new` must be a ledger id that was allocated
+    /// after all earlier processes of this bookie stopped.
     pub const fn after_restart(first_new: LedgerId) -> Self {
         Self { first_new: Some(first_new), open: BTreeSet::new() }
     }
 
-    /// Decides about a writer.
+    /// Decides whether to accept a writer.
     pub fn decide(&self, applicant: Applicant) -> Decision {
         let Applicant { ledger, resumes_at, is_in_limbo } = applicant;
         if is_in_limbo && resumes_at.is_none() {
@@ -64,8 +66,8 @@ impl Admission {
         }
     }
 
-    /// Handles the state that [`Decision::ReadState`] requested; none if the ledger has no metadata. Returns
-    /// whether the writer is accepted.
+    /// Handles the ledger state that [`Decision::ReadState`] requested, which is `None` if the ledger has no
+    /// metadata. Returns whether the writer is accepted.
     pub fn on_state(&mut self, ledger: LedgerId, state: Option<LedgerState>) -> bool {
         let is_open = state == Some(LedgerState::Open);
         if is_open {

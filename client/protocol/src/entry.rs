@@ -1,4 +1,4 @@
-//! The layout of an entry.
+//! The binary format of an entry.
 //!
 //! The writer encodes an entry once. Bookies store these bytes unchanged, and every reader verifies
 //! them.
@@ -6,15 +6,15 @@
 //! | offset | bytes | field |
 //! |---|---|---|
 //! | 0 | 4 | CRC32C of all following bytes |
-//! | 4 | 1 | version of the layout, 1 |
-//! | 5 | 1 | flags, 0; readers reject an entry with a flag that they do not know |
-//! | 6 | 2 | bytes before the payload, 52; later versions may add fields there, which older readers skip |
+//! | 4 | 1 | format version, 1 |
+//! | 5 | 1 | flags, 0; readers reject entries with unknown flags |
+//! | 6 | 2 | header size, 52; later versions may append header fields, which older readers skip |
 //! | 8 | 8 | ledger id |
 //! | 16 | 8 | entry id |
 //! | 24 | 8 | last add confirmed, plus one; 0 if no entry was confirmed |
 //! | 32 | 8 | the ledger's length in payload bytes, including this entry |
-//! | 40 | 8 | the writer's wall clock in milliseconds since 1970, or the time of the entry before if that is later: for people and searches, never for a decision |
-//! | 48 | 4 | bytes of the payload |
+//! | 40 | 8 | Unix time in milliseconds by the writer's clock, never before that of the previous entry; safety does not depend on it |
+//! | 48 | 4 | payload size in bytes |
 //! | 52 | | payload |
 //!
 //! Numbers are little-endian.
@@ -30,21 +30,21 @@ pub use batch::EntryBatch;
 
 mod batch;
 
-/// The largest payload of an entry, in bytes.
+/// The maximum payload size of an entry, in bytes.
 pub const PAYLOAD_BYTES_MAX: usize = 16 << 20;
 
-/// The bytes of an entry before its payload.
+/// The size of the entry header that this version writes, in bytes.
 pub const ENTRY_HEADER_BYTES: usize = 52;
 
 /// The version that this program writes.
 const VERSION: u8 = 1;
-/// The versions that it reads. Those of released programs stay.
+/// The versions that this program reads. Released versions must stay readable.
 const VERSIONS: RangeInclusive<u8> = 1..=VERSION;
 const CRC_BYTES: usize = 4;
-/// The most bytes that later versions may put before the payload.
+/// The maximum header size of future versions.
 const HEADER_BYTES_MAX: usize = 1024;
 
-/// The largest encoded entry, in bytes.
+/// The maximum size of an encoded entry, in bytes.
 pub const ENTRY_BYTES_MAX: usize = HEADER_BYTES_MAX + PAYLOAD_BYTES_MAX;
 
 /// The fields that a writer stores with each payload.
@@ -54,18 +54,18 @@ pub struct EntryHeader {
     pub ledger: LedgerId,
     /// The entry's id.
     pub entry: EntryId,
-    /// The highest entry that was acknowledged when this one was made. It is always below this one.
+    /// The highest confirmed entry at the time this entry was appended. Always lower than this entry's id.
     pub last_add_confirmed: Option<EntryId>,
     /// The ledger's length in payload bytes, including this entry.
     pub length: u64,
-    /// When the entry was written, in milliseconds since 1970, by the writer's clock. It is never before the time
-    /// of the previous entry. No decision depends on it.
+    /// The time of the append, as Unix time in milliseconds by the writer's clock. It never decreases within a
+    /// ledger. The protocol's safety does not depend on it.
     pub written_at_ms: u64,
 }
 
-/// An encoded entry whose checksum was verified.
+/// An encoded entry with a verified checksum.
 ///
-/// Clones share the memory. Two entries are equal if all their bytes are.
+/// Clones share the underlying buffer. Entries are equal if their bytes are equal.
 ///
 /// ```
 /// use inkfast_protocol::{Entry, EntryHeader, EntryId, LedgerId};
@@ -90,14 +90,14 @@ pub struct Entry {
     bytes: Bytes,
 }
 
-/// Why bytes could not be decoded as an entry.
+/// An error from decoding an entry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EntryError {
-    /// The bytes are damaged, or were never an entry.
+    /// The bytes are corrupt, or are not an entry.
     #[error("corrupt entry: {0}")]
     Corrupt(&'static str),
-    /// A newer version of the program wrote the entry.
-    #[error("entry of a newer version: {0}; upgrade this process")]
+    /// The entry was written by a newer version of Inkfast.
+    #[error("entry was written by a newer version ({0}): upgrade this process")]
     TooNew(String),
 }
 
@@ -140,7 +140,7 @@ impl Entry {
     /// Decodes an entry and verifies its checksum and its fields.
     pub fn decode(bytes: Bytes) -> Result<Self, EntryError> {
         if bytes.len() < ENTRY_HEADER_BYTES || bytes.len() > ENTRY_BYTES_MAX {
-            return Err(EntryError::Corrupt("impossible size"));
+            return Err(EntryError::Corrupt("invalid size"));
         }
         if crc32c::crc32c(&bytes[CRC_BYTES..]) != u32_at(&bytes, 0) {
             return Err(EntryError::Corrupt("checksum mismatch"));
@@ -182,7 +182,7 @@ impl Entry {
         Ok(decoded)
     }
 
-    /// Returns the fields that were stored with the payload.
+    /// Returns the entry's header.
     pub const fn header(&self) -> &EntryHeader {
         &self.header
     }
@@ -192,7 +192,7 @@ impl Entry {
         self.header.entry
     }
 
-    /// Returns the payload. It shares memory with the entry.
+    /// Returns the payload without copying it.
     pub fn payload(&self) -> Bytes {
         self.bytes.slice(self.header_bytes..)
     }

@@ -6,17 +6,16 @@ use bytes::Bytes;
 
 use crate::{EntryBatch, EntryId, Refusal, SmallQueue, WriterId};
 
-/// Identifies a request to the gate, for its answer. The bookie chooses the ids.
+/// Correlates a request to the gate with its response. The bookie chooses the ids.
 pub type RequestId = u64;
 
 /// Guards one ledger on one bookie.
 ///
-/// Pass events to the `on_*` methods. After each call, take actions from
-/// [`next_action`](Self::next_action) until there are none left.
+/// Pass events to the `on_*` methods, and drain [`next_action`](Self::next_action) after each call.
 ///
-/// The bookie must append the records to its journal in the order of the actions, and report them as
-/// durable in the same order. That is why all adds that were admitted before a fence are on disk,
-/// and can be read, when the fence is answered.
+/// The bookie must append records to its journal in action order, and report them as durable in the same
+/// order. This guarantees that all adds admitted before a fence are durable and readable when the fence is
+/// acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Gate {
     fence: DurableFlag,
@@ -32,11 +31,11 @@ pub struct Gate {
     actions: SmallQueue<GateAction>,
 }
 
-/// A mark that is set once and for good.
+/// A flag that is set once, permanently.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum DurableFlag {
     Unset,
-    /// The record is on its way to disk. The requests are answered when it is there.
+    /// The record is being written. The requests complete when it is durable.
     Writing {
         waiting: Vec<RequestId>,
     },
@@ -48,7 +47,7 @@ enum DurableFlag {
 struct InFlight {
     batch: EntryBatch,
     request: RequestId,
-    /// Other requests whose last entry in flight is in this batch. They are answered with it.
+    /// Other requests whose last entry in flight is in this batch. They complete with it.
     waiting: Vec<RequestId>,
 }
 
@@ -67,14 +66,14 @@ pub enum AddSource {
     Recovery,
 }
 
-/// The entry that the bookie has on disk under an id.
+/// What the bookie already stores under an entry id.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Stored {
     /// There is certainly no entry.
     Nothing,
     /// The stored entry was read and verified, and has the same bytes.
     Same,
-    /// The stored entry was read and verified, and has other bytes.
+    /// The stored entry was read and verified, and has different bytes.
     Other,
     /// There may be an entry, but it cannot be read.
     Unreadable(Refusal),
@@ -98,33 +97,33 @@ pub enum Record {
     Tombstone,
 }
 
-/// An action that the gate requests from the bookie.
+/// An action that the bookie must execute for the gate.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum GateAction {
     /// Append a record to the journal.
     Write(Record),
-    /// Answer a request.
+    /// Respond to a request.
     Answer(RequestId, Answer),
 }
 
-/// The answer to a request.
+/// The response to a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Answer {
-    /// The entries are on disk.
+    /// The entries are durable.
     Added,
-    /// The fence is on disk, and so are all adds that were admitted before it.
+    /// The fence is durable, as are all adds that were admitted before it.
     Fenced {
         /// The highest last add confirmed that the bookie knows.
         last_add_confirmed: Option<EntryId>,
     },
-    /// The tombstone is on disk.
+    /// The tombstone is durable.
     Deleted,
     /// The request was refused.
     Refused(Refusal),
 }
 
 impl Answer {
-    /// Returns the refusal as an error, and every other answer as success.
+    /// Converts a refusal to an error, and any other response to `Ok`.
     pub fn into_result(self) -> Result<(), Refusal> {
         match self {
             Self::Added | Self::Fenced { .. } | Self::Deleted => Ok(()),
@@ -152,15 +151,15 @@ impl Gate {
         }
     }
 
-    /// Creates the gate of a ledger whose tombstone is on disk.
+    /// Creates the gate of a deleted ledger whose tombstone is durable.
     pub fn deleted() -> Self {
         Self { tombstone: DurableFlag::Durable, ..Self::new(false, None, None) }
     }
 
     /// Handles an add of one or more entries.
     ///
-    /// `stored` is the entry that is on disk under their ids. If there is any, the add must have
-    /// only one entry. The add is answered when all its entries are on disk, or refused immediately
+    /// `stored` describes what is already on disk under these ids. Unless it is [`Stored::Nothing`], the batch
+    /// must contain a single entry. The add is either acknowledged once all its entries are durable, or refused
     /// as a whole.
     pub fn on_add(
         &mut self,
@@ -201,8 +200,8 @@ impl Gate {
         }
     }
 
-    /// Handles a fence. It is answered when it is on disk. Adds of the writer are refused from now
-    /// on.
+    /// Handles a fence request. The writer's adds are refused from now on, and the fence is acknowledged once
+    /// it is durable.
     pub fn on_fence(&mut self, request: RequestId) {
         if self.tombstone != DurableFlag::Unset {
             return self.refuse(request, Refusal::Deleted);
@@ -217,9 +216,10 @@ impl Gate {
         }
     }
 
-    /// Handles the proof that the ledger was deleted. It is answered when the tombstone is on disk.
+    /// Handles the ledger's deletion, which the caller must have verified. It is acknowledged once the
+    /// tombstone is durable.
     ///
-    /// Adds and fences are refused from now on; earlier ones are answered before.
+    /// Adds and fences are refused from now on. Earlier ones complete first.
     pub fn on_delete(&mut self, request: RequestId) {
         match &mut self.tombstone {
             DurableFlag::Unset => {
@@ -233,11 +233,10 @@ impl Gate {
         }
     }
 
-    /// Handles the writer's report that an entry and all lower ones are confirmed.
+    /// Handles the writer's report that all entries up to `confirmed` are confirmed.
     ///
-    /// The report is lost when the bookie stops, since the last add confirmed is stored only as
-    /// part of entries. Reports are ignored from other sources, before the writer's first add, and
-    /// once the ledger is fenced.
+    /// The report does not survive a restart, because the last add confirmed is persisted only within entries.
+    /// Reports are ignored if they come from another source, before the writer's first add, or after a fence.
     pub fn on_confirmed(&mut self, source: &AddSource, confirmed: EntryId) {
         if let AddSource::Writer { id, .. } = source
             && self.writer == Some(*id)
@@ -248,7 +247,7 @@ impl Gate {
         }
     }
 
-    /// Notes that a record is on disk and can be read.
+    /// Signals that a record is durable and readable.
     pub fn on_durable(&mut self, record: &Record) {
         match record {
             Record::Writer { .. } => {}
@@ -284,8 +283,8 @@ impl Gate {
         }
     }
 
-    /// Notes an old record that was on disk before the gate was created, but missing in the index.
-    /// The bookie calls it while it rebuilds its index.
+    /// Replays a record that was on disk before the gate was created, but was missing from the index. The
+    /// bookie calls this while rebuilding its index.
     pub fn on_found(&mut self, record: &Record) {
         let flag = match record {
             Record::Writer { id, .. } => {
@@ -301,14 +300,14 @@ impl Gate {
             Record::Fence => &mut self.fence,
             Record::Tombstone => &mut self.tombstone,
         };
-        // If a new record is being written, its requests are answered when that one is on disk.
+        // If a new record is being written, its requests complete when that record is durable.
         if *flag == DurableFlag::Unset {
             *flag = DurableFlag::Durable;
         }
     }
 
-    /// Notes that the journal has failed for good, so that no further record becomes durable. All
-    /// waiting requests are refused.
+    /// Signals that the journal has failed permanently, so no further records become durable. All pending
+    /// requests are refused.
     pub fn on_journal_failed(&mut self, why: &str) {
         let adds = mem::take(&mut self.in_flight).into_iter();
         let mut waiting: Vec<_> =
@@ -333,8 +332,7 @@ impl Gate {
         self.actions.pop_front()
     }
 
-    /// Returns the highest last add confirmed that the writer has reported, by itself or in an
-    /// admitted add.
+    /// Returns the highest last add confirmed that the writer has reported, explicitly or in an admitted add.
     pub const fn last_add_confirmed(&self) -> Option<EntryId> {
         self.last_add_confirmed
     }
@@ -347,7 +345,7 @@ impl Gate {
         self.in_flight.is_empty() && self.actions.is_empty() && !is_writing_flag
     }
 
-    /// Returns whether the fence is on disk.
+    /// Returns whether the fence is durable.
     pub fn is_fenced(&self) -> bool {
         self.fence == DurableFlag::Durable
     }

@@ -1,11 +1,11 @@
-//! The ids of ledgers, entries, bookies and writers, and the counters that order changes.
+//! Ids of ledgers, entries, bookies and writers, and version counters.
 
 use std::fmt;
 use std::str::FromStr;
 
 use uuid::Uuid;
 
-/// Identifies a ledger within its cluster. The metastore never gives out an id twice.
+/// Identifies a ledger within its cluster. Ids are never reused.
 ///
 /// Ids are below 2^53, so that languages whose numbers are doubles can represent them exactly.
 ///
@@ -23,7 +23,7 @@ impl LedgerId {
     /// The highest ledger id.
     pub const MAX: Self = Self((1 << 53) - 1);
 
-    /// Creates an id, or returns `None` if the number is above [`MAX`](Self::MAX).
+    /// Creates an id, or returns `None` if the number exceeds [`MAX`](Self::MAX).
     pub const fn new(id: u64) -> Option<Self> {
         if id <= Self::MAX.0 { Some(Self(id)) } else { None }
     }
@@ -44,12 +44,12 @@ impl FromStr for LedgerId {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let id = text.parse().map_err(|_| format!("'{text}' is not a decimal ledger id"))?;
-        Self::new(id).ok_or_else(|| format!("{id} is above the highest ledger id, {}", Self::MAX))
+        let id = text.parse().map_err(|_| format!("'{text}' is not a valid decimal ledger id"))?;
+        Self::new(id).ok_or_else(|| format!("ledger id {id} exceeds the maximum of {}", Self::MAX))
     }
 }
 
-/// Identifies an entry within its ledger. Ids begin at 0 and have no gaps.
+/// Identifies an entry within its ledger. Ids are consecutive and start at 0.
 ///
 /// ```
 /// use inkfast_protocol::EntryId;
@@ -65,8 +65,7 @@ pub struct EntryId(u64);
 impl EntryId {
     /// The first entry of every ledger.
     pub const FIRST: Self = Self(0);
-    /// The highest id that is accepted from the network or from disk. It is far below the point
-    /// where counting on would overflow.
+    /// The highest id accepted from the network or from disk. It leaves ample headroom against overflow.
     pub const MAX: Self = Self(1 << 62);
 
     /// Creates an id from a number.
@@ -93,7 +92,7 @@ impl EntryId {
         }
     }
 
-    /// Returns the id that follows `last`; without a last entry, that is the first id.
+    /// Returns the id after `last`, or the first id if `last` is `None`.
     pub const fn after(last: Option<Self>) -> Self {
         match last {
             Some(last) => last.next(),
@@ -108,8 +107,8 @@ impl fmt::Display for EntryId {
     }
 }
 
-/// Identifies a bookie. The id is created once, when the bookie's disk is formatted, and stays when
-/// the bookie's address changes.
+/// Identifies a bookie. The id is generated when the bookie's disk is formatted, and does not depend on its
+/// address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BookieId(pub Uuid);
 
@@ -129,17 +128,16 @@ impl fmt::Display for WriterId {
     }
 }
 
-/// Counts how often a place of an ensemble has been given a bookie. An acknowledgement counts only
-/// in the tenure in which its add was sent.
+/// A counter that increases whenever a bookie is assigned to a place in the ensemble. An acknowledgement
+/// counts only in the tenure in which the add was sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Tenure(pub u64);
 
-/// Numbers the versions of one ledger's metadata, as the metastore does. Later versions are higher,
-/// and no number is used twice.
+/// The metastore's version of a metadata value. Versions increase monotonically and are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MetadataVersion(pub u64);
 
-/// Metadata as it was read, with the version that a compare-and-set has to name.
+/// Metadata, and the version that a compare-and-set must expect to update it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Versioned<T> {
     /// The version.

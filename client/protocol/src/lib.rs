@@ -1,36 +1,35 @@
-//! The ledger protocol of Inkfast, as state machines that do no I/O.
+//! The replication protocol of Inkfast, implemented as state machines without I/O.
 //!
-//! # The promise
-//! A *ledger* is an append-only sequence of *entries*, numbered from 0 without gaps. It has one
-//! writer, and its entries are replicated on servers called *bookies*.
+//! # Guarantees
+//! A *ledger* is an append-only sequence of *entries*, numbered consecutively from 0. It has a single
+//! writer, and its entries are replicated on storage servers called *bookies*.
 //!
-//! - An entry that was acknowledged to the writer stays in the ledger, with the same bytes for
-//!   every reader.
+//! - A confirmed entry stays in the ledger, and every reader sees the same bytes.
 //! - Once a ledger is closed, its last entry never changes.
 //!
-//! The bookies have no leader, and no append needs a consensus. Each ledger has metadata in a
-//! metastore, which is changed by a versioned compare-and-set (CAS). A CAS is needed only to create
-//! a ledger, to close it, to take it over from its writer, and to replace a failed bookie.
+//! There is no leader among the bookies, and no consensus round on the write path. Each ledger's metadata
+//! is stored in the metastore, and updated by a versioned compare-and-set (CAS). The protocol needs a CAS
+//! only to create, recover or close a ledger, and to replace a bookie.
 //!
 //! # Glossary
 //! | term | meaning |
 //! |---|---|
 //! | ensemble (E) | the bookies that a fragment's entries are striped over; a *place* is an index into it |
-//! | write quorum (Qw) | the number of bookies that each entry is sent to; the *write set* of entry e is the places (e + i) mod E, for i in 0..Qw |
-//! | ack quorum (Qa) | an entry is acknowledged once Qa bookies of its write set have it on disk and every lower entry is acknowledged |
+//! | write quorum (Qw) | the number of replicas of each entry; the *write set* of entry e is the places (e + i) mod E, for i in 0..Qw |
+//! | ack quorum (Qa) | an entry is *confirmed* once it is durable on Qa bookies of its write set and all earlier entries are confirmed |
 //! | fragment | consecutive entries with the same ensemble; a ledger is a list of fragments |
-//! | last add confirmed (LAC) | the highest acknowledged entry, if there is one |
-//! | tenure | the number of times that a place has been given a bookie; an acknowledgement counts only in the tenure in which its add was sent |
-//! | fence | a durable mark on a bookie, after which it refuses the ledger's writer |
-//! | recovery | how another client closes a ledger whose writer has failed |
+//! | last add confirmed (LAC) | the highest confirmed entry, if any |
+//! | tenure | a counter that increases whenever a bookie is assigned to a place; an acknowledgement counts only in the tenure in which the add was sent |
+//! | fence | a durable flag that makes a bookie refuse the ledger's writer |
+//! | recovery | fencing a ledger, finding its last entry, and closing it on behalf of its writer |
 //!
 //! # Append
-//! The [`writer`] numbers the entries and sends each one to its write set. The entry carries the
-//! LAC of that moment. On each bookie a [`gate`] decides whether the entry is admitted; the bookie
-//! writes it to disk and acknowledges it. The writer confirms entries strictly in order.
+//! The [`writer`] numbers each entry and sends it to its write set, together with the current LAC. On each
+//! bookie, a [`gate`] decides whether to admit the entry. The bookie acknowledges it once it is durable.
+//! The writer confirms entries strictly in order.
 //!
-//! After a failed append the writer can only close the ledger, because an entry id is never used
-//! for other bytes.
+//! After a failed append, the writer can only close the ledger, because an entry id must never be reused
+//! for different bytes.
 //!
 //! ```
 //! use inkfast_protocol::writer::{Writer, WriterAction};
@@ -38,16 +37,9 @@
 //! # let ensemble = (0..3).map(|number| BookieId(uuid::Uuid::from_u128(number))).collect();
 //! # let (ledger, writer) = (LedgerId::new(7).unwrap(), WriterId(uuid::Uuid::from_u128(1)));
 //! # let metadata = LedgerMetadata::new(ledger, writer, Replication::DEFAULT, ensemble);
-//! // The ledger was created on three bookies, and two of them are an ack quorum.
-//! let mut writer = Writer::new(MetadataVersion(1), metadata);
-//! let entry = writer.append(b"hello", 0).unwrap();
+//! // The ledger has an ensemble of three bookies and an ack quorum of two.
 //!
-//! // The writer's owner takes the actions, and sends the entry to the bookies.
-//! let mut sent = Vec::new();
-//! while let Some(WriterAction::Send { places, .. }) = writer.next_action() {
-//!     sent.extend(places.iter());
-//! }
-//! assert_eq!(sent.len(), 3);
+//! // The caller drains the actions and sends the entry to the bookies.
 //!
 //! // Two bookies acknowledge it.
 //! for place in sent.into_iter().take(2) {
@@ -58,79 +50,80 @@
 //! ```
 //!
 //! # Ensemble change
-//! When a bookie fails, times out or refuses adds, the writer gives its place to another bookie.
-//! The new ensemble begins with the first entry that is not confirmed: a CAS adds a fragment to the
-//! metadata.
+//! When a bookie fails, times out or refuses adds, the writer replaces it. A CAS adds a fragment with the
+//! new ensemble, starting at the first unconfirmed entry.
 //!
-//! While the outcome of the CAS is unknown, readers and recoveries may find either ensemble. So an
-//! entry counts only on the places that are the same in both: the acknowledgements of the replaced
-//! bookie are dropped, and its replacement is sent nothing yet. When the CAS has won, a new tenure
-//! begins at the place, and the replacement is sent all unconfirmed entries.
+//! While the outcome of the CAS is unknown, readers and recoveries may see either ensemble. Only
+//! acknowledgements from places that are the same in both therefore count: those of the replaced bookie are
+//! discarded, and the replacement receives nothing yet. Once the CAS succeeds, a new tenure starts at that
+//! place, and the replacement receives all unconfirmed entries.
 //!
-//! If the metastore does not answer, the CAS may still take effect later. The writer repeats it
-//! until the metadata shows the outcome.
+//! If the metastore does not respond, the CAS may still take effect later. The writer retries until the
+//! metadata shows the outcome.
 //!
-//! A failed bookie that answers again gets its own place back without a CAS, because the metadata
-//! still names it. Its disk may have been replaced meanwhile, so it is sent all unconfirmed entries again.
-//! While no replacement can be found, the writer continues as long as an ack quorum answers, and otherwise
-//! waits.
+//! A failed bookie that comes back regains its place without a CAS, because the metadata still lists it.
+//! Its disk may have been replaced in the meantime, so all unconfirmed entries are resent. If no
+//! replacement is available, the writer continues as long as an ack quorum responds, and waits otherwise.
 //!
-//! # One writer
-//! Adds carry the writer's UUID. A bookie accepts a ledger's adds only from the first writer that
-//! it saw, and from recoveries.
+//! # Single writer
+//! Each add session carries the writer's UUID. For a given ledger, a bookie accepts adds only from the
+//! first writer that it sees, and from recoveries.
 //!
-//! When a bookie reports a fence, or too few bookies answer, the writer reads the metadata again.
-//! If another client has begun to recover the ledger, the writer is fenced and stops.
+//! When a bookie reports a fence, or too few bookies respond, the writer rereads the metadata. If another
+//! client has started to recover the ledger, the writer is fenced and stops.
 //!
-//! A bookie's disk may have lost a fence. So after a start, its [`admission`] accepts the writer of an older
-//! ledger only once the metastore has confirmed that the ledger is open.
+//! A replaced or rolled-back disk may have lost a fence. After a restart, the bookie's [`admission`]
+//! therefore accepts the writer of an existing ledger only once the metastore has confirmed that the ledger
+//! is still open.
 //!
 //! # Recovery
 //! A [`recovery`] closes a ledger in four steps:
 //!
-//! 1. *Take over.* A CAS changes the ledger's state from open to "in recovery".
+//! 1. *Mark.* A CAS changes the ledger's state from open to "in recovery".
 //! 2. *Fence.* The recovery fences bookies of the last ensemble until every write set has fewer
 //!    than Qa unfenced bookies. From then on the writer cannot complete an append.
-//! 3. *Read forward.* It reads from the highest LAC that the bookies know; each read fences as
-//!    well. An entry with one verified copy is recovered: the same bytes are written back until Qa
-//!    bookies have them. An entry is *absent* when enough bookies of its write set have never stored it:
-//!    no ack quorum can have it. The ledger ends before the first absent entry.
-//! 4. *Close.* A CAS puts the end into the metadata. If several recoveries and the writer close the
-//!    ledger at the same time, the first CAS wins and all of them report its result.
+//! 3. *Read forward.* The recovery reads from the highest LAC that the bookies report; each read also
+//!    fences. One replica with a valid checksum is enough to recover an entry, which is written back
+//!    unchanged until Qa bookies have it. An entry is *absent* if so many bookies of its write set never
+//!    stored it that no ack quorum can have it. The ledger ends before the first absent entry.
+//! 4. *Close.* A CAS stores the last entry in the metadata. If several recoveries race to close the ledger,
+//!    the first CAS wins and all of them report its result. The writer's own close can win only before step
+//!    1.
 //!
-//! A bookie that does not accept write-backs is replaced, from the first entry that is not yet
-//! safe. Only the final CAS publishes the replacement. Until then every recovery reads from the
-//! ensemble that the writer used, so that all of them find the same end.
+//! A bookie that does not accept write-backs is replaced, starting at the first entry that is not yet on an
+//! ack quorum. Only the final CAS publishes the replacement. Until then, every recovery reads from the
+//! ensemble that the writer used, so none of them can miss a confirmed entry.
 //!
-//! "I don't know" is not "I don't have it". A bookie answers [`Refusal::Absent`] only if it is
-//! certain. Any other refusal, and silence, decides nothing.
+//! A bookie responds with [`Refusal::Absent`] only if it is certain that it never stored the entry.
+//! Timeouts and all other refusals are inconclusive.
 //!
 //! # Reads
-//! The [`reader`] reads confirmed entries. It asks one bookie of an entry's write set, and the next
-//! one if the first refuses. Every copy is verified by its checksum.
+//! The [`reader`] reads confirmed entries. It requests each entry from one bookie of the write set, and
+//! falls back to the others. Every replica is verified against its checksum.
 //!
-//! The [`tail`] follows a ledger while it is written. Bookies push confirmed entries to it, and
-//! report how far the ledger is confirmed.
+//! The [`tail`] follows a ledger as it is written. Bookies push confirmed entries to it, and report their
+//! LAC.
 //!
 //! # Re-replication
-//! A bookie that was down or slow has missed entries. Its [`replica`] counts as complete only on evidence, and
-//! the bookie fetches what is missing. A [`repair`] moves the replicas of a lost bookie to others.
+//! A bookie that was down or slow may have missed entries, and fetches them from other bookies. Its
+//! [`replica`] counts as complete only once that has been verified. A [`repair`] re-replicates the entries
+//! of a lost bookie to other bookies. If the metastore itself is lost, [`rebuild`] reconstructs ledger
+//! metadata from the bookies.
 //!
 //! # Logs
-//! A [`log`] is a chain of ledgers that reads as one sequence of records. When its writer dies or is
-//! replaced, the next one recovers the last ledger and adds another.
+//! A [`log`] is a chain of ledgers that forms one sequence of records. On failover, the new writer recovers
+//! the last ledger and appends a new one to the chain.
 //!
-//! # How the machines work
+//! # Driving the state machines
 //! [`Writer`](writer::Writer), [`Reader`](reader::Reader), [`Tail`](tail::Tail),
-//! [`Recovery`](recovery::Recovery) and the bookie's [`Gate`](gate::Gate) work in the same way.
-//! Events go in through the `on_*` methods. After each call, the owner takes actions from
-//! `next_action` and carries them out, until there are none left.
+//! [`Recovery`](recovery::Recovery) and the bookie's [`Gate`](gate::Gate) share one pattern. The caller
+//! passes events to the `on_*` methods. After each call, it drains `next_action` and executes the actions.
 //!
-//! The machines are plain values (`Clone`, `Eq`, `Hash`) with ordered maps, so that a model checker
-//! can run the code that ships. Every rule that counts bookies is a method of [`Replication`].
+//! The state machines are plain, deterministic values (`Clone`, `Eq`, `Hash`), so a model checker can run
+//! the production code. Every quorum rule is a method of [`Replication`].
 //!
-//! # Not here
-//! No sockets, files, clocks, randomness, threads, logs or metrics: the machine's owner provides
+//! # Out of scope
+//! This crate uses no sockets, files, clocks, randomness, threads, logging or metrics. The caller provides
 //! them.
 
 pub use entry::{

@@ -1,36 +1,34 @@
-//! Named logs: chains of ledgers that read as one sequence of records.
+//! Named logs: chains of ledgers that form one sequence of records.
 //!
 //! # Glossary
 //! | term | meaning |
 //! |---|---|
-//! | segment | a ledger of the log; the last one is written, all others are closed |
+//! | segment | one ledger of the log; all but the last are closed |
 //! | record | an entry of a segment |
-//! | position | the number of a record, counted from 0 over all segments, also the trimmed ones |
-//! | epoch | the id of a writer: that of its first ledger, so it is higher than all earlier ones |
-//! | gap | positions that are given to no record, because confirmed records may have been lost there |
+//! | position | a record's number in the log, counted from 0 across all segments, including trimmed ones |
+//! | epoch | the id of a writer's first ledger, which is higher than the epoch of every earlier writer |
+//! | gap | positions that are skipped because confirmed records may have been lost there |
 //!
-//! # One value, one transaction
-//! The metastore has one value for each log, [`LogMetadata`]. Every change is one [`LogTransaction`]
-//! on the condition that the value still has the version from which the new one was computed. The
-//! same transaction creates, closes or deletes the ledgers concerned, so the chain and its ledgers
-//! always agree.
+//! # Atomic updates
+//! The metastore stores one [`LogMetadata`] value per log. Every change is a single [`LogTransaction`],
+//! conditional on the version from which the new value was computed. The same transaction creates, closes
+//! or deletes the affected ledgers, so the chain and its ledgers are always consistent.
 //!
-//! A transaction without an answer may have taken effect, or may still do so. The very same one is
-//! sent again until there is an answer. After a conflict the log is read again: if it ends with the
-//! ledger of the transaction, an earlier try has won. Otherwise the transaction can never take
-//! effect, and everything is decided again.
+//! A transaction that gets no response may have been applied, or may be applied later. It is retried
+//! unchanged until the metastore responds. After a conflict, the log is reread: if it ends with the
+//! transaction's ledger, an earlier attempt succeeded. Otherwise the transaction can never be applied, and
+//! the operation is reevaluated.
 //!
 //! # Operations
-//! - A [`TakeOver`] recovers the last ledger, and then adds the next one. Of all clients that take
-//!   over at the same time, one wins.
-//! - A [`Roll`] closes the writer's ledger and adds the next one. The writer is
-//!   [detached](crate::writer::Writer::detach) before, and then sends all unconfirmed records again,
-//!   at the same positions.
+//! - A [`TakeOver`] recovers the last ledger and appends a new one. Among concurrent takeovers, one wins.
+//! - A [`Roll`] closes the writer's ledger and appends a new one. The writer is
+//!   [detached](crate::writer::Writer::detach) first, and afterwards resends all unconfirmed records at the
+//!   same positions.
 //! - A [`Settlement`] tells a fenced writer which of its records are in the log.
-//! - A [`Trim`] removes the first segments, a [`Deletion`] all of them.
+//! - A [`Trim`] removes the oldest segments, and a [`Deletion`] removes the whole log.
 //!
-//! Each has one request at a time: take the first from [`begin`](LogOperation::begin), and pass each
-//! answer to [`on_answer`](LogOperation::on_answer).
+//! Each operation has one request in flight at a time. Get the first from [`begin`](LogOperation::begin),
+//! and pass each response to [`on_answer`](LogOperation::on_answer).
 
 use std::fmt::Debug;
 
@@ -54,9 +52,10 @@ mod stored;
 mod take_over;
 mod trim;
 
-/// The most segments of a log. With these, it cannot be taken over or rolled until it is trimmed.
+/// The maximum number of segments per log. At this limit, takeovers and rolls fail until the log is
+/// trimmed.
 pub const SEGMENTS_MAX: usize = 30_000;
-/// How many positions are left out where records may have been lost.
+/// The number of positions skipped where records may have been lost.
 pub const GAP: u64 = 1 << 32;
 
 /// A log's metadata and its version.
@@ -64,7 +63,7 @@ pub type VersionedLog = Versioned<LogMetadata>;
 /// A ledger's metadata and its version.
 pub type VersionedLedger = Versioned<LedgerMetadata>;
 
-/// An operation on a log, which has one request at a time.
+/// An operation on a log, with one request in flight at a time.
 pub trait LogOperation {
     /// The outcome.
     type Output: Debug;
@@ -72,52 +71,51 @@ pub trait LogOperation {
     /// Returns the first step.
     fn begin(&mut self) -> LogStep<Self::Output>;
 
-    /// Handles the answer to the last request, and returns the next step.
+    /// Handles the response to the last request, and returns the next step.
     ///
     /// # Panics
-    /// If the answer is of another kind than the request.
+    /// If the response does not match the request.
     fn on_answer(&mut self, answer: LogAnswer) -> LogStep<Self::Output>;
 }
 
 /// What an operation does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogStep<T> {
-    /// Carry out the request, and pass on the answer.
+    /// Execute the request, and pass the response to [`LogOperation::on_answer`].
     Request(LogRequest),
-    /// The operation has ended.
+    /// The operation is finished.
     Done(T),
 }
 
-/// A request of an operation.
+/// A request that an operation asks its caller to execute.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum LogRequest {
-    /// Read the log's metadata. The answer is [`LogAnswer::Log`].
+    /// Read the log's metadata. The response is [`LogAnswer::Log`].
     ReadLog,
-    /// Read ledgers. The answer is [`LogAnswer::Ledgers`].
+    /// Read the metadata of ledgers. The response is [`LogAnswer::Ledgers`].
     ReadLedgers(Vec<LedgerId>),
-    /// Recover a ledger, or read it if it is closed. The answer is [`LogAnswer::Ledgers`].
+    /// Recover a ledger, or read its metadata if it is already closed. The response is [`LogAnswer::Ledgers`].
     Recover(LedgerId),
-    /// Take the next ledger id, and choose the ledger's bookies. The answer is
-    /// [`LogAnswer::Prepared`].
+    /// Allocate a ledger id and choose an ensemble. The response is [`LogAnswer::Prepared`].
     PrepareLedger,
-    /// Make sure that every bookie has registered since the metastore was restored from a backup: until
-    /// then, a bookie may still accept a writer that the restored metastore does not know. The answer is
+    /// Check that every bookie has registered since the metastore was restored from a backup. Until then, a
+    /// bookie may still accept a writer that is unknown to the restored metastore. The response is
     /// [`LogAnswer::BookiesRegistered`].
     CheckBookies,
-    /// Commit a transaction. The answer is [`LogAnswer::Committed`].
+    /// Commit a transaction. The response is [`LogAnswer::Committed`].
     Commit(Box<LogTransaction>),
-    /// Delete all cursors of the log with this id. The answer is [`LogAnswer::CursorsDeleted`].
+    /// Delete all cursors of the log with this id. The response is [`LogAnswer::CursorsDeleted`].
     DeleteCursors(LedgerId),
 }
 
-/// The answer to a request.
+/// The response to a [`LogRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum LogAnswer {
-    /// The log; none if it does not exist.
+    /// The log, or `None` if it does not exist.
     Log(Option<VersionedLog>),
-    /// The ledgers, without those that were deleted.
+    /// The requested ledgers, excluding deleted ones.
     Ledgers(Vec<VersionedLedger>),
-    /// The metadata of an open ledger that does not exist yet.
+    /// The metadata for a new ledger, which is not stored yet.
     Prepared(LedgerMetadata),
     /// Every bookie has registered.
     BookiesRegistered,
@@ -127,29 +125,29 @@ pub enum LogAnswer {
     CursorsDeleted,
 }
 
-/// A change of a log and its ledgers. All of it takes effect, or nothing.
+/// An atomic update of a log and its ledgers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct LogTransaction {
-    /// The version that the log must have; none if there must be no log.
+    /// The expected version of the log, or `None` if the log must not exist.
     pub version: Option<MetadataVersion>,
-    /// The new metadata; none to delete the log.
+    /// The new metadata, or `None` to delete the log.
     pub log: Option<LogMetadata>,
-    /// The changes of the ledgers.
+    /// The changes to the log's ledgers.
     pub ledgers: Vec<LedgerChange>,
 }
 
-/// A change of a ledger in a [`LogTransaction`].
+/// A change to a ledger within a [`LogTransaction`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum LedgerChange {
-    /// Create the ledger, on the condition that it does not exist and was not deleted.
+    /// Create the ledger, provided that it does not exist and was not deleted.
     Create(LedgerMetadata),
-    /// Close the ledger with this metadata, on the condition that it has this version.
+    /// Close the ledger with this metadata, provided that it has this version.
     Close(MetadataVersion, LedgerMetadata),
-    /// Delete the ledger, on the condition that it has this version.
+    /// Delete the ledger, provided that it has this version.
     Delete(MetadataVersion, LedgerMetadata),
 }
 
-/// The last segment of a log, for its writer.
+/// The open last segment of a log, which its writer appends to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct OpenSegment {
     /// The log.
@@ -158,17 +156,17 @@ pub struct OpenSegment {
     pub ledger: VersionedLedger,
 }
 
-/// Why an operation on a log has failed.
+/// An error from a log operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum LogError {
-    /// Another client has taken the log over, or has deleted it.
-    #[error("another client has taken the log over or deleted it")]
+    /// Another client has taken over or deleted the log.
+    #[error("another client has taken over or deleted the log")]
     Fenced,
     /// The log has [`SEGMENTS_MAX`] segments.
-    #[error("the log has {SEGMENTS_MAX} segments, which is the limit: trim it")]
+    #[error("the log has reached the limit of {SEGMENTS_MAX} segments: trim it")]
     Full,
-    /// There is no log of this name.
-    #[error("there is no such log")]
+    /// The log does not exist.
+    #[error("the log does not exist")]
     NotFound,
 }
 
@@ -176,7 +174,7 @@ fn commit<T>(transaction: &LogTransaction) -> LogStep<T> {
     LogStep::Request(LogRequest::Commit(Box::new(transaction.clone())))
 }
 
-/// Ends the program if the owner of an operation has mixed up the answers.
+/// Panics because the caller passed a response that does not match the request.
 fn unexpected<T>(answer: &LogAnswer) -> LogStep<T> {
-    panic!("not the answer to the last request: {answer:?}")
+    panic!("the response does not match the last request: {answer:?}")
 }

@@ -1,8 +1,8 @@
-//! The names of logs.
+//! Validation of log names.
 
-/// The most bytes that the name of a log can have.
+/// The maximum length of a log name, in bytes.
 const NAME_BYTES_MAX: usize = 255;
-/// How many characters of a name that is too long an error repeats.
+/// How many characters of an overlong name are quoted in the error.
 const SHOWN_CHARS_MAX: usize = 40;
 
 const NON_JOINER: char = '\u{200c}';
@@ -13,7 +13,7 @@ const EMOJI_SELECTOR: char = '\u{fe0f}';
 const BLACK_FLAG: char = '\u{1f3f4}';
 const CANCEL_TAG: char = '\u{e007f}';
 
-/// Checks that a log can have this name: 1 to 255 bytes without a colon or a control character.
+/// Validates a log name: 1 to 255 bytes, without colons or control characters.
 pub fn check_name(name: &str) -> Result<(), String> {
     if name.is_empty() {
         return Err("the log name is empty".to_owned());
@@ -21,12 +21,12 @@ pub fn check_name(name: &str) -> Result<(), String> {
     if name.len() > NAME_BYTES_MAX {
         let start: String = name.chars().take(SHOWN_CHARS_MAX).collect();
         return Err(format!(
-            "the log name that begins with {start:?} has {} bytes, and the limit is {NAME_BYTES_MAX}",
+            "the log name {start:?}... is too long: {} bytes, limit {NAME_BYTES_MAX}",
             name.len()
         ));
     }
     match name.chars().find(|c| *c == ':' || c.is_control()) {
-        Some(':') => Err(format!("the log name {name:?} has a colon, which is not allowed")),
+        Some(':') => Err(format!("the log name {name:?} must not contain a colon")),
         Some(control) => Err(refusal(name, control, "a control character")),
         None => Ok(()),
     }
@@ -45,12 +45,12 @@ pub fn check_name(name: &str) -> Result<(), String> {
 pub fn check_new_name(name: &str) -> Result<(), String> {
     check_name(name)?;
     if name.starts_with(' ') || name.ends_with(' ') {
-        return Err(format!("the log name {name:?} begins or ends with a space"));
+        return Err(format!("the log name {name:?} must not start or end with a space"));
     }
     let other_space = |c: &char| c.is_whitespace() && *c != ' ';
     match (stray_invisible(name), name.chars().find(other_space)) {
         (Some(invisible), _) => Err(refusal(name, invisible, "an invisible character")),
-        (None, Some(space)) => Err(refusal(name, space, "a space that is not U+0020")),
+        (None, Some(space)) => Err(refusal(name, space, "a space other than U+0020")),
         (None, None) => Ok(()),
     }
 }
@@ -90,14 +90,11 @@ fn is_needed(chars: &[char], at: usize) -> bool {
 }
 
 fn refusal(name: &str, character: char, kind: &str) -> String {
-    format!(
-        "the log name {name:?} has {kind}, U+{:04X}, which is not allowed",
-        u32::from(character)
-    )
+    format!("the log name {name:?} must not contain {kind} (U+{:04X})", u32::from(character))
 }
 
-/// Returns whether a character has no shape of its own: those that Unicode calls ignorable by default
-/// (`Default_Ignorable_Code_Point`), the marks of annotations, and the empty pattern of Braille.
+/// Returns whether a character has no glyph: Unicode's `Default_Ignorable_Code_Point`, the interlinear
+/// annotation characters, and the blank Braille pattern.
 const fn is_invisible(character: &char) -> bool {
     matches!(
         character,
@@ -133,8 +130,8 @@ mod tests {
         }
         for (name, why) in [
             ("", "empty"),
-            (" a", "begins or ends with a space"),
-            ("a ", "begins or ends with a space"),
+            (" a", "start or end with a space"),
+            ("a ", "start or end with a space"),
             ("a\u{200b}", "U+200B"),
             ("\u{202e}a", "U+202E"),
             ("a\u{2028}b", "U+2028"),

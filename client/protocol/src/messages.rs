@@ -1,9 +1,8 @@
-//! The messages between clients and bookies: the bodies of the wire's frames.
+//! The messages between clients and bookies, each of which is the body of a frame.
 //!
-//! Each frame has a kind and a body. The first frame on a stream determines the stream's purpose.
-//! Bodies marked *fixed* have a layout of their own, with little-endian numbers; a receiver ignores
-//! bytes that a later version has appended. All other bodies are protobuf messages, which
-//! `messages.proto` declares for clients in other languages.
+//! Each frame has a kind and a body. The first frame on a stream determines the stream's purpose. Bodies
+//! marked *fixed* have a fixed little-endian layout; receivers ignore trailing bytes that a later version
+//! appends. All other bodies are protobuf messages, defined in `messages.proto`.
 //!
 //! | kind | name | sender | body |
 //! |---|---|---|---|
@@ -12,58 +11,58 @@
 //! | 3 | entry | both | an encoded [`Entry`](crate::Entry) |
 //! | 4 | added | bookie | fixed, [`Added`]: session number u32, first entry u64, last entry u64; optionally flags u8: 1 if a tail follows the ledger |
 //! | 5 | refused | bookie | [`Refused`]; on an add stream or a push stream it is the last frame |
-//! | 6 | read | client | [`Read`]; the bookie answers each entry id in order, with 3 or 5 |
-//! | 7 | fence | client | [`Fence`]; the bookie answers with 8 or 5 |
+//! | 6 | read | client | [`Read`]; the bookie responds to each entry id in order, with 3 or 5 |
+//! | 7 | fence | client | [`Fence`]; the bookie responds with 8 or 5 |
 //! | 8 | fence status | bookie | [`FenceStatus`] |
 //! | 9 | confirmed | both | fixed: last add confirmed, an entry id u64 |
-//! | 10 | open tail | client | [`OpenTail`]; the bookie sends 3, 9 and 12 until either side ends the stream |
-//! | 11 | credit | client | fixed: number of bytes u64 that the bookie may push in addition |
+//! | 10 | open tail | client | [`OpenTail`]; the bookie sends 3, 9 and 12 until either side closes the stream |
+//! | 11 | credit | client | fixed: additional bytes u64 that the bookie may push |
 //! | 12 | missing | bookie | [`Missing`] |
 //! | 13 | close session | client | fixed: session number u32; the client sends nothing more in this session |
 //! | 14 | session refused | bookie | [`SessionRefused`]; the last frame of the session |
-//! | 15 | list holdings | client | [`ListHoldings`]; the bookie answers with 16 or 5 |
+//! | 15 | list holdings | client | [`ListHoldings`]; the bookie responds with 16 or 5 |
 //! | 16 | holdings | bookie | [`Holdings`] |
-//! | 17 | get load | client | [`GetLoad`]; the bookie answers with 18, or with 5 if it is of an earlier release |
+//! | 17 | get load | client | [`GetLoad`]; the bookie responds with 18, or with 5 if its release is too old |
 //! | 18 | load | bookie | [`Load`] |
-//! | 19 | check replicas | client | [`CheckReplicas`]; the bookie answers with 20, or with 5 if it is of an earlier release |
+//! | 19 | check replicas | client | [`CheckReplicas`]; the bookie responds with 20, or with 5 if its release is too old |
 //! | 20 | replicas progress | bookie | [`ReplicasProgress`] |
 //!
 //! # Add streams
-//! An add stream carries all adds of a client to one bookie. A stream for each ledger would cost a
-//! packet and a wake-up for each entry where many ledgers have few entries at a time.
+//! An add stream multiplexes all adds from one client to one bookie. With many ledgers that each have few
+//! entries in flight, a stream per ledger would cost a packet and a wake-up per entry.
 //!
-//! An *add session* is the part of the stream that belongs to one ledger, one place and one tenure.
-//! The client opens a session with 1 and numbers its sessions in ascending order. A stream can have
-//! [`SESSIONS_MAX`] sessions at a time; for more, the client opens another stream.
+//! An *add session* is the part of the stream that belongs to one ledger, place and tenure. The client
+//! opens a session with frame 1, and numbers its sessions in ascending order. A stream supports up to
+//! [`SESSIONS_MAX`] concurrent sessions; beyond that, the client opens another stream.
 //!
-//! - A frame 2 selects a session. The entries (3) of that session follow in ascending order, until
-//!   the next 2. A 9 between them reports the writer's last add confirmed, and has no answer.
-//! - The bookie sends 4 when all entries of the session from the first to the last are on disk.
-//! - After 14 the bookie ignores further entries of that session; the other sessions continue.
-//! - The client closes every session with 13, also a refused one. The bookie need not answer adds
-//!   that came before it.
-//! - A 5 refuses the whole stream, and is no statement about any ledger.
+//! - Frame 2 selects a session. Its entries (3) follow in ascending order, until the next frame 2. A frame
+//!   9 among them reports the writer's last add confirmed, and has no response.
+//! - The bookie sends frame 4 once all of the session's entries in the given range are durable.
+//! - After frame 14, the bookie ignores further entries of that session. Other sessions are unaffected.
+//! - The client closes every session with frame 13, even a refused one. The bookie need not respond to adds
+//!   that are still outstanding.
+//! - Frame 5 refuses the whole stream, and implies nothing about any ledger.
 //!
 //! # Read streams and fences
-//! On a read stream the client may send any number of 6. A fence (7) is one request with one
-//! answer.
+//! On a read stream, the client may send any number of reads (6). A fence (7) is a single request with a
+//! single response.
 //!
 //! # Push streams
-//! The client opens a push stream with 10, and may send 11 at any time. The bookie pushes the
-//! entries of one stripe in ascending order, each as soon as it is on disk there and known to be
-//! confirmed. It sends 9 whenever its last add confirmed has increased, always before the entries
-//! that this confirms.
+//! The client opens a push stream with frame 10, and may grant credit (11) at any time. The bookie pushes
+//! the entries of one stripe in ascending order, each as soon as it is durable locally and known to be
+//! confirmed. It sends frame 9 whenever its last add confirmed advances, always before the entries that
+//! this confirms.
 //!
-//! If the request names a last entry, the client guarantees that all entries up to it are
-//! confirmed: for the end of a ledger, only the metastore may know that.
+//! If the request specifies a last entry, the client guarantees that all entries up to it are confirmed. At
+//! the end of a ledger, only the metastore may have that information.
 //!
-//! The bookie sends 12 for an entry of the stripe that it should have but cannot read, and
-//! continues with the next one. It should have every entry up to the requested last one; if the
-//! request names none, every entry below the highest one on its disk.
+//! For an entry of the stripe that it should have but cannot read, the bookie sends frame 12 and continues
+//! with the next entry. It should have every entry up to the requested last one or, if none was requested,
+//! every entry below the highest one on its disk.
 //!
-//! Each 3 and 12 uses up credit, in bytes of the body. The bookie sends them only while it has
-//! credit left, so the last one may exceed it. A 9 costs nothing. After the last entry the bookie
-//! ends the stream.
+//! Frames 3 and 12 consume credit equal to their body size; frame 9 is free. The bookie sends them only
+//! while it has credit left, so the last one may overdraw it. The bookie closes the stream after the last
+//! entry.
 
 use crate::{LedgerId, Refusal};
 
@@ -80,7 +79,7 @@ mod read;
 mod replicas;
 mod tail;
 
-/// How many of its lowest entries a bookie lists for each ledger.
+/// The maximum number of entry ids in [`Holding::sample`].
 pub const SAMPLE_MAX: usize = 64;
 
 /// The kinds of frames, as listed in the table of [`messages`](self).
@@ -103,9 +102,9 @@ pub mod kind {
     pub const FENCE_STATUS: u8 = 8;
     /// Reports a last add confirmed.
     pub const CONFIRMED: u8 = 9;
-    /// Requests that one stripe of a ledger is pushed.
+    /// Subscribes to one stripe of a ledger.
     pub const OPEN_TAIL: u8 = 10;
-    /// Grants more bytes to be pushed.
+    /// Grants flow control credit to a push stream.
     pub const CREDIT: u8 = 11;
     /// Reports an entry that cannot be pushed.
     pub const MISSING: u8 = 12;
@@ -113,17 +112,17 @@ pub mod kind {
     pub const CLOSE_SESSION: u8 = 13;
     /// Refuses the rest of an add session.
     pub const SESSION_REFUSED: u8 = 14;
-    /// Requests what the bookie has.
+    /// Requests a page of the ledgers that the bookie stores.
     pub const LIST_HOLDINGS: u8 = 15;
-    /// Lists what the bookie has.
+    /// Returns a page of the ledgers that the bookie stores.
     pub const HOLDINGS: u8 = 16;
-    /// Requests what the bookie has done.
+    /// Requests the bookie's load counters.
     pub const GET_LOAD: u8 = 17;
-    /// Tells what the bookie has done.
+    /// Returns the bookie's load counters.
     pub const LOAD: u8 = 18;
-    /// Asks how much of some replicas the bookie has.
+    /// Asks how complete some of the bookie's replicas are.
     pub const CHECK_REPLICAS: u8 = 19;
-    /// Reports how much of these replicas the bookie has.
+    /// Reports how complete these replicas are.
     pub const REPLICAS_PROGRESS: u8 = 20;
 }
 

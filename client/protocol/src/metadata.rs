@@ -1,8 +1,7 @@
-//! The metadata of a ledger: its writer, the bookies of its entries, and its state.
+//! Ledger metadata: the ledger's writer, ensembles and state.
 //!
 //! The metastore stores it as a protobuf message. [`LedgerMetadata::encode`] and
-//! [`decode`](LedgerMetadata::decode) check all rules that are stated here, so stored metadata
-//! never violates them.
+//! [`decode`](LedgerMetadata::decode) both validate it, so invalid metadata is neither stored nor used.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,76 +12,75 @@ use crate::{BookieId, EntryId, LedgerId, Replication, WriterId, log_name};
 
 mod stored;
 
-/// The most bytes that the keys and values of a ledger's custom metadata can have in total.
+/// The maximum total size of the keys and values of a ledger's custom metadata, in bytes.
 pub const CUSTOM_METADATA_BYTES_MAX: usize = 64 << 10;
-/// The most fragments that a ledger can have.
+/// The maximum number of fragments per ledger.
 pub const FRAGMENTS_MAX: usize = 10_000;
-/// The most bytes that encoded metadata can have. The metastore accepts no larger values.
+/// The maximum size of encoded metadata, in bytes. This is the metastore's limit for values.
 pub const METADATA_BYTES_MAX: usize = 1 << 20;
-/// The most bytes that the name of a namespace or an owner can have.
+/// The maximum length of a namespace or owner name, in bytes.
 pub const NAME_BYTES_MAX: usize = 255;
 
 /// The metadata of a ledger, as the metastore stores it.
 ///
-/// It is changed only by compare-and-set: by the ledger's writer, by recoveries, and by
-/// re-replication, which replaces lost bookies in earlier fragments.
+/// It is updated only by compare-and-set: by the ledger's writer, by recoveries, and by re-replication,
+/// which replaces lost bookies in fragments that can no longer grow.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct LedgerMetadata {
     /// The ledger's id.
     pub ledger: LedgerId,
     /// The namespace in which the ledger is listed.
     pub namespace: String,
-    /// The client that created the ledger, by the name in its certificate.
+    /// The certificate name of the client that created the ledger.
     pub owner: String,
     /// The only writer that may append, change ensembles, or close the ledger without a recovery.
     pub writer: WriterId,
-    /// How many bookies store each entry.
+    /// The ensemble size and quorums.
     pub replication: Replication,
     /// Whether the ledger is open, in recovery or closed.
     pub state: LedgerState,
-    /// The ensembles of the entries, in ascending order of the first entry. The first fragment
-    /// begins at entry 0.
+    /// The fragments, ordered by first entry. The first fragment starts at entry 0.
     pub fragments: Vec<Fragment>,
-    /// When the ledger was created, in milliseconds since 1970, by the creator's clock. No entry has an earlier
-    /// time. A ledger of a log is not older than the records before it.
+    /// The creation time, as Unix time in milliseconds by the creator's clock. No entry has an earlier
+    /// timestamp. For a segment of a log, it is not earlier than the timestamps of the preceding records.
     pub created_at_ms: u64,
-    /// The id of the request that created the ledger, if the creator gave one. Repeating the
-    /// request does not create another ledger.
+    /// The idempotency key of the request that created the ledger, if any. Retrying that request does not
+    /// create another ledger.
     pub request: Option<Uuid>,
-    /// Keys and values that the creator stored with the ledger. The protocol does not use them.
+    /// Application-defined keys and values, set at creation. The protocol ignores them.
     pub custom: BTreeMap<String, Bytes>,
-    /// Set if the ledger was closed without a recovery, because copies were lost.
+    /// Set if the ledger was closed without a recovery because replicas were lost.
     pub forced_end: Option<Box<ForcedEnd>>,
-    /// The name of the [log](crate::log) that the ledger is a segment of, if it is one.
+    /// The name of the [log](crate::log) that the ledger is a segment of, if any.
     pub log: Option<String>,
-    /// The oldest format version whose programs may change this metadata.
+    /// The minimum format version that a program must support to modify this metadata.
     pub modifiable_from: u32,
 }
 
-/// The end of a ledger that could not be recovered. Confirmed entries may be missing.
+/// Records that an unrecoverable ledger was closed by force. Confirmed entries may be missing.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ForcedEnd {
-    /// The client that closed the ledger, by the name in its certificate.
+    /// The certificate name of the client that closed the ledger.
     pub by: String,
-    /// When it did, in milliseconds since 1970, by its clock.
+    /// The time of the close, as Unix time in milliseconds by that client's clock.
     pub at_ms: u64,
     /// Why the ledger could not be recovered, and what may be missing.
     pub doubt: String,
 }
 
-/// The state of a ledger. It changes only from open to in recovery to closed, or from open to
-/// closed.
+/// The state of a ledger. It moves from open to closed, either directly or through recovery, and never
+/// back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum LedgerState {
     /// The ledger's writer may append.
     Open,
     /// A client is recovering the ledger. The writer can no longer append to it or close it.
     InRecovery,
-    /// The ledger has an end, which never changes.
+    /// The ledger is immutable: its last entry never changes.
     Closed {
         /// The last entry, or `None` if the ledger is empty.
         last: Option<EntryId>,
-        /// The payload bytes of all entries.
+        /// The total payload size, in bytes.
         length: u64,
     },
 }
@@ -92,26 +90,25 @@ pub enum LedgerState {
 pub struct Fragment {
     /// The first entry of the fragment.
     pub first: EntryId,
-    /// The payload bytes of all entries before the fragment.
+    /// The total payload size of all entries before the fragment, in bytes.
     pub length_before: u64,
-    /// The bookies, in the order of their places.
+    /// The bookies, indexed by place.
     pub ensemble: Vec<BookieId>,
 }
 
-/// Why metadata could not be encoded or decoded.
+/// An error from encoding or decoding metadata.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MetadataError {
-    /// The metadata violates a rule, or the bytes are damaged.
+    /// The metadata fails validation, or its bytes are corrupt.
     #[error("invalid metadata: {0}")]
     Invalid(String),
-    /// A newer version of the program wrote the metadata, and this version may not use or change
-    /// it.
+    /// The metadata was written by a newer version of Inkfast, and this version cannot read or modify it.
     #[error(
-        "the metadata needs format version {found}, and this program knows version \
+        "the metadata requires format version {found}, but this program supports only version \
          {FORMAT_VERSION}: upgrade the program"
     )]
     TooNew {
-        /// The oldest version that may read, or change, this metadata.
+        /// The minimum format version required for the operation.
         found: u32,
     },
 }
@@ -120,7 +117,7 @@ pub enum MetadataError {
 pub const FORMAT_VERSION: u32 = 1;
 
 impl LedgerMetadata {
-    /// Returns the metadata of a new ledger without any options.
+    /// Returns the metadata of a new ledger with default options.
     pub fn new(
         ledger: LedgerId,
         writer: WriterId,
@@ -144,7 +141,7 @@ impl LedgerMetadata {
         }
     }
 
-    /// Returns how many entries the ledger has; none if it is not closed.
+    /// Returns the number of entries, or `None` if the ledger is not closed.
     pub fn entry_count(&self) -> Option<u64> {
         match self.state {
             LedgerState::Closed { last, .. } => Some(EntryId::after(last).get()),
@@ -167,8 +164,8 @@ impl LedgerMetadata {
         &self.fragments[after.saturating_sub(1)]
     }
 
-    /// Returns how many payload bytes a fragment has. The last fragment of a ledger that is not
-    /// closed has none yet.
+    /// Returns the payload size of a fragment in bytes. For the last fragment, it is 0 until the ledger is
+    /// closed.
     pub fn payload_bytes(&self, fragment: &Fragment) -> u64 {
         let next = self.fragments.iter().find(|next| next.first > fragment.first);
         let end = match (next, self.state) {
@@ -179,10 +176,10 @@ impl LedgerMetadata {
         end.saturating_sub(fragment.length_before)
     }
 
-    /// Gives new entries another ensemble, beginning with entry `first`. The entries before it have
-    /// `length_before` payload bytes.
+    /// Switches to a new ensemble, starting at entry `first`. `length_before` is the total payload size of all
+    /// earlier entries.
     ///
-    /// If the last fragment also begins at `first`, it has no confirmed entry and is replaced.
+    /// If the last fragment also starts at `first`, it has no confirmed entries and is replaced.
     pub fn change_ensemble(&mut self, first: EntryId, length_before: u64, ensemble: Vec<BookieId>) {
         if self.last_fragment().first == first {
             self.fragments.pop();
@@ -197,8 +194,8 @@ impl LedgerMetadata {
 
     /// Encodes the metadata for the metastore.
     ///
-    /// Returns an error if the metadata exceeds a limit or violates a rule, or if a newer program
-    /// wrote it in a format that this one may read but not change.
+    /// Fails if the metadata is invalid or exceeds a limit, or if it has a newer format that this version can
+    /// read but not modify.
     pub fn encode(&self) -> Result<Bytes, MetadataError> {
         if self.modifiable_from > FORMAT_VERSION {
             return Err(MetadataError::TooNew { found: self.modifiable_from });
@@ -206,14 +203,13 @@ impl LedgerMetadata {
         self.check().map_err(MetadataError::Invalid)?;
         let bytes = stored::encode(self);
         if bytes.len() > METADATA_BYTES_MAX {
-            let why =
-                format!("it has {} bytes, and the limit is {METADATA_BYTES_MAX}", bytes.len());
+            let why = format!("too large: {} bytes, limit {METADATA_BYTES_MAX}", bytes.len());
             return Err(MetadataError::Invalid(why));
         }
         Ok(bytes)
     }
 
-    /// Decodes metadata and checks its rules.
+    /// Decodes and validates metadata.
     pub fn decode(bytes: &[u8]) -> Result<Self, MetadataError> {
         let metadata = stored::decode(bytes)?;
         metadata.check().map_err(MetadataError::Invalid)?;
@@ -225,21 +221,20 @@ impl LedgerMetadata {
         let custom: usize = self.custom.iter().map(|(key, value)| key.len() + value.len()).sum();
         if custom > CUSTOM_METADATA_BYTES_MAX {
             return Err(format!(
-                "its custom metadata has {custom} bytes, and the limit is \
-                 {CUSTOM_METADATA_BYTES_MAX}"
+                "custom metadata is too large: {custom} bytes, limit {CUSTOM_METADATA_BYTES_MAX}"
             ));
         }
         check_name("namespace", &self.namespace)?;
         check_name("owner", &self.owner)?;
         self.log.as_deref().map_or(Ok(()), log_name::check_name)?;
         if self.fragments.len() > FRAGMENTS_MAX {
-            return Err(format!("it has more than {FRAGMENTS_MAX} fragments"));
+            return Err(format!("the ledger has more than {FRAGMENTS_MAX} fragments"));
         }
         if self.fragments.first().is_none_or(|fragment| fragment.first != EntryId::FIRST) {
-            return Err("its first fragment does not begin at entry 0".to_owned());
+            return Err("the first fragment does not start at entry 0".to_owned());
         }
         if !self.fragments.is_sorted_by(|a, b| a.first < b.first) {
-            return Err("its fragments are out of order".to_owned());
+            return Err("the fragments are out of order".to_owned());
         }
         self.fragments.iter().try_for_each(|fragment| self.check_ensemble(fragment))
     }
@@ -250,7 +245,7 @@ impl LedgerMetadata {
             || distinct.len() != fragment.ensemble.len()
         {
             return Err(format!(
-                "the ensemble from entry {} on is not {} different bookies",
+                "the ensemble at entry {} must have exactly {} distinct bookies",
                 fragment.first,
                 self.replication.ensemble()
             ));
@@ -263,7 +258,7 @@ impl LedgerMetadata {
 fn check_name(kind: &str, name: &str) -> Result<(), String> {
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(['/', '\0']) {
         return Err(format!(
-            "the {kind} {name:?} must have 1 to {NAME_BYTES_MAX} bytes and no slash"
+            "the {kind} {name:?} must have 1 to {NAME_BYTES_MAX} bytes and no slash or NUL"
         ));
     }
     Ok(())
@@ -328,10 +323,10 @@ mod tests {
         let cases: [(&str, Damage); 6] = [
             ("out of order", |m| m.fragments[1].first = EntryId::FIRST),
             ("entry 0", |m| drop(m.fragments.remove(0))),
-            ("different bookies", |m| m.fragments[0].ensemble[1] = m.fragments[0].ensemble[0]),
-            ("different bookies", |m| m.replication = Replication::new(2, 2, 2).unwrap()),
+            ("distinct bookies", |m| m.fragments[0].ensemble[1] = m.fragments[0].ensemble[0]),
+            ("distinct bookies", |m| m.replication = Replication::new(2, 2, 2).unwrap()),
             ("no slash", |m| m.namespace = "a/b".to_owned()),
-            ("limit is 65536", |m| {
+            ("limit 65536", |m| {
                 m.custom.insert("big".to_owned(), vec![0; CUSTOM_METADATA_BYTES_MAX].into());
             }),
         ];

@@ -1,9 +1,9 @@
-//! Loads memory into the processor's cache shortly before it is used. For the client and the bookie; no part of the
-//! API.
+//! CPU cache prefetching for the client and the bookie. Not part of the public API.
 //!
-//! Among thousands of ledgers, the state of each has left the cache when its entry reaches the next stage. A miss
-//! takes longer than the stage's work. So a loop over many ledgers prefetches the state of a later one while it works
-//! on the present one. A prefetch has no other effect, whatever is at the address.
+//! With thousands of ledgers, a ledger's state has been evicted from the cache by the time its entry
+//! reaches the next stage, and the miss costs more than the stage's work. A loop over many ledgers
+//! therefore prefetches the state of a later ledger while it processes the current one. Prefetching is
+//! harmless for any address.
 
 use std::ptr;
 use std::sync::{Arc, Weak};
@@ -14,10 +14,10 @@ pub const LOOKAHEAD: usize = 4;
 const CACHE_LINE_BYTES: usize = 64;
 /// The reference counts in front of the value of an `Arc`.
 const COUNTS_BYTES: usize = 2 * size_of::<usize>();
-/// The processor follows a longer range by itself.
+/// The hardware prefetcher handles longer ranges.
 const BYTES_MAX: usize = 2 << 10;
 
-/// The addresses of a value. The default is empty.
+/// The address range of a value. The default is empty.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Footprint {
     start: usize,
@@ -43,7 +43,7 @@ impl Footprint {
         Self { start: value.as_ptr().addr(), bytes: size_of::<T>() }.with_counts()
     }
 
-    /// Begins to load the memory, and does not wait for it.
+    /// Starts loading the memory without waiting for it.
     #[inline]
     pub fn prefetch(self) {
         let end = self.start.wrapping_add(self.bytes);

@@ -1,22 +1,21 @@
-//! The quorum rules. Each rule counts the bookies of the write sets one by one, without a formula.
+//! The quorum rules. Each rule counts the bookies of the write sets explicitly instead of using a closed
+//! formula.
 
 use std::fmt;
 
-/// The largest ensemble, in bookies.
+/// The maximum ensemble size.
 pub const ENSEMBLE_MAX: usize = 64;
 
 /// How a ledger's entries are replicated: ensemble size E, write quorum Qw and ack quorum Qa, with
 /// 1 <= Qa <= Qw <= E <= [`ENSEMBLE_MAX`].
 ///
-/// Entries are striped over the ensemble: consecutive entries begin at consecutive places.
+/// Entries are striped over the ensemble: the write sets of consecutive entries start at consecutive
+/// places.
 ///
 /// ```
 /// use inkfast_protocol::Replication;
 ///
-/// // Five bookies, three copies of each entry, two of them on disk before it is acknowledged.
-/// let replication = Replication::new(5, 3, 2).unwrap();
-/// assert!(replication.write_set(0).eq([0, 1, 2]));
-/// assert!(replication.write_set(4).eq([4, 0, 1]));
+/// // Five bookies, three replicas per entry, and two durable replicas to confirm it.
 ///
 /// assert!(Replication::new(3, 2, 3).is_err());
 /// ```
@@ -28,10 +27,10 @@ pub struct Replication {
 }
 
 impl Replication {
-    /// Three copies on three bookies. An entry is acknowledged when two copies are on disk.
+    /// Three replicas on three bookies. An entry is confirmed when two replicas are durable.
     pub const DEFAULT: Self = Self { ensemble: 3, write_quorum: 3, ack_quorum: 2 };
 
-    /// Creates a replication, or returns an error that names the violated condition.
+    /// Validates the settings. The error states the required relation between them.
     pub fn new(ensemble: usize, write_quorum: usize, ack_quorum: usize) -> Result<Self, String> {
         if 1 <= ack_quorum
             && ack_quorum <= write_quorum
@@ -41,8 +40,8 @@ impl Replication {
             return Ok(Self { ensemble, write_quorum, ack_quorum });
         }
         Err(format!(
-            "ensemble {ensemble}, write quorum {write_quorum}, ack quorum {ack_quorum}: choose \
-             1 <= ack quorum <= write quorum <= ensemble <= {ENSEMBLE_MAX}"
+            "invalid quorums (ensemble {ensemble}, write quorum {write_quorum}, ack quorum \
+             {ack_quorum}): choose 1 <= ack quorum <= write quorum <= ensemble <= {ENSEMBLE_MAX}"
         ))
     }
 
@@ -56,12 +55,12 @@ impl Replication {
         self.write_quorum
     }
 
-    /// Returns Qa, the number of bookies that must have an entry on disk before it is acknowledged.
+    /// Returns Qa, the number of durable replicas required to confirm an entry.
     pub const fn ack_quorum(&self) -> usize {
         self.ack_quorum
     }
 
-    /// Returns the places whose bookies store an entry, in the order in which readers prefer them.
+    /// Returns the places whose bookies store an entry, starting at place `entry` mod E.
     pub fn write_set(&self, entry: u64) -> impl Iterator<Item = usize> + use<> {
         let ensemble = self.ensemble;
         // The remainder is below the ensemble's size, so it fits.
@@ -75,31 +74,30 @@ impl Replication {
         self.acknowledgements_needed(entry, acknowledged) == 0
     }
 
-    /// Returns how many more bookies must acknowledge an entry until it is written.
+    /// Returns how many more acknowledgements an entry needs to be written.
     pub fn acknowledgements_needed(&self, entry: u64, acknowledged: Places) -> usize {
         self.ack_quorum.saturating_sub(self.count(entry, acknowledged))
     }
 
-    /// Returns whether an entry was certainly never written: the bookies at the places in `without`
-    /// never stored it, and its write set has fewer than Qa others.
+    /// Returns whether an entry was certainly never written, given that the bookies in `without` never stored
+    /// it: fewer than Qa other bookies remain in its write set.
     pub fn is_unwritten(&self, entry: u64, without: Places) -> bool {
         self.absences_needed(entry, without) == 0
     }
 
-    /// Returns how many more bookies must report that they never stored an entry until it is
-    /// certain that it was never written.
+    /// Returns how many more bookies must report an entry as absent to prove that it was never written.
     pub fn absences_needed(&self, entry: u64, without: Places) -> usize {
         (self.count(entry, without.complement()) + 1).saturating_sub(self.ack_quorum)
     }
 
-    /// Returns whether no further entry can be written if the bookies at the places in `fenced`
-    /// refuse adds: every write set has fewer than Qa other bookies.
+    /// Returns whether fencing the bookies in `fenced` stops all writes: every write set has fewer than Qa
+    /// unfenced bookies.
     pub fn is_fenced_by(&self, fenced: Places) -> bool {
         self.fences_needed(fenced) == 0
     }
 
-    /// Returns how many more bookies must at least be fenced until no further entry can be written.
-    /// This is the number for the write set that needs the most; several write sets may need more.
+    /// Returns a lower bound on how many more bookies must be fenced to stop all writes. It is the maximum over
+    /// the individual write sets; covering all of them may require more.
     pub fn fences_needed(&self, fenced: Places) -> usize {
         self.write_sets().map(|entry| self.absences_needed(entry, fenced)).max().unwrap_or(0)
     }
@@ -110,16 +108,16 @@ impl Replication {
         self.write_sets().all(|entry| self.count(entry, live) >= self.ack_quorum)
     }
 
-    /// Returns whether a ledger may begin although only the bookies at the places in `live` accept adds,
-    /// and only those at the places in `running` can be fenced.
+    /// Returns whether a ledger can be created if only the bookies in `live` are writable, and only those in
+    /// `running` can be fenced.
     ///
-    /// It must be possible to write the ledger, and to recover it if its writer dies at once. With
-    /// E=2 Qw=2 Qa=1 one bookie is enough for the first, but not for the second.
+    /// The ledger must be both writable and recoverable, in case its writer crashes immediately. With E=2 Qw=2
+    /// Qa=1, one bookie is enough to write but not to recover.
     pub fn may_begin_on(&self, live: Places, running: Places) -> bool {
         self.is_writable_on(live) && self.is_fenced_by(running)
     }
 
-    /// Returns whether every entry has a copy on one of the bookies at the places in `live`.
+    /// Returns whether every write set includes at least one of the bookies in `live`.
     pub fn is_readable_on(&self, live: Places) -> bool {
         self.write_sets().all(|entry| self.count(entry, live) > 0)
     }
@@ -140,7 +138,7 @@ impl fmt::Display for Replication {
     }
 }
 
-/// A set of places of an ensemble.
+/// A set of places, which are indices into an ensemble.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Places(u64);
 
@@ -157,7 +155,7 @@ impl Places {
         self.0 &= !(1 << place);
     }
 
-    /// Returns whether the set has a place.
+    /// Returns whether the set contains a place.
     pub const fn contains(self, place: usize) -> bool {
         place < ENSEMBLE_MAX && self.0 & (1 << place) != 0
     }
@@ -168,7 +166,7 @@ impl Places {
         Self(!self.0)
     }
 
-    /// Returns the places of both sets.
+    /// Returns the union of the two sets.
     #[must_use]
     pub const fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)

@@ -27,10 +27,9 @@ const BOOKIE_RUN_ENTRIES_MAX: usize = 512;
 
 /// Reads a range of confirmed entries.
 ///
-/// Pass events to the `on_*` methods. After each call, take actions from
-/// [`next_action`](Self::next_action) until there are none left.
+/// Pass events to the `on_*` methods, and drain [`next_action`](Self::next_action) after each call.
 ///
-/// Each entry is requested from one bookie of its write set, and from the next one if that refuses.
+/// Each entry is requested from one bookie of its write set. If that bookie refuses, the next one is tried.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Reader {
     metadata: LedgerMetadata,
@@ -40,8 +39,8 @@ pub struct Reader {
     lowest: EntryId,
     /// The requested entries, beginning with the lowest.
     window: VecDeque<Slot>,
-    /// The bookies that have failed to answer, the latest last. They are asked in this order, and only
-    /// if all others have refused.
+    /// The unresponsive bookies, ordered by their latest failure. They are tried in this order, and only after
+    /// all others have refused.
     unresponsive: Vec<BookieId>,
     /// The size of the largest entry so far.
     largest_bytes: Option<usize>,
@@ -73,7 +72,7 @@ impl Slot {
     }
 }
 
-/// An action that the reader requests from its owner.
+/// An action that the reader's caller must execute.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ReaderAction {
     /// Read an entry from a bookie, and call [`Reader::on_copy`], [`Reader::on_refused`] or
@@ -103,8 +102,8 @@ pub struct UnreadableEntry {
 }
 
 impl Reader {
-    /// Starts to read a range of entries. All of them must be confirmed. Bookies that are known to be
-    /// `unresponsive` are asked last.
+    /// Starts reading a range of entries, all of which must be confirmed. Bookies in `unresponsive` are tried
+    /// last.
     pub fn new(
         metadata: LedgerMetadata,
         entries: RangeInclusive<EntryId>,
@@ -125,7 +124,7 @@ impl Reader {
         reader
     }
 
-    /// Handles a verified copy of an entry, from any bookie.
+    /// Handles an entry that was read from any bookie and verified.
     pub fn on_copy(&mut self, entry: Entry) {
         let Some(index) = self.index_of(entry.id()) else { return };
         if !matches!(self.window[index], Slot::Requested { .. }) {
@@ -157,16 +156,16 @@ impl Reader {
         }
     }
 
-    /// Notes that a bookie could not be reached, or has not answered in time. From now on it is
-    /// asked last, also after those that were noted before: they may answer again.
+    /// Handles a connection failure or timeout. From now on the bookie is tried last, even after bookies that
+    /// failed earlier and may be back.
     pub fn on_unresponsive(&mut self, bookie: BookieId, entry: EntryId, why: &str) {
         self.unresponsive.retain(|other| *other != bookie);
         self.unresponsive.push(bookie);
         self.on_refused(bookie, entry, Refusal::Unknown(why.to_owned()));
     }
 
-    /// Notes that all open requests were cancelled. Missing entries are requested again, now that
-    /// their size is known.
+    /// Signals that all outstanding requests were cancelled. The missing entries are requested again, with a
+    /// window based on the entry sizes seen so far.
     pub fn on_requests_cancelled(&mut self) {
         let is_requested = |slot: &Slot| matches!(slot, Slot::Requested { .. });
         if let Some(first) = self.window.iter().position(is_requested) {

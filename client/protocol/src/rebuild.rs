@@ -1,7 +1,7 @@
-//! The metadata of a ledger whose metastore was lost, reconstructed from what its bookies have.
+//! Reconstructs ledger metadata from the bookies after the loss of the metastore.
 //!
-//! Bookies remember the first fragment that a writer has sent to them. A bookie that got its copies from a
-//! repair knows none, and is found by its entries.
+//! Each bookie stores the first fragment that the writer sent to it. A bookie that received its replica
+//! from a repair has no fragment, and is matched by the entries that it stores.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -13,13 +13,13 @@ use crate::{
     BookieId, EntryId, Fragment, LedgerId, LedgerMetadata, LedgerState, Replication, WriterId,
 };
 
-/// Stands in the place of the owner, which is lost.
+/// A placeholder for the ledger's owner, which cannot be reconstructed.
 const OWNER: &str = "rebuilt";
 
-/// Reconstructs the metadata of a ledger from what each bookie has of it. The ledger is in recovery then,
-/// because its end is not known.
+/// Reconstructs a ledger's metadata from what each bookie stores. The ledger is marked as in recovery,
+/// because its last entry is unknown.
 ///
-/// Returns none if no bookie that is left got the ledger from its writer.
+/// Returns `None` if no surviving bookie received the ledger directly from its writer.
 pub fn rebuild(ledger: LedgerId, holdings: &BTreeMap<BookieId, Holding>) -> Option<LedgerMetadata> {
     let mut known = None;
     let mut fragments = BTreeMap::<EntryId, Fragment>::new();

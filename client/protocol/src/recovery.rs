@@ -1,4 +1,4 @@
-//! The recovery: closes a ledger whose writer has failed.
+//! Ledger recovery: closes a ledger on behalf of its writer.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -18,19 +18,18 @@ mod fencing;
 mod forward_read;
 mod write_back;
 
-/// Closes one ledger.
+/// Recovers one ledger.
 ///
-/// It takes the ledger over from its writer, fences it, finds its last entry, writes all entries up
-/// to there back to an ack quorum, and closes the ledger in the metastore.
+/// A recovery marks the ledger as in recovery, fences it, finds its last entry, writes the entries after
+/// the last add confirmed back to an ack quorum, and closes the ledger in the metastore.
 ///
-/// Pass events to the `on_*` methods. After each call, take actions from
-/// [`next_action`](Self::next_action) until there are none left.
+/// Pass events to the `on_*` methods, and drain [`next_action`](Self::next_action) after each call.
 ///
-/// Several clients may recover a ledger at the same time, also while its writer is still active.
-/// All of them end with the same result.
+/// Several clients may recover a ledger concurrently, even while its writer is still active. All that
+/// succeed report the same result.
 ///
-/// Only definite answers count. A bookie that does not answer, or does not know, is asked again
-/// until the [deadline](Self::on_deadline), unless the answers of the others are enough.
+/// Only conclusive responses count. A bookie that does not respond, or cannot tell, is retried until the
+/// [deadline](Self::on_deadline), unless the other bookies' responses are sufficient.
 ///
 /// If a bookie does not accept write-backs, it is replaced. Only the final compare-and-set
 /// publishes the replacement, so that every recovery reads from the ensemble that the writer used.
@@ -40,13 +39,13 @@ pub struct Recovery {
     metadata: LedgerMetadata,
     round: Round,
     phase: Phase,
-    /// [`RecoveryAction::Backoff`] is not answered by [`Self::on_retry`] yet.
+    /// [`RecoveryAction::Backoff`] was issued, and [`Self::on_retry`] has not been called yet.
     backing_off: bool,
     actions: VecDeque<RecoveryAction>,
 }
 
-/// Counts the attempts of a recovery. It starts a new round when the metadata has changed, and
-/// ignores answers for earlier rounds.
+/// Numbers the attempts of a recovery. A recovery starts a new round when the metadata changes, and ignores
+/// responses from earlier rounds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Round(pub u32);
 
@@ -76,7 +75,7 @@ struct LedgerEnd {
 }
 
 impl Recovery {
-    /// Starts to recover a ledger with this metadata.
+    /// Starts recovering the ledger with this metadata.
     pub fn new(version: MetadataVersion, metadata: LedgerMetadata) -> Self {
         let mut recovery = Self {
             version,
@@ -130,8 +129,7 @@ impl Recovery {
         }
     }
 
-    /// Notes that the ledger is fenced at a place, and the highest last add confirmed that the
-    /// bookie there knows.
+    /// Handles a successful fence at a place. `confirmed` is that bookie's last add confirmed.
     pub fn on_fenced(&mut self, round: Round, place: usize, confirmed: Option<EntryId>) {
         if let Phase::Fencing(fencing) = &mut self.phase
             && round == self.round
@@ -146,7 +144,7 @@ impl Recovery {
         }
     }
 
-    /// Notes that the bookie at a place has not fenced the ledger.
+    /// Handles a failed fence at a place.
     pub fn on_fence_refused(&mut self, round: Round, place: usize, refusal: Refusal) {
         if let Phase::Fencing(fencing) = &mut self.phase
             && round == self.round
@@ -156,7 +154,7 @@ impl Recovery {
         }
     }
 
-    /// Handles a verified copy of an entry.
+    /// Handles an entry that was read from a bookie and verified.
     pub fn on_copy(&mut self, round: Round, entry: Entry) {
         if let Phase::ForwardRead(forward_read) = &mut self.phase
             && round == self.round
@@ -166,8 +164,8 @@ impl Recovery {
         }
     }
 
-    /// Notes that the bookie at a place has not returned an entry. Only [`Absent`](Refusal::Absent)
-    /// means that it has no copy.
+    /// Handles a failed read at a place. Only [`Absent`](Refusal::Absent) proves that the bookie never stored
+    /// the entry.
     pub fn on_read_refused(
         &mut self,
         round: Round,
@@ -183,8 +181,7 @@ impl Recovery {
         }
     }
 
-    /// Notes that the bookie at a place has written the entries in this range to disk, as far as
-    /// they were sent to it.
+    /// Handles a bookie's acknowledgement of all write-backs in this range that were sent to it.
     pub fn on_written(
         &mut self,
         round: Round,
@@ -200,7 +197,7 @@ impl Recovery {
         }
     }
 
-    /// Notes that the bookie at a place accepts no write-backs in this tenure.
+    /// Handles a bookie's refusal of write-backs in this tenure.
     pub fn on_write_refused(
         &mut self,
         round: Round,
@@ -216,13 +213,13 @@ impl Recovery {
         }
     }
 
-    /// Handles the choice of bookies for some of the vacant places, or for none.
+    /// Handles the bookies chosen for the vacant places. `chosen` may be incomplete or empty.
     ///
-    /// Choosing the bookie that already has the place means that it accepts write-backs again.
-    /// Bookies that have another place of the ensemble, or have refused permanently, are ignored.
+    /// Choosing a place's current bookie means that it is writable again. Bookies that already occupy another
+    /// place, or have refused permanently, are ignored.
     ///
-    /// If a place gets no bookie, the next choice is requested when another place becomes vacant,
-    /// or when too few bookies are left.
+    /// If a place remains vacant, another choice is requested when a further place becomes vacant, or when too
+    /// few bookies remain.
     pub fn on_chosen(&mut self, round: Round, chosen: &BTreeMap<usize, BookieId>) {
         if let Phase::ForwardRead(forward_read) = &mut self.phase
             && round == self.round
@@ -232,8 +229,8 @@ impl Recovery {
         }
     }
 
-    /// Asks the bookies again that have not given a definite answer. Call it some time after
-    /// [`RecoveryAction::Backoff`].
+    /// Retries the bookies that have not responded conclusively. Call this when the delay for
+    /// [`RecoveryAction::Backoff`] has elapsed.
     pub fn on_retry(&mut self) {
         self.backing_off = false;
         match &mut self.phase {
@@ -278,7 +275,7 @@ impl Recovery {
         }
     }
 
-    /// Returns the ledger's replication.
+    /// Returns the ledger's replication settings.
     pub const fn replication(&self) -> Replication {
         self.metadata.replication
     }
@@ -300,8 +297,9 @@ impl Recovery {
         }
     }
 
-    /// Returns the bookies that lack entries of the ledger when it is closed, because they have not
-    /// confirmed all write-backs. Others may lack entries that were written before.
+    /// Returns the bookies that have not acknowledged all their write-backs, and so may be missing entries. The
+    /// set is empty except while the closing compare-and-set is in flight. Other bookies may be missing earlier
+    /// entries.
     pub fn incomplete_bookies(&self) -> BTreeSet<BookieId> {
         match &self.phase {
             Phase::Closing(end) => end.incomplete.clone(),
@@ -330,7 +328,7 @@ impl Recovery {
         self.phase = Phase::Fencing(fencing);
     }
 
-    /// Continues as far as the answers allow.
+    /// Makes as much progress as the responses allow.
     fn advance(&mut self) {
         let unanswered = match &mut self.phase {
             Phase::Fencing(fencing) => fencing.advance(),
@@ -392,5 +390,5 @@ fn refusals_of(
 }
 
 fn no_answer() -> Refusal {
-    Refusal::Unknown("no answer yet".to_owned())
+    Refusal::Unknown("no response yet".to_owned())
 }

@@ -1,20 +1,20 @@
-//! The reasons for which a bookie refuses a request.
+//! The errors that a bookie can return.
 
 use crate::messages::Refused;
 
-/// The reason for which a bookie refused a request.
+/// The reason why a request to a bookie failed.
 ///
-/// Only [`Absent`](Self::Absent) means that an entry does not exist on the bookie. All other
-/// refusals leave that open.
+/// Only [`Absent`](Self::Absent) proves that the bookie never stored an entry. All other refusals are
+/// inconclusive.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, thiserror::Error)]
 pub enum Refusal {
     /// The bookie is certain that it never stored the entry.
     #[error("never stored the entry")]
     Absent,
-    /// There is no definite answer: the bookie does not know, or could not be reached.
+    /// The outcome is unknown: the bookie cannot tell, or is unreachable.
     #[error("{0}")]
     Unknown(String),
-    /// The bookie's copy is damaged, or the request was damaged on its way.
+    /// The bookie's replica is corrupt, or the request was corrupted in transit.
     #[error("corrupt: {0}")]
     Corrupt(String),
     /// The ledger is fenced on the bookie: its writer must stop.
@@ -23,13 +23,13 @@ pub enum Refusal {
     /// The bookie has already accepted adds from another writer of the ledger.
     #[error("the ledger belongs to another writer")]
     OtherWriter,
-    /// The bookie has an entry with this id whose bytes differ. It keeps the stored entry.
+    /// The bookie already has a different entry with this id, and keeps it.
     #[error("a different entry is stored under this id")]
     Conflict,
-    /// The bookie accepts no adds at present, for instance because its disk is full.
+    /// The bookie is currently not writable, for example because its disk is full.
     #[error("read-only: {0}")]
     ReadOnly(String),
-    /// The request is not valid.
+    /// The request is invalid.
     #[error("bad request: {0}")]
     BadRequest(String),
     /// The ledger was deleted.
@@ -38,8 +38,7 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Returns whether the same request may succeed later: the bookie could not be reached, had no
-    /// definite answer, or was read-only.
+    /// Returns whether a retry may succeed: the bookie was unreachable, could not tell, or was read-only.
     ///
     /// ```
     /// use inkfast_protocol::Refusal;
@@ -67,8 +66,8 @@ impl Refusal {
         Refused { code, why: why.to_owned() }
     }
 
-    /// Converts a refusal from its wire format. Codes of later versions become
-    /// [`Unknown`](Self::Unknown), which decides nothing.
+    /// Converts a refusal from its wire format. Unrecognized codes map to [`Unknown`](Self::Unknown), which is
+    /// inconclusive.
     pub fn from_message(message: Refused) -> Self {
         match message.code {
             1 => Self::Absent,

@@ -1,5 +1,5 @@
-//! The repair of a ledger whose bookies were lost for good: which copies are missing, and the metadata
-//! that names the bookies with the new ones.
+//! Re-replication after the permanent loss of bookies: determines which replicas are missing, and updates
+//! the metadata with their new bookies.
 //!
 //! Only fragments with a fixed end can be repaired: the writer, or a recovery, may still change the last
 //! fragment of a ledger that is not closed.
@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{BookieId, EntryId, Fragment, LedgerMetadata, LedgerState, Places};
 
-/// The copies of a fragment that were lost.
+/// The lost replicas of a fragment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LostCopies {
     /// The fragment.
@@ -19,19 +19,19 @@ pub struct LostCopies {
     pub places: Places,
 }
 
-/// What a ledger suffers while some bookies are away. The worst is the highest.
+/// The impact of unavailable bookies on a ledger, ordered by increasing severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Impact {
-    /// Entries have fewer copies.
+    /// Some entries are under-replicated.
     FewerCopies,
     /// The ledger is not closed, and cannot be recovered.
     Unrecoverable,
-    /// Some entries have no copy at all.
+    /// Some entries have no available replica.
     Unreadable,
 }
 
 impl LedgerMetadata {
-    /// Returns what the ledger suffers while these bookies are away; none if it names none of them.
+    /// Returns the impact on the ledger if these bookies are down, or `None` if it uses none of them.
     pub fn impact_without(&self, away: &BTreeSet<BookieId>) -> Option<Impact> {
         let is_closed = matches!(self.state, LedgerState::Closed { .. });
         let impact = |fragment: &Fragment| {
@@ -52,7 +52,7 @@ impl LedgerMetadata {
         self.fragments.iter().filter_map(impact).max()
     }
 
-    /// Returns the lost copies of all fragments that can be repaired.
+    /// Returns the lost replicas of all fragments that can be repaired.
     pub fn lost_copies(&self, lost: &BTreeSet<BookieId>) -> Vec<LostCopies> {
         let mut copies = Vec::new();
         for (index, fragment) in self.fragments.iter().enumerate() {
@@ -71,15 +71,14 @@ impl LedgerMetadata {
         copies
     }
 
-    /// Returns whether the ledger has to be recovered before the copies of its last fragment can be
-    /// repaired.
+    /// Returns whether the ledger must be recovered before its last fragment can be repaired.
     pub fn must_be_recovered(&self, lost: &BTreeSet<BookieId>) -> bool {
         let is_closed = matches!(self.state, LedgerState::Closed { .. });
         !is_closed && places_of(self.last_fragment(), lost) != Places::default()
     }
 
-    /// Gives places of a fragment to other bookies, which have copies of all entries that are due
-    /// there. Returns false, and changes nothing, if the fragment has changed meanwhile.
+    /// Assigns places of a fragment to new bookies, which must already store all entries for those places.
+    /// Returns false and changes nothing if the fragment has changed in the meantime.
     pub fn replace_bookies(
         &mut self,
         fragment: &Fragment,

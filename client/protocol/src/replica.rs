@@ -1,10 +1,10 @@
-//! The replica of a ledger on one bookie, and the evidence that it is complete.
+//! The replica of a ledger on one bookie, and how to verify that it is complete.
 //!
-//! An entry is confirmed by an ack quorum, so the other bookies of its write set may never get it. A replica
-//! therefore counts as complete only on evidence:
-//! * The bookie has compared a closed ledger with its index, and has recorded that in the metastore after the
-//!   last change of the ledger's metadata: see [`is_verified`].
-//! * Otherwise the bookies are asked for their [`Progress`], and it reaches [`LedgerMetadata::confirmed_end_max`].
+//! An entry is confirmed by an ack quorum, so the other bookies of its write set may never receive it. A
+//! replica therefore counts as complete only if one of the following holds:
+//! * The bookie has checked a closed ledger against its index, and recorded the result in the metastore
+//!   after the last change to the ledger's metadata. See [`is_verified`].
+//! * The [`Progress`] that the bookie reports reaches [`LedgerMetadata::confirmed_end_max`].
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub struct Replica {
     pub ledger: LedgerId,
     /// The ledger's quorums.
     pub replication: Replication,
-    /// The fragments that name the bookie, in ascending order.
+    /// The fragments whose ensemble includes the bookie, in ascending order.
     pub spans: Vec<Span>,
 }
 
@@ -29,33 +29,33 @@ pub struct Replica {
 pub struct Span {
     /// The fragment's first entry.
     pub first: EntryId,
-    /// The entry after the fragment's last one; [`EntryId::MAX`] while the fragment may grow.
+    /// The exclusive end of the fragment, or [`EntryId::MAX`] while the fragment can still grow.
     pub end: EntryId,
     /// The bookie's place in the ensemble.
     pub place: usize,
 }
 
-/// How much of its replica a bookie has.
+/// The completeness of a bookie's replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// The bookie has every entry of its replica below this one.
     pub complete_below: EntryId,
-    /// Whether the entry `complete_below` is missing. If not, the bookie has not looked further.
+    /// Whether the entry `complete_below` is missing. If false, the bookie has not checked further.
     pub is_missing: bool,
     /// The highest entry on the bookie's disk.
     pub last: Option<EntryId>,
 }
 
-/// Returns whether a bookie's record of a complete replica, which has this version, still holds.
+/// Returns whether a bookie's record of a complete replica, stored at version `recorded`, is still valid.
 ///
-/// A close, a forced end, a repair and a restore of the metastore all change the ledger's version, also if an
-/// earlier release makes them. So none of them has to invalidate the record.
+/// A close, a forced end, a repair and a metastore restore all change the ledger's version, even when an
+/// earlier release performs them. None of them therefore has to invalidate the record explicitly.
 pub fn is_verified(ledger: &VersionedLedger, recorded: MetadataVersion) -> bool {
     matches!(ledger.value.state, LedgerState::Closed { .. }) && recorded > ledger.version
 }
 
 impl Span {
-    /// Returns the entries of the span from `from` on whose write set has the bookie.
+    /// Returns the span's entries, starting at `from`, whose write set includes the bookie.
     pub fn entries(self, replication: Replication, from: EntryId) -> impl Iterator<Item = EntryId> {
         let is_due = move |entry: &u64| replication.write_set(*entry).any(|it| it == self.place);
         (from.max(self.first).get()..self.end.get()).filter(is_due).map(EntryId::new)
@@ -74,11 +74,12 @@ impl LedgerMetadata {
         Replica { ledger: self.ledger, replication: self.replication, spans: spans.collect() }
     }
 
-    /// Returns an entry above all that were confirmed before the bookies were asked for this progress. A
-    /// replica is complete if it has its entries below that one.
+    /// Returns an exclusive upper bound on the entries that were confirmed before the bookies reported this
+    /// progress. A replica is complete if it has all its entries below the bound.
     ///
-    /// A writer that has died may have left unconfirmed entries on single bookies. Nobody can tell these from
-    /// confirmed ones, so they count too, up to the first entry that no bookie reports and no ack quorum can have.
+    /// A crashed writer may have left unconfirmed entries on individual bookies. These are indistinguishable
+    /// from confirmed entries, so they count too, up to the first entry that no bookie reports and no ack
+    /// quorum can have.
     pub fn confirmed_end_max(&self, progress: &BTreeMap<BookieId, Progress>) -> EntryId {
         if let Some(count) = self.entry_count() {
             return EntryId::new(count);
@@ -99,12 +100,13 @@ impl LedgerMetadata {
         stored_end.min(unwritten.unwrap_or(EntryId::MAX)).max(fragment.first)
     }
 
-    /// Returns the entry below which a bookie that has lost data must have its replica before it may call
-    /// entries of the ledger absent again; none if it has to wait for the ledger's close.
+    /// Returns the entry below which a bookie that lost data must refill its replica before it may report
+    /// entries of the ledger as absent again. Returns `None` if the bookie must wait until the ledger is
+    /// closed.
     ///
-    /// `resumes_at` is from an add session that the writer has with the bookie's present process: see
-    /// [`Applicant`](crate::admission::Applicant). Without one, the writer or a recovery may still count an
-    /// acknowledgement of the lost disk for any entry of the last fragment.
+    /// `resumes_at` comes from an add session between the writer and the bookie's current process; see
+    /// [`Applicant`](crate::admission::Applicant). Without it, the writer or a recovery may still count an
+    /// acknowledgement from the lost disk for any entry of the last fragment.
     pub fn refill_end(&self, bookie: BookieId, resumes_at: Option<EntryId>) -> Option<EntryId> {
         let fragment = self.last_fragment();
         match self.state {

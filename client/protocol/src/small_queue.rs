@@ -4,10 +4,10 @@ use std::collections::{VecDeque, vec_deque};
 use std::iter::Chain;
 use std::option;
 
-/// A first-in, first-out queue that holds its first element in itself.
+/// A FIFO queue that stores its first element inline.
 ///
-/// Among thousands of ledgers, each mostly has one entry in flight. A `VecDeque` would put that entry into memory
-/// of its own, each time at another address, and so miss the processor's cache at each stage of an append.
+/// With thousands of ledgers, each typically has one entry in flight. A `VecDeque` would store that entry
+/// on the heap, at a different address each time, causing a cache miss at every stage of an append.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SmallQueue<T> {
     /// None only if the queue is empty.
@@ -21,7 +21,7 @@ impl<T> SmallQueue<T> {
         Self { first: None, rest: VecDeque::new() }
     }
 
-    /// Adds an element behind all others.
+    /// Appends an element to the back of the queue.
     #[inline]
     pub fn push_back(&mut self, element: T) {
         match &mut self.first {
@@ -46,22 +46,22 @@ impl<T> SmallQueue<T> {
         self.first = first.or_else(|| self.rest.pop_front());
     }
 
-    /// Returns the element that has `index` older ones, to be changed.
+    /// Returns a mutable reference to the element at `index`, counted from the front.
     pub fn get_mut(&mut self, index: usize) -> Option<&mut T> {
         self.iter_mut().nth(index)
     }
 
-    /// Returns the elements to be changed, the oldest first.
+    /// Iterates mutably over the elements, oldest first.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
         self.first.iter_mut().chain(&mut self.rest)
     }
 
-    /// Returns the elements, the oldest first.
+    /// Iterates over the elements, oldest first.
     pub fn iter(&self) -> impl Iterator<Item = &T> {
         self.first.iter().chain(&self.rest)
     }
 
-    /// Returns the element that has `index` older ones.
+    /// Returns the element at `index`, counted from the front.
     pub fn get(&self, index: usize) -> Option<&T> {
         self.iter().nth(index)
     }
@@ -81,7 +81,7 @@ impl<T> SmallQueue<T> {
         usize::from(self.first.is_some()) + self.rest.len()
     }
 
-    /// Returns whether there is no element.
+    /// Returns whether the queue is empty.
     pub const fn is_empty(&self) -> bool {
         self.first.is_none()
     }

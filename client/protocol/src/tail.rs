@@ -1,13 +1,11 @@
-//! The tail: follows a ledger while it is written, and delivers its entries in order until the
-//! ledger is closed.
+//! The tail: follows a ledger as it is written, and delivers its entries in order until the ledger is
+//! closed.
 //!
-//! The ledger is divided into E *stripes*. Stripe r consists of the entries whose write set begins
-//! at place r. Each stripe is pushed by one bookie of its write set, preferably not by the first
-//! one: the second bookie also stores the next entry, which tells it sooner that this one is
-//! confirmed.
+//! The ledger is divided into E *stripes*. Stripe r consists of the entries whose write set starts at place
+//! r. One bookie of that write set pushes the stripe, preferably not the first: the others also store the
+//! next entry, and so learn sooner that this one is confirmed.
 //!
-//! Every bookie reports how far it knows the ledger to be confirmed. The highest report counts for
-//! all stripes.
+//! Every bookie reports its last add confirmed. The highest value applies to all stripes.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem;
@@ -24,12 +22,11 @@ pub type StreamId = u64;
 
 /// Follows one ledger.
 ///
-/// Pass events to the `on_*` methods. After each call, take actions from
-/// [`next_action`](Self::next_action) until there are none left. Events of replaced streams are
-/// ignored.
+/// Pass events to the `on_*` methods, and drain [`next_action`](Self::next_action) after each call. Events
+/// from replaced streams are ignored.
 ///
-/// The tail holds all pushed entries until they can be delivered. Its owner bounds their size by
-/// the credit that it grants to the streams.
+/// The tail buffers pushed entries until they can be delivered. The caller bounds this buffer through the
+/// credit that it grants to the streams.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Tail {
     metadata: LedgerMetadata,
@@ -42,9 +39,9 @@ pub struct Tail {
     /// The bookies that could not be reached or were too slow. They are asked last, until they push
     /// an entry.
     unresponsive: BTreeSet<BookieId>,
-    /// [`TailAction::ReadMetadata`] is not answered yet.
+    /// [`TailAction::ReadMetadata`] is outstanding.
     reading_metadata: bool,
-    /// [`TailAction::Retry`] is not answered yet.
+    /// [`TailAction::Retry`] is outstanding.
     pausing: bool,
     ended: bool,
     actions: VecDeque<TailAction>,
@@ -57,7 +54,7 @@ struct Stripe {
     /// The received entries that are not delivered yet.
     held: VecDeque<Entry>,
     source: StripeSource,
-    /// The bookies that have failed to push the next entry since the last pause.
+    /// The bookies that have failed to push the next entry since the last backoff.
     tried: BTreeSet<BookieId>,
     /// The latest refusal of each bookie for the next entry, in the order of arrival.
     refusals: Vec<(BookieId, Refusal)>,
@@ -76,15 +73,15 @@ enum StripeSource {
         /// Whether the metadata was requested after the last failure.
         metadata_requested: bool,
     },
-    /// All bookies are tried again after a pause.
+    /// All bookies are retried after a backoff.
     Pausing,
     /// The ledger ends before the next entry.
     Ended,
 }
 
 impl Tail {
-    /// Starts to follow a ledger from an entry on, which need not exist yet. If the ledger is
-    /// closed and ends before that entry, the tail ends at once.
+    /// Starts following a ledger at entry `from`, which need not exist yet. If the ledger is closed and ends
+    /// before that entry, the tail finishes immediately.
     pub fn new(metadata: LedgerMetadata, from: EntryId) -> Self {
         let stripes = metadata.replication.ensemble() as u64;
         let new_stripe = |stripe: u64| Stripe {
@@ -134,13 +131,13 @@ impl Tail {
         self.check_stream(stripe);
     }
 
-    /// Handles the report of a bookie that an entry and all lower ones are confirmed.
+    /// Handles a bookie's report that all entries up to `confirmed` are confirmed.
     pub fn on_confirmed(&mut self, confirmed: EntryId) {
         self.note_confirmed(Some(confirmed));
         self.deliver();
     }
 
-    /// Handles the report of a bookie that it cannot push an entry.
+    /// Handles a bookie's report that it cannot push an entry.
     pub fn on_missing(&mut self, stream: StreamId, entry: EntryId, refusal: Refusal) {
         match self.source_of(stream) {
             Some((stripe, bookie)) if self.stripes[stripe].next == entry => {
@@ -150,24 +147,24 @@ impl Tail {
         }
     }
 
-    /// Notes that a stream could not be opened, has ended, or has violated the protocol.
+    /// Signals that a stream failed to open, was closed, or violated the protocol.
     pub fn on_failed(&mut self, stream: StreamId, why: &str) {
         let Some((stripe, bookie)) = self.source_of(stream) else { return };
         self.unresponsive.insert(bookie);
         self.try_next_bookie(stripe, bookie, Refusal::Unknown(why.to_owned()));
     }
 
-    /// Notes that the [awaited entry](Self::awaited_entry) is late. Another bookie is tried.
+    /// Signals that the [awaited entry](Self::awaited_entry) is late. The tail tries another bookie.
     pub fn on_late(&mut self) {
         if let Some(entry) = self.awaited_entry()
             && let StripeSource::Stream { stream, .. } = self.stripes[self.stripe_of(entry)].source
         {
-            self.on_failed(stream, "did not push the entry in time");
+            self.on_failed(stream, "timed out waiting for the entry");
         }
     }
 
-    /// Handles metadata of the ledger, requested or not. It must not be older than the metadata
-    /// before.
+    /// Handles the ledger's metadata, whether requested or not. It must not be older than any metadata passed
+    /// earlier.
     pub fn on_metadata(&mut self, metadata: LedgerMetadata) {
         if self.ended {
             return;
@@ -196,7 +193,7 @@ impl Tail {
         self.read_metadata();
     }
 
-    /// Notes that the requested metadata could not be read.
+    /// Signals that the requested metadata could not be read.
     pub fn on_metadata_unavailable(&mut self) {
         self.reading_metadata = false;
         for stripe in 0..self.stripes.len() {
@@ -208,12 +205,12 @@ impl Tail {
         self.read_metadata();
     }
 
-    /// Notes that the ledger was deleted.
+    /// Signals that the ledger was deleted.
     pub fn on_deleted(&mut self) {
         self.end(TailAction::Fail(TailError::Deleted));
     }
 
-    /// Notes that the pause after [`TailAction::Retry`] is over.
+    /// Signals that the backoff for [`TailAction::Retry`] has elapsed.
     pub fn on_retry(&mut self) {
         self.pausing = false;
         for stripe in 0..self.stripes.len() {
@@ -224,11 +221,10 @@ impl Tail {
         }
     }
 
-    /// Notes that the [awaited entry](Self::awaited_entry) should have been pushed long ago.
+    /// Signals that the deadline for the [awaited entry](Self::awaited_entry) has passed.
     ///
-    /// All bookies of its write set are tried once more, and then the metadata is read. Earlier
-    /// timeouts may have been the client's own fault. If that does not help, the entry is
-    /// unreadable.
+    /// The tail retries every bookie of the write set once, because earlier timeouts may have been caused by
+    /// the client, and then rereads the metadata. If that does not help, the entry is reported as unreadable.
     pub fn on_overdue(&mut self) {
         if let Some(entry) = self.awaited_entry() {
             let stripe = self.stripe_of(entry);

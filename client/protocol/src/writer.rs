@@ -26,14 +26,14 @@ mod next_ledger;
 /// The most bytes of a buffer that small entries share.
 const BUFFER_BYTES: usize = 32 << 10;
 
-/// One value for each place of an ensemble. The usual three need no memory of their own.
+/// One value per place of an ensemble. Up to three are stored without a heap allocation.
 pub type ByPlace<T> = SmallVec<[T; 3]>;
 
 /// Appends to one open ledger.
 ///
-/// Call [`append`](Self::append) and [`close`](Self::close), and pass events to the `on_*` methods.
-/// After each call, take actions from [`next_action`](Self::next_action) until there are none left.
-/// There is at most one request to the metastore at a time.
+/// Call [`append`](Self::append) and [`close`](Self::close), and pass events to the `on_*` methods. After
+/// each call, drain [`next_action`](Self::next_action). At most one metastore request is in flight at a
+/// time.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Writer {
     /// The newest known version of the metadata in which this writer still owned the ledger.
@@ -61,14 +61,13 @@ pub struct Writer {
     metadata_error: Option<String>,
     /// The bookies that have refused this ledger permanently.
     excluded: BTreeSet<BookieId>,
-    /// The bookies that have returned after entries of theirs were confirmed without them.
+    /// The bookies that came back after missing confirmed entries.
     incomplete: BTreeSet<BookieId>,
-    /// The request to the metastore that is not answered yet.
+    /// The metastore request in flight.
     in_flight: Option<MetastoreRequest>,
     /// Another client may have taken the ledger over, so the metadata must be read.
     maybe_fenced: bool,
-    /// The last compare-and-set was lost or not answered, so the metadata must be read before the
-    /// next one.
+    /// The last compare-and-set failed or got no response, so the metadata must be reread before the next one.
     must_reread: bool,
     /// The pending appends have timed out once. The next timeout fails them.
     overdue: bool,
@@ -119,16 +118,16 @@ impl PlaceState {
 }
 
 impl Writer {
-    /// Starts to write a ledger that was just created with this metadata.
+    /// Creates the writer of a newly created ledger.
     pub fn new(version: MetadataVersion, metadata: LedgerMetadata) -> Self {
         Self::new_without(&BTreeMap::new(), version, metadata)
     }
 
-    /// Starts to write a ledger that was just created with this metadata, without the bookies at the
-    /// places in `failed`, which take no entries at present. Each has its reason.
+    /// Creates the writer of a newly created ledger, some of whose bookies are not writable. `failed` maps
+    /// their places to the reasons.
     ///
-    /// Bookies for these places are requested at once. Until some are chosen, the places count as if
-    /// their bookies had failed after the first entry.
+    /// Replacements are requested immediately. Until they are chosen, these bookies are treated like any that
+    /// fail later.
     pub fn new_without(
         failed: &BTreeMap<usize, Refusal>,
         version: MetadataVersion,
@@ -171,9 +170,9 @@ impl Writer {
 
     /// Appends an entry, and sends it to its write set. Returns the entry's id.
     ///
-    /// The entry is acknowledged when [`WriterAction::Confirm`] reports this id or a higher one.
-    /// `now_ms` is the wall clock in milliseconds since 1970. It is stored with the entry, unless the
-    /// ledger or the entry before has a later time: a search by time needs times that never decrease.
+    /// The entry is confirmed when [`WriterAction::Confirm`] reports this id or a higher one. `now_ms` is Unix
+    /// time in milliseconds. It becomes the entry's timestamp, unless the ledger or the previous entry has a
+    /// later one: searching by time requires timestamps that never decrease.
     pub fn append(&mut self, payload: &[u8], now_ms: u64) -> Result<EntryId, WriteError> {
         match &self.phase {
             Phase::Writing | Phase::Detached => {}
@@ -199,8 +198,8 @@ impl Writer {
         Ok(header.entry)
     }
 
-    /// Handles a bookie's acknowledgement of all entries from the first to the last that were sent
-    /// to its place in this tenure.
+    /// Handles a bookie's acknowledgement of all entries from `first` to `last`, inclusive, that were sent to
+    /// its place in this tenure.
     pub fn on_added(&mut self, place: usize, tenure: Tenure, first: EntryId, last: EntryId) {
         let counts = self.places[place].tenure == tenure && !self.is_being_replaced(place);
         if self.phase != Phase::Writing || !counts {
@@ -219,8 +218,8 @@ impl Writer {
         self.confirm();
     }
 
-    /// Handles a refusal of the bookie at a place, or a failure to reach it. The bookie gets no
-    /// more entries until it is chosen again or replaced.
+    /// Handles a refusal from the bookie at a place, or a failure to reach it. The place receives no more
+    /// entries until a bookie is chosen for it again.
     pub fn on_refused(&mut self, place: usize, tenure: Tenure, refusal: Refusal) {
         let PlaceState { tenure: current, failure, .. } = &self.places[place];
         if self.phase != Phase::Writing || *current != tenure || failure.is_some() {
@@ -231,14 +230,14 @@ impl Writer {
             self.excluded.insert(self.metadata.last_fragment().ensemble[place]);
         }
         self.places[place].failure = Some(refusal);
-        // Only the metadata tells whether the ledger was taken over: a bookie that has lost data
-        // fences all earlier ledgers by itself, and an unreachable bookie may have been fenced.
+        // Only the metadata shows whether the ledger was taken over: a bookie that has lost data may report a
+        // fence without a recovery, and an unreachable bookie may have been fenced.
         self.maybe_fenced |= taken_over || !self.is_writable();
         self.advance();
     }
 
-    /// Notes that there were no appends for a while. The last add confirmed is then sent by itself,
-    /// because no entry carries it to the bookies.
+    /// Signals that the writer is idle. Sends the last add confirmed explicitly, because there is no entry to
+    /// piggyback it on.
     pub fn on_idle(&mut self) {
         self.buffer = BytesMut::new();
         let confirmed = self.last_add_confirmed.filter(|_| self.has_unsent_confirmed());
@@ -248,10 +247,10 @@ impl Writer {
         self.sent_confirmed = Some(confirmed);
     }
 
-    /// Notes that no entry was confirmed for as long as appends may take.
+    /// Signals that no entry was confirmed within the append timeout.
     ///
-    /// The first time, the writer reads the metadata to learn whether the ledger was taken over.
-    /// The second time without a confirmation in between, the appends fail.
+    /// On the first timeout, the writer reads the metadata to check for a takeover. On a second timeout without
+    /// progress, it [gives up](Self::give_up).
     pub fn on_overdue(&mut self) {
         if self.phase != Phase::Writing || self.pending.is_empty() {
             return;
@@ -264,13 +263,13 @@ impl Writer {
         self.advance();
     }
 
-    /// Reads the metadata, to learn whether another client has taken the ledger over.
+    /// Reads the metadata to check whether another client has taken over the ledger.
     pub fn check_owner(&mut self) {
         self.maybe_fenced = true;
         self.advance();
     }
 
-    /// Closes the ledger after the last add confirmed. Unconfirmed appends fail.
+    /// Closes the ledger at the last add confirmed. Unconfirmed appends fail.
     pub fn close(&mut self) {
         match self.phase {
             Phase::Closing | Phase::Closed => return,
@@ -287,7 +286,7 @@ impl Writer {
         self.actions.pop_front()
     }
 
-    /// Returns the highest acknowledged entry. All lower entries are acknowledged as well.
+    /// Returns the highest confirmed entry. All earlier entries are confirmed too.
     pub const fn last_add_confirmed(&self) -> Option<EntryId> {
         self.last_add_confirmed
     }
@@ -297,30 +296,30 @@ impl Writer {
         self.phase == Phase::Writing && self.last_add_confirmed > self.sent_confirmed
     }
 
-    /// Returns the tenure of a place; none while its bookie gets no entries.
+    /// Returns the tenure of a place, or `None` while no entries are sent to it.
     pub fn tenure(&self, place: usize) -> Option<Tenure> {
         let PlaceState { tenure, failure, .. } = &self.places[place];
         let gets_entries = failure.is_none() && self.phase == Phase::Writing;
         gets_entries.then_some(*tenure)
     }
 
-    /// Returns the time of the last entry, in milliseconds since 1970. No later one gets an earlier time.
+    /// Returns the timestamp of the last entry, as Unix time in milliseconds. Later entries never have an
+    /// earlier one.
     pub const fn written_at_ms(&self) -> u64 {
         self.written_at_ms
     }
 
-    /// Returns the payload bytes of all acknowledged entries.
+    /// Returns the total payload size of all confirmed entries, in bytes.
     pub const fn confirmed_length(&self) -> u64 {
         self.confirmed_length
     }
 
-    /// Returns the ledger's metadata as the writer knows it. The places of its actions refer to the
-    /// last ensemble.
+    /// Returns the writer's view of the ledger's metadata. Places in actions refer to its last ensemble.
     pub const fn metadata(&self) -> &LedgerMetadata {
         &self.metadata
     }
 
-    /// Encodes an entry. A large one gets memory of its own, a small one a part of the buffer.
+    /// Encodes an entry. Large entries get their own allocation, and small ones share the buffer.
     fn encode(&mut self, header: EntryHeader, payload: &[u8]) -> Entry {
         let bytes = ENTRY_HEADER_BYTES + payload.len();
         if bytes > BUFFER_BYTES / 4 {
@@ -367,8 +366,8 @@ impl Writer {
         }
     }
 
-    /// Gives up the ledger, because too few bookies took entries for too long. The appends fail, or wait for
-    /// the log's next ledger.
+    /// Gives up on the ledger because too few bookies were writable for too long. Pending appends fail or, in a
+    /// log, wait for the next ledger.
     pub fn give_up(&mut self) {
         if self.phase != Phase::Writing {
             return;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use crate::{Entry, EntryId};
 
-/// One or more entries of a ledger, in ascending order of their ids. There may be gaps between the
-/// ids. Clones share the memory.
+/// One or more entries of a ledger, in ascending id order. The ids need not be consecutive. Cloning is
+/// cheap.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct EntryBatch(Entries);
 
@@ -18,7 +18,7 @@ enum Entries {
 }
 
 impl EntryBatch {
-    /// Creates a batch, or returns `None` if there is no entry or the ids do not ascend.
+    /// Creates a batch, or returns `None` if there are no entries or their ids are not strictly ascending.
     pub fn new(entries: impl IntoIterator<Item = Entry>) -> Option<Self> {
         let mut entries = entries.into_iter();
         let first = entries.next()?;
@@ -46,7 +46,7 @@ impl EntryBatch {
         &self.entries()[self.entries().len() - 1]
     }
 
-    /// Returns the entry with an id, if it is in the batch.
+    /// Returns the entry with the given id, if the batch contains it.
     pub fn get(&self, id: EntryId) -> Option<&Entry> {
         let entries = self.entries();
         entries.binary_search_by_key(&id, Entry::id).ok().map(|index| &entries[index])

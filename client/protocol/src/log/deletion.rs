@@ -1,4 +1,4 @@
-//! Deleting a log.
+//! Log deletion.
 
 use std::mem;
 
@@ -9,10 +9,10 @@ use super::{
 use crate::LedgerId;
 use crate::writer::CasOutcome;
 
-/// Deletes a log with its cursors and ledgers, or finishes a deletion that was begun before.
+/// Deletes a log with its cursors and ledgers, or completes an interrupted deletion.
 ///
-/// The last ledger is recovered first. Otherwise its writer would still get confirmations for a log
-/// that is gone.
+/// The last ledger is recovered first. Otherwise its writer could keep confirming records for a deleted
+/// log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Deletion {
     /// The log that is being deleted. A later one of this name is left alone.
@@ -33,13 +33,12 @@ enum Phase {
 }
 
 impl Deletion {
-    /// Makes a deletion.
+    /// Creates a deletion.
     pub const fn new() -> Self {
         Self { log: None, deleted: None, phase: Phase::ReadingLog }
     }
 
-    /// Makes the rest of a deletion that was begun before. `log` is the id of the log: the next one of its
-    /// name may be there already.
+    /// Resumes the deletion of the log with this id. A new log with the same name may already exist.
     pub(super) const fn rest_of(log: LedgerId) -> Self {
         Self { log: Some(log), deleted: None, phase: Phase::ReadingLog }
     }
@@ -55,7 +54,7 @@ impl Deletion {
         }
         let last = log.value.last().ledger;
         if self.deleted == Some(last) {
-            // It was deleted without its segment, and cannot be recovered.
+            // The ledger was deleted directly, and cannot be recovered.
             return self.mark_deleting(log);
         }
         self.phase = Phase::Recovering(log);
@@ -99,7 +98,7 @@ impl LogOperation for Deletion {
             }
             (Phase::Recovering(log), LogAnswer::Ledgers(closed)) => {
                 if closed.is_empty() {
-                    // Another client has replaced it, or has deleted it alone. The log tells.
+                    // Another client replaced the ledger or deleted it directly. Reread the log to find out which.
                     self.deleted = Some(log.value.last().ledger);
                     return self.begin();
                 }

@@ -7,22 +7,22 @@ use crate::{LedgerId, LedgerMetadata, MetadataError};
 /// The metadata of a log, as the metastore stores it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct LogMetadata {
-    /// Tells the log from earlier and later ones with its name. It is the id of its first ledger.
+    /// The id of the log's first ledger. Distinguishes the log from earlier and later logs with the same name.
     pub id: LedgerId,
     /// The epoch of the writer.
     pub epoch: LedgerId,
-    /// Whether the log is being deleted. It counts as deleted already.
+    /// Whether the log is being deleted. Such a log is already treated as deleted.
     pub deleting: bool,
-    /// Whether the metastore was restored from a backup since the last takeover. Records may be
-    /// missing then at the end.
+    /// Whether the metastore was restored from a backup since the last takeover. If so, the latest records may
+    /// be missing.
     pub restored: bool,
-    /// The ledgers. There is always one.
+    /// The segments, oldest first. Never empty.
     pub segments: Vec<Segment>,
-    /// The oldest format version whose programs may change this metadata.
+    /// The minimum format version that a program must support to modify this metadata.
     pub modifiable_from: u32,
 }
 
-/// A ledger of a log. It ends where the next one begins, unless that has a gap.
+/// One ledger of a log. It ends where the next segment starts, unless that segment follows a gap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Segment {
     /// The ledger.
@@ -31,9 +31,9 @@ pub struct Segment {
     pub first: u64,
     /// The epoch of its writer.
     pub epoch: LedgerId,
-    /// Whether positions were left out before it.
+    /// Whether positions were skipped before this segment.
     pub gap: bool,
-    /// When the ledger was created, in milliseconds since 1970, by its creator's clock.
+    /// The ledger's creation time, as Unix time in milliseconds by its creator's clock.
     pub created_at_ms: u64,
 }
 
@@ -57,7 +57,7 @@ impl LogMetadata {
         }
     }
 
-    /// Returns the first position that is left.
+    /// Returns the first position that has not been trimmed.
     pub fn first(&self) -> u64 {
         self.segments[0].first
     }
@@ -67,27 +67,27 @@ impl LogMetadata {
         &self.segments[self.segments.len() - 1]
     }
 
-    /// Returns the index of the segment that a position belongs to; none if it was trimmed.
+    /// Returns the index of the segment that contains a position, or `None` if the position was trimmed.
     pub fn segment_of(&self, position: u64) -> Option<usize> {
         self.segments.partition_point(|segment| segment.first <= position).checked_sub(1)
     }
 
-    /// Returns the position after a segment whose ledger was deleted without it. All positions of the
-    /// segment are a gap then.
+    /// Returns the exclusive end of a segment whose ledger was deleted directly. All positions of such a
+    /// segment are a gap.
     pub fn end_of_deleted(&self, index: usize) -> u64 {
         let next = self.segments.get(index + 1).map(|next| next.first);
         next.unwrap_or(self.segments[index].first + GAP)
     }
 
-    /// Decodes metadata and checks its rules.
+    /// Decodes and validates metadata.
     pub fn decode(bytes: &[u8]) -> Result<Self, MetadataError> {
         let log = stored::decode(bytes)?;
         log.check().map_err(MetadataError::Invalid)?;
         Ok(log)
     }
 
-    /// Encodes the metadata for the metastore. Fails if a newer program has added what this one would
-    /// drop.
+    /// Encodes the metadata for the metastore. Fails if it is invalid or too large, or has a newer format whose
+    /// fields this version would drop.
     pub fn encode(&self) -> Result<Vec<u8>, MetadataError> {
         if self.modifiable_from > FORMAT_VERSION {
             return Err(MetadataError::TooNew { found: self.modifiable_from });
@@ -95,21 +95,21 @@ impl LogMetadata {
         self.check().map_err(MetadataError::Invalid)?;
         let bytes = stored::encode(self);
         if bytes.len() > METADATA_BYTES_MAX {
-            let why = format!("it has {} bytes: trim the log", bytes.len());
+            let why = format!("too large ({} bytes): trim the log", bytes.len());
             return Err(MetadataError::Invalid(why));
         }
         Ok(bytes)
     }
 
-    /// Returns whether an empty last segment is replaced by the next one, so that a writer that
-    /// fails again and again does not fill the log.
+    /// Returns whether the next segment replaces an empty last one, so that a crash-looping writer does not
+    /// fill the log with segments.
     pub(super) fn replaces_last(&self, closed: Option<&LedgerMetadata>) -> bool {
         // An uncertain end is kept, because readers must be told that records may be missing.
         closed.and_then(LedgerMetadata::entry_count) == Some(0) && !self.has_uncertain_end(closed)
     }
 
-    /// Returns the log with one more segment. `closed` is the ledger of the last one; none if that was
-    /// deleted without its segment.
+    /// Returns the log with a new segment appended. `closed` is the ledger of the previous segment, or `None`
+    /// if that ledger was deleted directly.
     pub(super) fn with_next(
         &self,
         closed: Option<&LedgerMetadata>,
@@ -147,7 +147,7 @@ impl LogMetadata {
     /// Returns the first violated rule as an error.
     fn check(&self) -> Result<(), String> {
         if self.segments.is_empty() {
-            return Err("the log has no segment".to_owned());
+            return Err("the log has no segments".to_owned());
         }
         if self.segments.len() > SEGMENTS_MAX {
             return Err(format!("the log has more than {SEGMENTS_MAX} segments: trim it"));

@@ -1,4 +1,4 @@
-//! Removing the first segments of a log together with their ledgers.
+//! Removal of a log's oldest segments, together with their ledgers.
 
 use super::{LedgerChange, LogMetadata, LogTransaction, VersionedLedger, VersionedLog};
 use crate::{LedgerId, Versioned};
@@ -15,9 +15,9 @@ pub(super) fn candidates(log: &LogMetadata, count: usize) -> Vec<LedgerId> {
     log.segments.iter().take(count.min(LEDGERS_MAX)).map(|segment| segment.ledger).collect()
 }
 
-/// Returns the transaction that removes the first `count` segments with their ledgers, or as many as fit.
-/// `ledgers` has those ledgers that exist: a segment whose ledger was deleted before goes without it. The
-/// log goes with its last segment.
+/// Returns the transaction that removes the first `count` segments and their ledgers, or as many as fit.
+/// `ledgers` omits ledgers that were already deleted; their segments are still removed. Removing the last
+/// segment deletes the log.
 pub(super) fn transaction(
     log: &VersionedLog,
     count: usize,

@@ -1,4 +1,4 @@
-//! Rolling a log: closes the writer's ledger and adds the next one, in one transaction.
+//! Log rolling: closes the writer's ledger and appends a new one in a single transaction.
 
 use std::mem;
 
@@ -9,9 +9,11 @@ use super::{
 use crate::writer::CasOutcome;
 use crate::{LedgerMetadata, LedgerState, Versioned};
 
-/// Closes the ledger of a [detached](crate::writer::Writer::detach) writer, and adds the next one.
+/// Closes the ledger of a [detached](crate::writer::Writer::detach) writer, and appends a new one to the
+/// log.
 ///
-/// From the first transaction on the end is fixed, because any try may take effect later.
+/// The ledger's last entry is fixed from the first attempt on, because any attempt may still be applied
+/// later.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Roll {
     log: VersionedLog,
@@ -28,13 +30,13 @@ enum Phase {
     RereadingLog,
     /// Reads the writer's ledger after a conflict.
     RereadingLedger,
-    /// The transaction has won without an answer. Reads the next ledger's version.
+    /// The transaction succeeded but its response was lost. Reads the new ledger's version.
     Confirming,
 }
 
 impl Roll {
-    /// Makes a roll from the newest known log and the writer's ledger with the state in which it is to
-    /// be closed. `next` does not exist yet.
+    /// Creates a roll. `log` is the latest known metadata of the log, `closed` is the writer's ledger in its
+    /// final state, and `next` is the ledger to create.
     pub const fn new(log: VersionedLog, closed: VersionedLedger, next: LedgerMetadata) -> Self {
         Self { log, closed, next, phase: Phase::Committing }
     }

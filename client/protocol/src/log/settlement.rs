@@ -1,4 +1,4 @@
-//! The settlement of a fenced writer's records: which of them are in the log.
+//! Settlement: determines which records of a fenced writer are in the log.
 
 use std::mem;
 
@@ -7,7 +7,8 @@ use crate::LedgerId;
 
 /// Determines which unconfirmed records of a fenced writer are in the log.
 ///
-/// If the writer's ledger is still the last one, it is recovered first. Before that, it is not decided.
+/// If the writer's ledger is still the last segment, it is recovered first, because the outcome is
+/// undecided until then.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Settlement {
     log: LedgerId,
@@ -24,7 +25,7 @@ enum Phase {
     Recovering(Segment),
 }
 
-/// The outcome of the unconfirmed records of a fenced writer.
+/// The outcomes of a fenced writer's unconfirmed records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Fates {
     /// Nothing is known of the records at lower positions.
@@ -40,12 +41,13 @@ pub enum Fate {
     InLog,
     /// The record is not in the log, and never will be.
     NotInLog,
-    /// The record was trimmed, the log was deleted, or the record was never in it.
+    /// The outcome can no longer be determined, because the position was trimmed, or the log or ledger was
+    /// deleted.
     Unknown,
 }
 
 impl Settlement {
-    /// Makes the settlement of the writer with this epoch. `log` is the id of its log.
+    /// Creates a settlement for the writer with this epoch. `log` is the log's id.
     pub const fn new(log: LedgerId, epoch: LedgerId) -> Self {
         Self { log, epoch, deleted: None, phase: Phase::Reading }
     }
@@ -66,7 +68,7 @@ impl Settlement {
             _ => {
                 let segment = log.segments[ours];
                 if self.deleted == Some(segment.ledger) {
-                    // It was deleted without its segment.
+                    // The ledger was deleted directly.
                     return LogStep::Done(Fates::UNKNOWN);
                 }
                 self.phase = Phase::Recovering(segment);
@@ -94,7 +96,7 @@ impl LogOperation for Settlement {
                         let first = segment.first;
                         LogStep::Done(Fates { unknown_below: first, end: first + count })
                     }
-                    // It was trimmed or replaced meanwhile, or deleted alone. The log tells.
+                    // The ledger was trimmed, replaced or deleted directly. Reread the log to find out which.
                     None => {
                         self.deleted = Some(segment.ledger);
                         self.begin()
@@ -107,10 +109,10 @@ impl LogOperation for Settlement {
 }
 
 impl Fates {
-    /// Nothing is known of any record.
+    /// The outcome of every record is unknown.
     pub const UNKNOWN: Self = Self { unknown_below: u64::MAX, end: u64::MAX };
 
-    /// Returns the outcome of the record that had this position.
+    /// Returns the outcome of the record that was appended at this position.
     pub const fn of(&self, position: u64) -> Fate {
         if position < self.unknown_below {
             Fate::Unknown

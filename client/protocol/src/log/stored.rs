@@ -56,7 +56,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<LogMetadata, MetadataError> {
 
 fn ledger_id(id: u64) -> Result<LedgerId, MetadataError> {
     LedgerId::new(id)
-        .ok_or_else(|| MetadataError::Invalid(format!("the ledger id {id} is too large")))
+        .ok_or_else(|| MetadataError::Invalid(format!("ledger id {id} is out of range")))
 }
 
 #[cfg(test)]

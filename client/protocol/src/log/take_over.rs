@@ -1,4 +1,4 @@
-//! Taking a log over: makes a new writer, and fences the one before.
+//! Log takeover: fences the previous writer and installs a new one.
 
 use std::mem;
 
@@ -9,20 +9,20 @@ use super::{
 use crate::writer::CasOutcome;
 use crate::{LedgerId, LedgerMetadata, LedgerState, Versioned};
 
-/// Recovers the last ledger of a log, and adds one for a new writer. Creates the log if there is
-/// none.
+/// Recovers the last ledger of a log, and appends a ledger for a new writer. Creates the log if it does not
+/// exist.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct TakeOver {
-    /// The only epoch to take over after, if there is a condition; none for no log.
+    /// For a conditional takeover, the expected epoch; `Some(None)` if the log must not exist.
     after: Option<Option<LedgerId>>,
-    /// The epoch when the takeover began; none if there was no log.
+    /// The epoch when the takeover began, or `None` if there was no log.
     epoch: Option<LedgerId>,
     /// The last ledger, if it was found deleted.
     deleted: Option<LedgerId>,
     phase: Phase,
 }
 
-/// The log, and the ledger of its last segment, closed; none if that was deleted without its segment.
+/// The log and the closed ledger of its last segment, which is `None` if it was deleted directly.
 type ClosedLog = (VersionedLog, Option<VersionedLedger>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -38,17 +38,18 @@ enum Phase {
     Committing(Box<LogTransaction>, LedgerMetadata),
     /// Reads the log after a conflict of the transaction with this ledger.
     Rereading(Option<LedgerId>),
-    /// The transaction has won without an answer. Reads its ledger's version.
+    /// The transaction succeeded but its response was lost. Reads the new ledger's version.
     Confirming(VersionedLog),
 }
 
 impl TakeOver {
-    /// Makes a takeover.
+    /// Creates an unconditional takeover.
     pub const fn new() -> Self {
         Self { after: None, epoch: None, deleted: None, phase: Phase::Beginning }
     }
 
-    /// Makes a takeover that succeeds only if the last writer has this epoch; with none, if there is no log.
+    /// Creates a takeover that succeeds only if the current writer has this epoch or, with `None`, if the log
+    /// does not exist.
     pub fn after(epoch: Option<LedgerId>) -> Self {
         Self { after: Some(epoch), ..Self::new() }
     }
@@ -65,7 +66,7 @@ impl TakeOver {
         }
         let last = log.value.last().ledger;
         if self.deleted == Some(last) {
-            // It was deleted without its segment, and cannot be recovered.
+            // The ledger was deleted directly, and cannot be recovered.
             return self.on_closed((log, None));
         }
         self.phase = Phase::Recovering(log);
@@ -77,7 +78,7 @@ impl TakeOver {
             self.phase = Phase::Checking(last);
             return LogStep::Request(LogRequest::CheckBookies);
         }
-        // The next id is taken only now, so that epochs grow.
+        // The ledger id is allocated only now, so that epochs increase.
         self.prepare(Some(last))
     }
 
@@ -137,7 +138,7 @@ impl LogOperation for TakeOver {
             }
             (Phase::Recovering(log), LogAnswer::Ledgers(mut closed)) => match closed.pop() {
                 Some(closed) => self.on_closed((log, Some(closed))),
-                // Another client has replaced it, or has deleted it alone. The log tells.
+                // Another client replaced the ledger or deleted it directly. Reread the log to find out which.
                 None => {
                     self.deleted = Some(log.value.last().ledger);
                     self.reread(None)
@@ -170,7 +171,7 @@ impl LogOperation for TakeOver {
                     self.phase = Phase::Confirming(log);
                     LogStep::Request(LogRequest::ReadLedgers(vec![ledger]))
                 }
-                // A roll or a trim came between.
+                // A concurrent roll or trim caused the conflict.
                 found if found.as_ref().map(|log| log.value.epoch) == self.epoch => {
                     self.on_log(found)
                 }

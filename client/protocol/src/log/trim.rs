@@ -1,4 +1,4 @@
-//! Trimming a log: removes the segments before a position.
+//! Log trimming: removes the segments before a position.
 
 use std::mem;
 
@@ -8,7 +8,8 @@ use super::{
 };
 use crate::writer::CasOutcome;
 
-/// Removes the segments that end at or before a position, the oldest first, and never the last one.
+/// Removes the segments that lie entirely before a position, oldest first. The last segment is never
+/// removed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Trim {
     before: u64,
@@ -24,7 +25,7 @@ enum Phase {
 }
 
 impl Trim {
-    /// Makes a trim. The record at `before` stays.
+    /// Creates a trim that keeps all records from position `before` on.
     pub const fn new(before: u64) -> Self {
         Self { before, phase: Phase::ReadingLog }
     }
@@ -43,7 +44,7 @@ impl Trim {
 }
 
 impl LogOperation for Trim {
-    /// The first position that is left.
+    /// The first remaining position.
     type Output = Result<u64, LogError>;
 
     fn begin(&mut self) -> LogStep<Self::Output> {

@@ -5,7 +5,7 @@ use uuid::Uuid;
 use super::{FragmentDescriptor, OpenSession, bad, ledger, u64_at};
 use crate::{BookieId, EntryId, Fragment, LedgerId, Refusal, Replication, WriterId};
 
-/// The most add sessions that one stream can have at a time.
+/// The maximum number of concurrent add sessions per stream.
 pub const SESSIONS_MAX: usize = 1 << 16;
 
 /// The length of an acknowledgement without its optional byte of flags.
@@ -13,7 +13,7 @@ const ADDED_BYTES: usize = 20;
 const FLAG_FOLLOWED: u8 = 1;
 
 impl OpenSession {
-    /// Returns the ledger and its writer, or a refusal if they are not valid.
+    /// Returns the ledger and writer ids, or a refusal if either is invalid.
     pub fn parse(&self) -> Result<(LedgerId, Option<WriterId>), Refusal> {
         let writer = match &self.writer {
             None => None,
@@ -39,7 +39,7 @@ impl FragmentDescriptor {
         }
     }
 
-    /// Returns the replication and the fragment; none if they are not valid.
+    /// Returns the replication settings and the fragment, or `None` if they are invalid.
     pub fn parse(&self) -> Option<(Replication, Fragment)> {
         let number = |n: u32| usize::try_from(n).ok();
         let [ensemble, write, ack] = [self.ensemble_size, self.write_quorum, self.ack_quorum];
@@ -54,7 +54,7 @@ impl FragmentDescriptor {
     }
 }
 
-/// Acknowledges all entries that were sent in a session from the first to the last.
+/// Acknowledges all entries from `first` to `last`, inclusive, that were sent in a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Added {
     /// The session's number.
@@ -75,15 +75,15 @@ impl Added {
         body
     }
 
-    /// Encodes the body for a ledger that a tail follows on this bookie. Its writer then sends the last add
-    /// confirmed sooner. Writers of earlier releases ignore the additional byte.
+    /// Encodes the body with a flag that a tail is following the ledger on this bookie. The writer then sends
+    /// its last add confirmed sooner. Writers of earlier releases ignore the extra byte.
     pub fn encode_followed(&self) -> [u8; ADDED_BYTES + 1] {
         let mut body = [FLAG_FOLLOWED; ADDED_BYTES + 1];
         body[..ADDED_BYTES].copy_from_slice(&self.encode());
         body
     }
 
-    /// Returns whether a body says that a tail follows the ledger.
+    /// Returns whether a body has the flag that [`encode_followed`](Self::encode_followed) sets.
     pub fn is_followed(body: &[u8]) -> bool {
         body.get(ADDED_BYTES).is_some_and(|flags| flags & FLAG_FOLLOWED != 0)
     }

@@ -3,21 +3,21 @@
 use super::{Fence, Read, bad, ledger};
 use crate::{LedgerId, Refusal};
 
-/// The most entries that one [`Read`] can request.
+/// The maximum number of entries per [`Read`].
 pub const READ_ENTRIES_MAX: usize = 1024;
 
 impl Read {
-    /// Returns the ledger, or a refusal if the request is not valid.
+    /// Returns the ledger id, or a refusal if the request is invalid.
     pub fn parse(&self) -> Result<LedgerId, Refusal> {
         if self.entries.is_empty() || self.entries.len() > READ_ENTRIES_MAX {
-            return Err(bad(&format!("a read can request 1 to {READ_ENTRIES_MAX} entries")));
+            return Err(bad(&format!("a read must request 1 to {READ_ENTRIES_MAX} entries")));
         }
         ledger(self.ledger)
     }
 }
 
 impl Fence {
-    /// Returns the ledger, or a refusal if its id is not valid.
+    /// Returns the ledger id, or a refusal if it is out of range.
     pub fn parse(&self) -> Result<LedgerId, Refusal> {
         ledger(self.ledger)
     }

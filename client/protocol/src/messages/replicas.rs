@@ -1,4 +1,4 @@
-//! The messages that ask a bookie how much of its replicas it has.
+//! The messages that check how complete a bookie's replicas are.
 
 use super::{ReplicaProgress, ReplicaSpan, ReplicaSpans, bad, ledger};
 use crate::replica::{Progress, Replica, Span};
@@ -21,7 +21,7 @@ impl ReplicaSpans {
         }
     }
 
-    /// Returns the replica, or a refusal if it is not valid.
+    /// Returns the replica, or a refusal if it is invalid.
     pub fn parse(&self) -> Result<Replica, Refusal> {
         let replication =
             Replication::new(self.ensemble_size as usize, self.write_quorum as usize, 1)
@@ -30,7 +30,7 @@ impl ReplicaSpans {
             let (first, end) = (EntryId::new(span.first), EntryId::new(span.end));
             let is_valid = span.place < self.ensemble_size && first.max(end) <= EntryId::MAX;
             let span = Span { first, end, place: span.place as usize };
-            is_valid.then_some(span).ok_or_else(|| bad("a span of a replica is out of range"))
+            is_valid.then_some(span).ok_or_else(|| bad("replica span out of range"))
         };
         let spans = self.spans.iter().map(span).collect::<Result<_, _>>()?;
         Ok(Replica { ledger: ledger(self.ledger)?, replication, spans })
@@ -48,7 +48,7 @@ impl ReplicaProgress {
         }
     }
 
-    /// Returns the ledger and the progress; none if they are not valid.
+    /// Returns the ledger id and the progress, or `None` if they are invalid.
     pub fn parse(&self) -> Option<(LedgerId, Progress)> {
         let (complete_below, last) =
             (EntryId::new(self.complete_below), self.last.map(EntryId::new));

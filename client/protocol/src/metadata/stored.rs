@@ -1,8 +1,8 @@
 //! The stored format of ledger metadata, a protobuf message of `metadata.proto`.
 //! Field numbers never change.
 //!
-//! Each bookie's UUID is stored once, in a table, and the fragments refer to it by its index. That
-//! makes 10,000 fragments fit into the limit.
+//! Each bookie's UUID is stored once, in a table that the fragments index into. This lets 10,000 fragments
+//! fit within the size limit.
 
 use std::collections::BTreeMap;
 
@@ -71,7 +71,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<LedgerMetadata, MetadataError> {
     if stored.readable_from > FORMAT_VERSION {
         return Err(MetadataError::TooNew { found: stored.readable_from });
     }
-    let state = match stored.state.ok_or_else(|| invalid("it has no state"))? {
+    let state = match stored.state.ok_or_else(|| invalid("the ledger state is missing"))? {
         State::Open(_) => LedgerState::Open,
         State::InRecovery(_) => LedgerState::InRecovery,
         State::Closed(end) => {
@@ -84,7 +84,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<LedgerMetadata, MetadataError> {
     let [ensemble, write, ack] = [stored.ensemble, stored.write_quorum, stored.ack_quorum]
         .map(|number| usize::try_from(number).unwrap_or(usize::MAX));
     Ok(LedgerMetadata {
-        ledger: LedgerId::new(stored.ledger).ok_or_else(|| invalid("its id is too large"))?,
+        ledger: LedgerId::new(stored.ledger).ok_or_else(|| invalid("ledger id out of range"))?,
         namespace: stored.namespace,
         owner: stored.owner,
         writer: WriterId(uuid(&stored.writer)?),
@@ -105,7 +105,7 @@ fn fragment(stored: &proto::Fragment, bookies: &[BookieId]) -> Result<Fragment, 
         let bookie = usize::try_from(*index).ok().and_then(|index| bookies.get(index));
         bookie.copied().ok_or_else(|| {
             MetadataError::Invalid(format!(
-                "its fragment from entry {} on names bookie {index} of {}",
+                "the fragment at entry {} refers to bookie index {index}, but only {} are listed",
                 stored.first,
                 bookies.len()
             ))
@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn metadata_above_the_size_limit_is_rejected() {
         let refused = largest(64, 10_000).encode().unwrap_err().to_string();
-        assert!(refused.contains(&format!("limit is {METADATA_BYTES_MAX}")), "{refused}");
+        assert!(refused.contains(&format!("limit {METADATA_BYTES_MAX}")), "{refused}");
     }
 
     #[test]
@@ -166,7 +166,7 @@ mod tests {
         let mut stored = proto::LedgerMetadata::decode(&encode(&largest(5, 100))[..]).unwrap();
         stored.fragments[1].ensemble[2] = 100;
         let refused = LedgerMetadata::decode(&stored.encode_to_vec()).unwrap_err().to_string();
-        let expected = "its fragment from entry 100000 on names bookie 100 of 100";
+        let expected = "fragment at entry 100000 refers to bookie index 100, but only 100 are";
         assert!(refused.contains(expected), "{refused}");
     }
 }

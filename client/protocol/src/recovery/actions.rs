@@ -6,15 +6,15 @@ use super::Round;
 use crate::writer::list;
 use crate::{BookieId, Entry, EntryId, LedgerMetadata, MetadataVersion, Refusal, Tenure};
 
-/// An action that the recovery requests from its owner.
+/// An action that the recovery's caller must execute.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum RecoveryAction {
     /// Fence the ledger on a bookie, and call [`Recovery::on_fenced`] or
     /// [`Recovery::on_fence_refused`].
     Fence {
-        /// The round to report with the answer.
+        /// The round to report with the response.
         round: Round,
-        /// The place to report with the answer.
+        /// The place to report with the response.
         place: usize,
         /// The bookie at this place.
         bookie: BookieId,
@@ -22,36 +22,34 @@ pub enum RecoveryAction {
     /// Fence the ledger on a bookie and read an entry from it. Call [`Recovery::on_copy`] or
     /// [`Recovery::on_read_refused`].
     Read {
-        /// The round to report with the answer.
+        /// The round to report with the response.
         round: Round,
-        /// The place to report with the answer.
+        /// The place to report with the response.
         place: usize,
         /// The bookie that had this place when the round began.
         bookie: BookieId,
         /// The entry.
         entry: EntryId,
     },
-    /// Add an entry to a bookie as a recovery, with the same bytes that were read. Call
-    /// [`Recovery::on_written`] or [`Recovery::on_write_refused`]. Entries for the same place and
-    /// tenure must be sent in the order of the actions.
+    /// Write an entry back to a bookie unchanged, as a recovery add. Call [`Recovery::on_written`] or
+    /// [`Recovery::on_write_refused`]. Entries for the same place and tenure must be sent in action order.
     WriteBack {
-        /// The round to report with the answer.
+        /// The round to report with the response.
         round: Round,
-        /// The place to report with the answer.
+        /// The place to report with the response.
         place: usize,
-        /// The tenure to report with the answer.
+        /// The tenure to report with the response.
         tenure: Tenure,
         /// The bookie that has this place in this tenure.
         bookie: BookieId,
         /// The entry.
         entry: Entry,
     },
-    /// Call [`Recovery::on_retry`] after a pause, which should become longer each time. Some
-    /// bookies have not given a definite answer, and are then asked again. Their answers may still
-    /// arrive.
+    /// Call [`Recovery::on_retry`] after an increasing backoff, to retry the bookies that have not responded
+    /// conclusively. Responses to earlier requests may still arrive.
     Backoff,
-    /// Choose bookies for the [vacant places](Recovery::vacant_places), and call
-    /// [`Recovery::on_chosen`], also if there are none.
+    /// Choose bookies for the [vacant places](Recovery::vacant_places), and call [`Recovery::on_chosen`] even
+    /// if none are available.
     ChooseBookies {
         /// The round to report with the choice.
         round: Round,
@@ -67,40 +65,40 @@ pub enum RecoveryAction {
     },
     /// The ledger is closed, with this metadata. This is the last action.
     Done(MetadataVersion, LedgerMetadata),
-    /// The ledger could not be closed. It stays as it is, and can be recovered later. This is the
-    /// last action.
+    /// The ledger could not be closed. It remains in recovery, and can be recovered later. This is the last
+    /// action.
     Fail(RecoveryError),
 }
 
-/// Why a recovery has failed. A later recovery may succeed.
+/// An error from a recovery. A retry may succeed.
 ///
-/// Each variant has the latest refusal of the bookies involved; a bookie that has not answered is
-/// listed as well.
+/// Each variant lists the latest refusal of each bookie involved, including bookies that have not
+/// responded.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum RecoveryError {
     /// Too few bookies could be fenced, so the writer might still complete an append.
-    #[error("too few bookies are fenced, at least {needed} missing: {}", list(missing))]
+    #[error("too few bookies are fenced (need at least {needed} more): {}", list(missing))]
     NotFenced {
-        /// How many more bookies must at least be fenced.
+        /// The minimum number of additional bookies to fence.
         needed: usize,
         /// The bookies of the last ensemble that are not fenced.
         missing: Vec<(BookieId, Refusal)>,
     },
-    /// It is unknown whether an entry was written.
+    /// The responses do not show whether an entry was written.
     #[error(
-        "it is unknown whether entry {entry} was written: needs a copy, or {needed} more bookies \
-          that never stored it: {}",
+        "cannot determine whether entry {entry} was written (need a readable replica, or \
+         {needed} more of its bookies to report it absent): {}",
         list(refusals)
     )]
     Undecided {
         /// The entry.
         entry: EntryId,
-        /// How many more bookies must report that they never stored the entry, if none has a copy.
+        /// How many more bookies must report the entry as absent, unless one returns it.
         needed: usize,
         /// The bookies of the entry's write set.
         refusals: Vec<(BookieId, Refusal)>,
     },
-    /// An entry is confirmed, but none of its copies can be read.
+    /// An entry is confirmed, but none of its replicas is readable.
     #[error("confirmed entry {entry} cannot be read from any bookie: {}", list(refusals))]
     Unreadable {
         /// The entry.
@@ -109,13 +107,13 @@ pub enum RecoveryError {
         refusals: Vec<(BookieId, Refusal)>,
     },
     /// Too few bookies accept an entry that must be written back.
-    #[error("too few bookies have stored entry {entry}, {needed} missing: {}", list(refusals))]
+    #[error("too few bookies have stored entry {entry} (need {needed} more): {}", list(refusals))]
     NotWritten {
         /// The first such entry.
         entry: EntryId,
         /// How many more bookies must store it.
         needed: usize,
-        /// The bookies that have refused write-backs or have not answered.
+        /// The bookies that refused the write-back or did not respond.
         refusals: Vec<(BookieId, Refusal)>,
     },
 }

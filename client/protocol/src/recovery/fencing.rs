@@ -61,7 +61,7 @@ impl Fencing {
         }
     }
 
-    /// Fences the places that have not given a definite answer.
+    /// Fences the places that have not responded conclusively.
     pub(super) fn retry(&mut self, actions: &mut VecDeque<RecoveryAction>) {
         let round = self.round;
         let ensemble = &self.fragment.ensemble;

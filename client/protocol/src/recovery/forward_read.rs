@@ -1,5 +1,5 @@
-//! The second phase of a recovery: reads forward from the last add confirmed, has the entries
-//! written back, and stops at the first entry that was certainly never written.
+//! The second phase of a recovery: reads forward from the last add confirmed, writes the entries back, and
+//! stops at the first entry that was certainly never written.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
@@ -47,7 +47,7 @@ pub(super) struct ForwardRead {
     pub(super) write_backs: WriteBacks,
 }
 
-/// The answers for one entry.
+/// The responses for one entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Answers {
     copy: Option<Entry>,
@@ -107,8 +107,8 @@ impl ForwardRead {
         }
     }
 
-    /// Continues as far as the answers allow. Returns the ledger's end when it is known and all
-    /// entries before it are written.
+    /// Makes as much progress as the responses allow. Returns the ledger's end once it is known and all entries
+    /// before it are written.
     pub(super) fn advance(
         &mut self,
         actions: &mut VecDeque<RecoveryAction>,
@@ -152,7 +152,7 @@ impl ForwardRead {
         self.write_backs.is_stuck() || (self.was_refused && self.unread().next().is_some())
     }
 
-    /// Asks the bookies again that have not given a definite answer.
+    /// Retries the bookies that have not responded conclusively.
     pub(super) fn retry(&mut self, actions: &mut VecDeque<RecoveryAction>) {
         for entry in self.unread().collect::<Vec<_>>() {
             self.ask(entry, actions);
@@ -160,7 +160,7 @@ impl ForwardRead {
         self.write_backs.retry();
     }
 
-    /// Returns an error that names the bookies whose answers are missing.
+    /// Returns an error that lists the bookies whose responses are missing.
     pub(super) fn missing(&self) -> RecoveryError {
         let next = EntryId::after(self.last);
         let is_reading = self.end.is_none() && self.pending.contains_key(&next);
@@ -169,7 +169,7 @@ impl ForwardRead {
         unwritten.unwrap_or_else(|| self.undecided(next))
     }
 
-    /// Returns the entries without a copy that have places to ask again.
+    /// Returns the entries that have not been found and have places to retry.
     fn unread(&self) -> impl Iterator<Item = EntryId> {
         let is_unread = |answers: &Answers| {
             answers.copy.is_none() && answers.places_to_ask != Places::default()
@@ -190,8 +190,7 @@ impl ForwardRead {
         }));
     }
 
-    /// Decides whether the entry after the last one exists. Returns false if more answers are
-    /// needed.
+    /// Decides whether the entry after the last one exists. Returns false if more responses are needed.
     fn decide_next(
         &mut self,
         actions: &mut VecDeque<RecoveryAction>,

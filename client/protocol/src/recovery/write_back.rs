@@ -1,5 +1,5 @@
-//! The write-backs of a recovery: writes the found entries to an ack quorum, and replaces bookies
-//! that fail. The metastore learns of the replacements only when the ledger is closed.
+//! The write-backs of a recovery: writes recovered entries to an ack quorum, and replaces bookies that
+//! fail. Replacements reach the metastore only when the ledger is closed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -173,7 +173,7 @@ impl WriteBacks {
 
     /// Returns whether too few bookies accept write-backs and no replacements were found.
     pub(super) fn is_stuck(&self) -> bool {
-        // This is asked after each answer, so the entries are looked at only if some write set lacks bookies.
+        // This runs after every response, so it scans the entries only if some write set is short of bookies.
         self.choosing_for.is_none()
             && !self.replication.is_writable_on(self.failed.complement())
             && !self.found.iter().all(|found| self.can_be_written(found))

@@ -6,7 +6,7 @@ use super::Tail;
 use crate::reader::UnreadableEntry;
 use crate::{BookieId, Entry, EntryId};
 
-/// An action that the tail requests from its owner.
+/// An action that the tail's caller must execute.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum TailAction {
     /// Open a push stream for a stripe. It replaces the stripe's earlier stream, if there is one.
@@ -19,15 +19,14 @@ pub enum TailAction {
         stripe: usize,
         /// The first entry to push.
         from: EntryId,
-        /// The last entry to push. All entries up to it are confirmed. `None` if the last fragment
-        /// has no end yet.
+        /// The last entry to push, or `None` while the fragment can still grow. All entries up to it are confirmed.
         to: Option<EntryId>,
     },
     /// Deliver an entry to the user.
     Deliver(Entry),
     /// Read the metadata, and call [`Tail::on_metadata`]. The read must begin after this action.
     ReadMetadata,
-    /// Call [`Tail::on_retry`] after a pause.
+    /// Call [`Tail::on_retry`] after a backoff.
     Retry,
     /// The ledger is closed, and all its entries are delivered. This is the last action.
     Done,
@@ -35,7 +34,7 @@ pub enum TailAction {
     Fail(TailError),
 }
 
-/// Why a tail ended before its ledger.
+/// An error that stops a tail before the end of its ledger.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum TailError {
     /// No bookie could return a confirmed entry.

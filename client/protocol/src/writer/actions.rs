@@ -6,35 +6,33 @@ use crate::{
     BookieId, Entry, EntryId, LedgerMetadata, MetadataVersion, PAYLOAD_BYTES_MAX, Places, Refusal,
 };
 
-/// An action that the writer requests from its owner.
+/// An action that the writer's caller must execute.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum WriterAction {
-    /// Send an entry to the bookies at some places of the ensemble. Each bookie must get its entries in
-    /// the order of the actions. Its answer is reported with the present [tenure](Writer::tenure) of the
-    /// place.
+    /// Send an entry to the bookies at the given places. Each bookie must receive its entries in action order.
+    /// Report its response with the place's current [tenure](Writer::tenure).
     Send {
         /// The entry.
         entry: Entry,
         /// The places in the ensemble.
         places: Places,
     },
-    /// Send the last add confirmed to the bookies at some places, after the entries that were sent to
-    /// them.
+    /// Send the last add confirmed to the bookies at the given places, after any entries already sent to them.
     SendConfirmed {
         /// The last add confirmed.
         confirmed: EntryId,
         /// The places in the ensemble.
         places: Places,
     },
-    /// Report the entries up to this one as acknowledged.
+    /// Report all entries up to and including this one as confirmed.
     Confirm(EntryId),
     /// Report all unconfirmed appends as failed. Later appends fail as well.
     Fail(WriteError),
-    /// The ledger takes no more entries, for this reason. [Roll](crate::log::Roll) its log: the
+    /// The ledger is no longer writable, for the given reason. [Roll](crate::log::Roll) its log; the
     /// unconfirmed entries wait for the next ledger.
     NeedLedger(WriteError),
-    /// Choose bookies for the [vacant places](Writer::vacant_places), and call
-    /// [`Writer::on_chosen`] as soon as there are some.
+    /// Choose bookies for the [vacant places](Writer::vacant_places), and call [`Writer::on_chosen`] as soon as
+    /// any are available.
     ChooseBookies,
     /// Read the ledger's metadata, and call [`Writer::on_metadata`].
     ReadMetadata,
@@ -54,31 +52,31 @@ pub enum WriterAction {
     NotClosed(WriteError),
 }
 
-/// Why a writer cannot append or close.
+/// An error from appending to or closing a ledger.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum WriteError {
     /// Another client is recovering the ledger, or has closed or deleted it.
-    #[error("fenced: another client has taken the ledger over")]
+    #[error("fenced: another client has taken over the ledger")]
     Fenced,
-    /// Too few bookies accepted entries for too long, and no replacements were found.
+    /// Too few bookies were writable for too long, and no replacements were found.
     #[error("not enough bookies: {}", list(.0))]
     NotEnoughBookies(Vec<(BookieId, Refusal)>),
-    /// Too few bookies accepted entries for too long, and they could not be replaced because the
-    /// metastore did not answer.
-    #[error("the metastore did not answer, so failed bookies were not replaced: {}", list(.0))]
+    /// Too few bookies were writable for too long, and they could not be replaced because the metastore did not
+    /// respond.
+    #[error("cannot replace failed bookies because the metastore did not respond: {}", list(.0))]
     MetastoreUnavailable(Vec<(BookieId, Refusal)>),
-    /// The metastore did not answer while the ledger was being closed, so the ledger may be closed
-    /// or open. A recovery settles it.
-    #[error("the metastore did not answer, so the ledger may be closed or open")]
+    /// The metastore did not respond to the close, so the ledger may be closed or still open. A recovery
+    /// resolves this.
+    #[error("the metastore did not respond, so the ledger may be closed or still open")]
     CloseUnknown,
-    /// The metastore will never accept the ledger's metadata, for instance because it is too large.
+    /// The metastore will never accept the ledger's metadata, for example because it is too large.
     #[error("{0}")]
     InvalidMetadata(String),
     /// The writer was closed.
     #[error("the writer is closed")]
     Closed,
     /// The payload is longer than [`PAYLOAD_BYTES_MAX`]. Smaller entries can still be appended.
-    #[error("the entry has {0} bytes, and the limit is {PAYLOAD_BYTES_MAX}")]
+    #[error("the entry is too large: {0} bytes, limit {PAYLOAD_BYTES_MAX}")]
     TooLarge(usize),
 }
 
@@ -87,16 +85,16 @@ pub enum WriteError {
 pub enum CasOutcome {
     /// The metadata was replaced, and now has this version.
     Won(MetadataVersion),
-    /// The metadata had another version, and was not changed.
+    /// The version did not match, so this request changed nothing.
     Lost,
-    /// There was no answer. The metadata may have been replaced, or may be replaced later.
+    /// There was no response. The update may have been applied, or may be applied later.
     Unknown,
 }
 
 /// Formats the refusals of several bookies.
 pub(crate) fn list(refusals: &[(BookieId, Refusal)]) -> String {
     if refusals.is_empty() {
-        return "no bookie answered in time".to_owned();
+        return "timed out waiting for bookies".to_owned();
     }
     let refusals = refusals.iter().map(|(bookie, refusal)| format!("bookie {bookie}: {refusal}"));
     refusals.collect::<Vec<_>>().join("; ")

@@ -1,9 +1,9 @@
 //! The writer's ensemble change: replaces failed bookies, beginning with the first unconfirmed
 //! entry.
 //!
-//! Until the outcome of the compare-and-set is known, recoveries and readers may find either
-//! ensemble. So an entry counts only on the places that are the same in both: the acknowledgements
-//! of the replaced bookies are dropped, and their replacements are sent nothing.
+//! Until the outcome of the compare-and-set is known, recoveries and readers may see either ensemble. Only
+//! acknowledgements from places that are the same in both therefore count: those of the replaced bookies
+//! are discarded, and the replacements receive nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +34,7 @@ impl Writer {
         self.metadata.replication.is_writable_on(live.collect())
     }
 
-    /// Returns whether [`WriterAction::ChooseBookies`] is still to be carried out.
+    /// Returns whether [`WriterAction::ChooseBookies`] is still outstanding.
     pub fn is_choosing(&self) -> bool {
         self.phase == Phase::Writing && self.choosing
     }
@@ -44,19 +44,19 @@ impl Writer {
         &self.excluded
     }
 
-    /// Allows a bookie to be chosen again although it has refused this ledger. If the reason still holds, it
-    /// refuses again.
+    /// Allows a bookie to be chosen again although it has refused this ledger. If the cause persists, it will
+    /// refuse again.
     pub fn readmit(&mut self, bookie: BookieId) {
         self.excluded.remove(&bookie);
     }
 
     /// Handles the choice of bookies for some of the vacant places.
     ///
-    /// Choosing the bookie that already has the place means that it answers again. During an
-    /// ensemble change only such choices are accepted.
+    /// Choosing a place's current bookie means that it has come back. During an ensemble change, only such
+    /// choices are accepted.
     ///
-    /// Bookies that have another place of the ensemble, or have refused this ledger permanently,
-    /// are ignored. If no choice is accepted, [`is_choosing`](Self::is_choosing) stays true.
+    /// Bookies that already occupy another place, or have refused this ledger permanently, are ignored. If no
+    /// choice is accepted, [`is_choosing`](Self::is_choosing) remains true.
     pub fn on_chosen(&mut self, chosen: &BTreeMap<usize, BookieId>) {
         if self.phase != Phase::Writing {
             return;

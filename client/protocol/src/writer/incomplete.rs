@@ -1,4 +1,4 @@
-//! The bookies that lack entries which were confirmed without them.
+//! Tracks the bookies that have missed confirmed entries.
 
 use std::collections::BTreeSet;
 
@@ -6,10 +6,11 @@ use super::Writer;
 use crate::{BookieId, EntryId};
 
 impl Writer {
-    /// Returns the bookies of the last ensemble that lack confirmed entries and will not get them from the
-    /// writer: they have failed, or have returned since. Nothing is known of bookies that were replaced.
+    /// Returns the bookies that have missed confirmed entries and will not receive them from the writer,
+    /// because they failed or came back after a failure. A bookie that failed and was then replaced is not
+    /// tracked.
     ///
-    /// A bookie that is only slower than the others is not among them.
+    /// A bookie that is merely slower than the others is not included.
     pub fn incomplete_bookies(&self) -> BTreeSet<BookieId> {
         let has_failed = |place: &usize| self.places[*place].failure.is_some();
         let failed = (0..self.places.len()).filter(has_failed);

@@ -5,7 +5,7 @@ use super::{Phase, Writer, WriterAction};
 use crate::writer::{CasOutcome, WriteError};
 use crate::{LedgerMetadata, LedgerState, MetadataVersion};
 
-/// A request to the metastore that is not answered yet.
+/// A metastore request in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum MetastoreRequest {
     Read,
@@ -14,7 +14,7 @@ pub(super) enum MetastoreRequest {
 }
 
 impl Writer {
-    /// Returns whether the metadata is about to show if another client has taken the ledger over.
+    /// Returns whether a check for a takeover is pending.
     pub fn is_checking_owner(&self) -> bool {
         self.maybe_fenced || self.in_flight == Some(MetastoreRequest::Read)
     }
@@ -37,10 +37,10 @@ impl Writer {
         self.advance();
     }
 
-    /// Notes that the metadata could not be read because the metastore did not answer.
+    /// Signals that the metadata could not be read because the metastore did not respond.
     ///
-    /// While entries are written, the writer requests the metadata again. A close whose outcome
-    /// depends on the metadata fails with [`WriteError::CloseUnknown`].
+    /// While writing, the writer retries the read. A close whose outcome depends on the metadata fails with
+    /// [`WriteError::CloseUnknown`].
     pub fn on_metadata_unavailable(&mut self) {
         if !self.take_response(MetastoreRequest::Read) {
             return;
@@ -53,8 +53,7 @@ impl Writer {
         self.advance();
     }
 
-    /// Notes that the requested metadata no longer exists. The ledger was deleted, perhaps after a
-    /// recovery.
+    /// Signals that the requested metadata no longer exists: the ledger was deleted, possibly after a recovery.
     pub fn on_deleted(&mut self) {
         if !self.take_response(MetastoreRequest::Read) {
             return;
@@ -84,9 +83,9 @@ impl Writer {
         self.advance();
     }
 
-    /// Notes that the last request to the metastore can never succeed, and why.
+    /// Signals that the last metastore request failed permanently, for the given reason.
     ///
-    /// If the ensemble cannot be changed, the writer continues with the bookies that it has.
+    /// If the ensemble cannot be changed, the writer continues with its current bookies.
     pub fn on_metastore_error(&mut self, why: String) {
         let Some(request) = self.in_flight else { return };
         self.take_response(request);
@@ -135,7 +134,7 @@ impl Writer {
         WriterAction::Cas { version: self.version, metadata }
     }
 
-    /// Marks a request as answered. Returns false if another request or none was in flight.
+    /// Marks a request as completed. Returns false if it was not the one in flight.
     fn take_response(&mut self, request: MetastoreRequest) -> bool {
         let answered = self.in_flight == Some(request);
         if answered {

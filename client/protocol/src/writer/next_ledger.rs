@@ -1,7 +1,7 @@
 //! How the writer of a log continues in the next ledger.
 //!
-//! One transaction closes the ledger and adds the next one. It may take effect as soon as it is sent, so
-//! the end is fixed before: from then on, no entry is sent and no acknowledgement counts.
+//! One transaction closes the ledger and appends the next one. It may be applied as soon as it is sent, so
+//! the last entry is fixed first: from then on, no entries are sent and acknowledgements are ignored.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -11,8 +11,8 @@ use crate::log::VersionedLedger;
 use crate::{LedgerMetadata, Refusal, Tenure};
 
 impl Writer {
-    /// Ends the ledger at the last add confirmed. Returns the metadata with which it is to be closed,
-    /// and the version to replace; none if the writer has failed or is closed.
+    /// Stops writing to the ledger at the last add confirmed. Returns the metadata to close it with and the
+    /// expected version, or `None` if the writer has failed or is closed.
     ///
     /// Appends are still accepted. They wait for [`continue_in`](Self::continue_in), with all other
     /// unconfirmed entries.
@@ -30,24 +30,23 @@ impl Writer {
         matches!(self.phase, Phase::Detached)
     }
 
-    /// Fails the appends that wait for the next ledger, because there will be none.
+    /// Fails the appends that are waiting for the next ledger. Call this if no next ledger can be created.
     pub fn abandon(&mut self, error: WriteError) {
         if self.phase == Phase::Detached {
             self.end_appends(error);
         }
     }
 
-    /// Continues in a new ledger, once the ledger before is closed. Sends it all unconfirmed entries in
-    /// their order. Their ids begin at 0 again.
+    /// Continues in a new ledger after the previous one is closed. Resends all unconfirmed entries in order,
+    /// renumbered from 0.
     ///
-    /// Answers of the metastore to earlier requests must not be passed on any more.
+    /// The caller must discard responses to earlier metastore requests.
     pub fn continue_in(&mut self, ledger: VersionedLedger) {
         self.continue_without(&BTreeMap::new(), ledger);
     }
 
-    /// Continues in a new ledger as [`continue_in`](Self::continue_in) does, but without the bookies at the
-    /// places in `failed`, which take no entries at present. Each has its reason. Bookies for these places
-    /// are requested at once.
+    /// Like [`continue_in`](Self::continue_in), but some bookies are not writable. `failed` maps their places
+    /// to the reasons. Replacements are requested immediately.
     pub fn continue_without(
         &mut self,
         failed: &BTreeMap<usize, Refusal>,
