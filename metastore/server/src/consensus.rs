@@ -214,23 +214,24 @@ impl Consensus {
         }
     }
 
-    /// Returns the reason when this member cannot take part any more: the core of openraft, the state
-    /// machine or the task that confirms reads has ended, by an error, a panic or a stop, or its directory
-    /// is an older copy or has diverged.
+    /// Waits until this member can no longer take part, and returns why and what to do: openraft's
+    /// core, the state machine or the task that confirms reads has exited, or the directory was rolled
+    /// back or has diverged.
     pub(crate) async fn failed(&self) -> String {
+        let restart = |why: String| format!("{why}; fix the cause and restart the member");
         let mut core = pin!(self.core_ended());
         let mut state_machine = self.0.state_machine.clone();
         tokio::select! {
             biased;
-            why = &mut core => return why,
+            why = &mut core => return restart(why),
             why = self.0.rollback.failed() => return why,
             // The channel only ever closes, with the state machine.
             _ = state_machine.changed() => {}
             () = self.0.confirming.closed() => {}
         }
-        // The core ends too, and may know the cause.
+        // The core exits too, and may know the cause.
         let panicked = |_| "a task of the consensus has panicked".to_owned();
-        timeout(CORE_ERROR_DEADLINE, core).await.unwrap_or_else(panicked)
+        restart(timeout(CORE_ERROR_DEADLINE, core).await.unwrap_or_else(panicked))
     }
 
     async fn core_ended(&self) -> String {

@@ -50,17 +50,6 @@ pub enum Error {
         /// The id of the member.
         member: Uuid,
     },
-    /// The member has applied changes that the leader lacks.
-    #[error(
-        "the history of member {member} has diverged: it has applied confirmed changes that the leader \
-         lacks, probably because another member was started from a disk snapshot. Save them with `inkfast \
-         metastore backup FILE --dir DIR`. Then restore that backup, or accept their loss and join again \
-         with an empty directory"
-    )]
-    Diverged {
-        /// The id of the member.
-        member: Uuid,
-    },
     /// A backup cannot be read or written.
     #[error("the backup {} cannot be used: {why}; name another file", path.display())]
     Backup {
@@ -80,8 +69,9 @@ pub enum Error {
         "cannot join the cluster: {0}; are the addresses and certificates those of its members?"
     )]
     Join(String),
-    /// The member stopped working, because its disk failed or its consensus ended.
-    #[error("this member cannot continue: {0}; fix that, and start it again")]
+    /// The member stopped working: its disk failed, Raft stopped, its directory was rolled back, or
+    /// its history has diverged from the leader's. The text says what to do next.
+    #[error("this member cannot continue: {0}")]
     Ended(String),
     /// The network failed.
     #[error(transparent)]
@@ -89,6 +79,17 @@ pub enum Error {
     /// The state cannot be read or written.
     #[error(transparent)]
     State(#[from] StateError),
+}
+
+/// Returns the reason for [`Error::Ended`] of a member that has applied changes which the leader is
+/// missing.
+pub(crate) fn diverged(member: Uuid) -> String {
+    format!(
+        "the history of member {member} has diverged: it has applied committed changes that the \
+         leader is missing, probably because another member was started from a disk snapshot. Save \
+         them with `inkfast metastore backup FILE --dir DIR`. Then restore that backup, or accept \
+         their loss and join again with an empty directory"
+    )
 }
 
 impl Error {

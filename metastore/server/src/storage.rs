@@ -14,7 +14,7 @@ use inkfast_disk::{Disk, Executor};
 use redb::Database;
 use uuid::Uuid;
 
-use crate::error::Error;
+use crate::error::{Error, diverged};
 use crate::options::LogLimits;
 use crate::proto::StoredIdentity;
 use crate::raft::timing::Timing;
@@ -76,7 +76,7 @@ impl Storage {
         create_member(&*disk, bootstrap)?;
         let (file, recovered) = LogFile::open(&*disk)?;
         if recovered.is_diverged {
-            return Err(Error::Diverged { member: recovered.identity.id });
+            return Err(Error::Ended(diverged(recovered.identity.id)));
         }
         if recovered.is_rolled_back {
             return Err(Error::RolledBack { member: recovered.identity.id });

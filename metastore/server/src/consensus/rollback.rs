@@ -17,13 +17,13 @@ use tokio::sync::SetOnce;
 use uuid::Uuid;
 
 use super::divergence::{LeaderHistory, OwnHistory, has_diverged};
-use crate::error::Error;
+use crate::error::diverged;
 use crate::raft::types::{LogId, NodeId, Types};
 use crate::storage::log::Log;
 
 /// The reason why a member with an older copy of its directory stops.
-pub(super) const ROLLED_BACK: &str =
-    "its directory is an older copy, which lacks changes that it had confirmed";
+pub(super) const ROLLED_BACK: &str = "the directory is an older copy, which is missing changes \
+    that this member had acknowledged: remove the member, and join again with an empty directory";
 
 /// The last entry that each member has acknowledged to this one, with the term in which this one led.
 #[derive(Clone, Default)]
@@ -69,8 +69,7 @@ impl RollbackCheck {
         let (vote, committed) = self.log.committed();
         let is_returning = !is_leading && !self.has_followed.load(Ordering::Relaxed);
         if has_diverged(&OwnHistory { vote, committed, is_returning }, leader) {
-            let why = Error::Diverged { member: self.id }.to_string();
-            self.fail(why, self.log.note_diverged().await);
+            self.fail(diverged(self.id), self.log.note_diverged().await);
         }
         self.failure.get().cloned().map_or(Ok(()), Err)
     }
