@@ -72,9 +72,10 @@ impl Credentials {
             .build()
             .map_err(|error| rustls::Error::General(error.to_string()))?;
         // Peers would reject a certificate that we reject ourselves: fail now, with a clear error.
-        let verify = |now| verifier.verify_client_cert(&chain[0], &chain[1..], now);
-        verify(UnixTime::now())?;
-        let ends_at_ms = validity::end_ms(verify);
+        let now = UnixTime::now();
+        verifier.verify_client_cert(&chain[0], &chain[1..], now)?;
+        let ends_at_ms =
+            validity::end_ms(&chain, &roots.roots, now).map_err(rustls::Error::General)?;
 
         let mut client = rustls::ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(versions)?

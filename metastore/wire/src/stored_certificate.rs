@@ -4,12 +4,13 @@ use std::{fs, path::Path, time::Duration};
 
 use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use webpki::{EndEntityCert, KeyUsage};
-use yasna::{ASN1Result, BERReader, Tag, tags::TAG_UTCTIME};
+use x509_parser::x509::X509Name;
 
-use crate::{IdentityError, Role, credentials::read_certificates};
-
-/// The attribute "common name" of a distinguished name (RFC 5280, appendix A.1).
-const COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
+use crate::{
+    IdentityError, Role,
+    credentials::read_certificates,
+    validity::{parse, unix_seconds},
+};
 
 /// Describes a certificate in the directory of a cluster's certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,20 +77,20 @@ impl StoredCertificate {
 
     fn decode(path: &Path, certificate: &CertificateDer<'_>) -> Result<Self, IdentityError> {
         let bad = |error: String| IdentityError::bad(path, error);
-        let Fields { issuer, end, subject, .. } =
-            yasna::parse_der(certificate, Fields::read).map_err(|error| bad(error.to_string()))?;
+        let parsed = parse(certificate).map_err(bad)?;
         let decoded =
             EndEntityCert::try_from(certificate).map_err(|error| bad(error.to_string()))?;
-        // The last name of a process is the complete one.
-        let subject = decoded.valid_dns_names().last().map_or(subject, str::to_owned);
+        // The last DNS name of a process is the complete one. A CA has none.
+        let dns_name = decoded.valid_dns_names().last();
+        let subject = dns_name.map_or_else(|| common_name(parsed.subject()), str::to_owned);
         Ok(Self {
             file: path.file_name().unwrap_or_default().to_string_lossy().into_owned(),
             role: None,
             name: None,
             subject,
-            issuer,
+            issuer: common_name(parsed.issuer()),
             signer: Signer::Unknown,
-            ends_at_ms: end * 1000,
+            ends_at_ms: unix_seconds(parsed.validity().not_after) * 1000,
         })
     }
 }
@@ -105,7 +106,7 @@ fn identity_of(stem: &str) -> Option<(Role, Option<String>)> {
 /// Finds the authority that has signed a chain of certificates, at whatever time that was.
 fn signer(chain: &[CertificateDer<'_>], authorities: &[TrustAnchor<'_>]) -> Signer {
     let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
-    let begin = yasna::parse_der(&chain[0], Fields::read).map_or(0, |fields| fields.begin);
+    let begin = parse(&chain[0]).map_or(0, |parsed| unix_seconds(parsed.validity().not_before));
     let begin = UnixTime::since_unix_epoch(Duration::from_secs(begin));
     let usage = KeyUsage::client_auth();
     let has_signed = |authority: &TrustAnchor<'_>| {
@@ -124,65 +125,8 @@ fn signer(chain: &[CertificateDer<'_>], authorities: &[TrustAnchor<'_>]) -> Sign
     }
 }
 
-/// The fields of a certificate that the TLS library does not show (RFC 5280, section 4.1).
-struct Fields {
-    issuer: String,
-    /// The first and the last second at which it is valid, since 1970.
-    begin: u64,
-    end: u64,
-    subject: String,
-}
-
-impl Fields {
-    fn read(certificate: BERReader<'_, '_>) -> ASN1Result<Self> {
-        certificate.read_sequence(|reader| {
-            let fields = reader.next().read_sequence(|reader| {
-                let _version = reader.read_optional(|version| {
-                    version.read_tagged(Tag::context(0), |version| version.read_u8())
-                })?;
-                let _serial = reader.next().read_der()?;
-                let _algorithm = reader.next().read_der()?;
-                let issuer = reader.next().read_der()?;
-                let (begin, end) = reader.next().read_sequence(|reader| {
-                    Ok((seconds(reader.next())?, seconds(reader.next())?))
-                })?;
-                let subject = reader.next().read_der()?;
-                while reader.read_optional(|extension| extension.read_der())?.is_some() {}
-                let [issuer, subject] = [issuer, subject].map(|name| common_name(&name));
-                Ok(Self { issuer, begin, end, subject })
-            })?;
-            let _signature = [reader.next().read_der()?, reader.next().read_der()?];
-            Ok(fields)
-        })
-    }
-}
-
-/// Reads a time, in seconds since 1970.
-fn seconds(time: BERReader<'_, '_>) -> ASN1Result<u64> {
-    let seconds = if time.lookahead_tag()? == TAG_UTCTIME {
-        time.read_utctime()?.datetime().unix_timestamp()
-    } else {
-        time.read_generalized_time()?.datetime().unix_timestamp()
-    };
-    Ok(u64::try_from(seconds).unwrap_or(0))
-}
-
-/// Returns the common name in a distinguished name, or nothing if it has none.
-fn common_name(name: &[u8]) -> String {
-    let mut found = String::new();
-    let read = yasna::parse_der(name, |reader| {
-        reader.read_sequence_of(|set| {
-            set.read_set_of(|attribute| {
-                attribute.read_sequence(|reader| {
-                    let kind = reader.next().read_oid()?;
-                    let value = reader.next().read_tagged_der()?;
-                    if kind.components()[..] == COMMON_NAME {
-                        found = String::from_utf8_lossy(value.value()).into_owned();
-                    }
-                    Ok(())
-                })
-            })
-        })
-    });
-    read.map(|()| found).unwrap_or_default()
+/// Returns the last common name in a distinguished name, or an empty string if it has none.
+fn common_name(name: &X509Name<'_>) -> String {
+    let last = name.iter_common_name().last();
+    last.map(|name| String::from_utf8_lossy(name.as_slice()).into_owned()).unwrap_or_default()
 }

@@ -2,7 +2,9 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use rustls::{CertificateError, pki_types::UnixTime};
+use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
+use webpki::{Cert, EndEntityCert, KeyUsage};
+use x509_parser::{certificate::X509Certificate, parse_x509_certificate, time::ASN1Time};
 
 /// How long before its end a certificate should be renewed.
 const RENEWAL: Duration = Duration::from_secs(30 * 24 * 60 * 60);
@@ -26,20 +28,35 @@ fn warning_at(now: Duration, ends_at_ms: u64) -> Option<String> {
     }
 }
 
-/// Returns the last moment at which `verify` accepts a chain of certificates that is valid now, in
-/// milliseconds since 1970.
-pub(crate) fn end_ms<T>(verify: impl Fn(UnixTime) -> Result<T, rustls::Error>) -> u64 {
-    let mut end = UnixTime::since_unix_epoch(Duration::from_secs(LAST_SECOND));
-    // The error names the end of one certificate, and another one of the chain may end earlier.
-    while let Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext {
-        not_after,
-        ..
-    })) = verify(end)
-        && not_after < end
-    {
-        end = not_after;
+/// Returns when a chain that is valid `now` expires, as Unix time in milliseconds: the earliest expiry
+/// on its path to a CA. TLS ignores the dates of the CA and of unused certificates, and so does this.
+pub(crate) fn end_ms(
+    chain: &[CertificateDer<'_>],
+    authorities: &[TrustAnchor<'_>],
+    now: UnixTime,
+) -> Result<u64, String> {
+    let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
+    let usage = KeyUsage::client_auth();
+    let own = EndEntityCert::try_from(&chain[0]).map_err(|error| error.to_string())?;
+    let path = own
+        .verify_for_usage(algorithms, authorities, &chain[1..], now, usage, None, None)
+        .map_err(|error| error.to_string())?;
+    let mut end = LAST_SECOND;
+    for certificate in path.intermediate_certificates().map(Cert::der).chain([own.der()]) {
+        end = end.min(unix_seconds(parse(&certificate)?.validity().not_after));
     }
-    end.as_secs() * 1000
+    Ok(end * 1000)
+}
+
+/// Parses a certificate, without verifying it.
+pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, String> {
+    let parsed = parse_x509_certificate(der).map(|(_, certificate)| certificate);
+    parsed.map_err(|error| format!("invalid certificate: {error}"))
+}
+
+/// Returns a certificate's time as Unix time in seconds, or 0 if it is before 1970.
+pub(crate) fn unix_seconds(time: ASN1Time) -> u64 {
+    u64::try_from(time.timestamp()).unwrap_or(0)
 }
 
 /// Explains a TLS error that is about time: a certificate has expired, or is not valid yet. The text
@@ -86,6 +103,9 @@ pub(crate) fn date(seconds: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
+    use rustls::CertificateError;
+
     use super::*;
 
     const DAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -103,6 +123,31 @@ mod tests {
         let ended = warning_at(Duration::from_secs(1_798_761_600), 1_798_761_599_000).unwrap();
         assert!(ended.starts_with("has expired on 2026-12-31"), "{ended}");
         assert_eq!(warning_at(DAY, u64::MAX), None);
+    }
+
+    #[test]
+    fn a_chain_expires_with_the_first_certificate_on_its_path() {
+        let issue = |year, is_ca, issuer: Option<&Issuer<'_, KeyPair>>| {
+            let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+            params.distinguished_name.push(rcgen::DnType::CommonName, format!("until {year}"));
+            (params.not_after, params.is_ca) = (date_time_ymd(year, 1, 1), is_ca);
+            let signed = match issuer {
+                Some(issuer) => params.signed_by(&key, issuer),
+                None => params.self_signed(&key),
+            };
+            (signed.unwrap().der().clone(), Issuer::new(params, key))
+        };
+        let ca = || IsCa::Ca(BasicConstraints::Unconstrained);
+        let (root, root_issuer) = issue(2030, ca(), None);
+        let (unused, _) = issue(2020, ca(), Some(&root_issuer));
+        let (intermediate, issuer) = issue(2050, ca(), Some(&root_issuer));
+        let roots = [webpki::anchor_from_trusted_cert(&root).unwrap()];
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(1_798_761_599));
+        for (year, expected) in [(2040, "2040-01-01"), (2060, "2050-01-01")] {
+            let (own, _) = issue(year, IsCa::NoCa, Some(&issuer));
+            let chain = [own, unused.clone(), intermediate.clone(), root.clone()];
+            assert_eq!(date(end_ms(&chain, &roots, now).unwrap() / 1000), expected);
+        }
     }
 
     #[test]
