@@ -1,4 +1,4 @@
-//! Commands, which change the state, and the answers to requests.
+//! Commands, which change the state, and the responses to requests.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -11,16 +11,16 @@ use crate::keys::{Change, KeyValue, LeaseId, Page, Version};
 use crate::status::MemberStatus;
 use crate::transaction::Transaction;
 
-/// An operation as it stands in the replicated log.
+/// An operation as stored in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Command {
     /// The id of the request. A retry has the same id.
     pub request: Uuid,
     /// The time of the request, in milliseconds during which the cluster had a leader.
     ///
-    /// Each leader continues from the [time](crate::state::time_ms) of the state that it takes over.
-    /// The time decides only when answers are forgotten. If it is lower than that of an earlier
-    /// command, it counts as equal.
+    /// Each leader continues from the [time](crate::state::time_ms) of the state that it takes
+    /// over. The time only determines when stored responses expire. A time lower than that of an
+    /// earlier command counts as equal to it.
     pub time_ms: u64,
     /// The operation. It has passed [`check_operation`](crate::validation::check_operation).
     pub operation: Operation,
@@ -35,31 +35,32 @@ pub const OPERATIONS_VERSION: u32 = 2;
 pub enum Operation {
     /// Applies the writes if all conditions hold.
     Commit(Transaction),
-    /// Takes the next numbers of a sequence.
+    /// Allocates the next numbers of a sequence.
     NextSequence {
         /// The sequence's name.
         name: String,
         /// The length of the block.
         count: u64,
     },
-    /// Begins a lease.
+    /// Grants a lease.
     GrantLease {
-        /// The lease ends when it was not kept alive for this long.
+        /// The lease expires after this long without a keep-alive.
         ttl: Duration,
     },
-    /// Begins a lease that only one process may use. The leader makes it of [`GrantLease`](Self::GrantLease).
+    /// Grants a lease that only one certificate may use. The leader derives it from
+    /// [`GrantLease`](Self::GrantLease).
     GrantOwnedLease {
-        /// The lease ends when it was not kept alive for this long.
+        /// The lease expires after this long without a keep-alive.
         ttl: Duration,
         /// The name in the certificate of the process.
         owner: String,
     },
-    /// Ends a lease and deletes its keys.
+    /// Revokes a lease and deletes its keys.
     EndLease(LeaseId),
 }
 
 impl Operation {
-    /// Returns the version of the operations that a member must know to apply this one.
+    /// Returns the operations version that a member must support to apply this operation.
     pub const fn version(&self) -> u32 {
         match self {
             Self::Commit(_)
@@ -71,10 +72,10 @@ impl Operation {
     }
 }
 
-/// The result of a request that succeeded.
+/// The response to a successful request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The entry of a key; none if it is absent.
+    /// The entry of a key, or `None` if it does not exist.
     Value(Option<KeyValue>),
     /// A page of a scan.
     Page(Page),
@@ -84,7 +85,7 @@ pub enum Answer {
     Sequence(Range<u64>),
     /// The id of a new lease.
     Granted(LeaseId),
-    /// The request was carried out, and has no result.
+    /// The request succeeded, and has no result.
     Done,
     /// The next changes of a watch.
     Changes(ChangeBatch),
@@ -94,7 +95,7 @@ pub enum Answer {
     Piece(Bytes),
 }
 
-/// The next changes of a watch, perhaps none.
+/// The next changes of a watch. The batch may be empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeBatch {
     /// The changes in the order of revisions. A revision is never split.
@@ -104,7 +105,7 @@ pub struct ChangeBatch {
 }
 
 impl Answer {
-    /// Returns the answer to a get.
+    /// Returns the response to a get.
     pub fn value(self) -> Result<Option<KeyValue>, Error> {
         match self {
             Self::Value(value) => Ok(value),
@@ -112,7 +113,7 @@ impl Answer {
         }
     }
 
-    /// Returns the answer to a scan.
+    /// Returns the response to a scan.
     pub fn page(self) -> Result<Page, Error> {
         match self {
             Self::Page(page) => Ok(page),
@@ -120,7 +121,7 @@ impl Answer {
         }
     }
 
-    /// Returns the answer to a commit.
+    /// Returns the response to a commit.
     pub fn committed(self) -> Result<Version, Error> {
         match self {
             Self::Committed(version) => Ok(version),
@@ -144,7 +145,7 @@ impl Answer {
         }
     }
 
-    /// Checks that the request was carried out.
+    /// Checks that this is [`Done`](Self::Done).
     pub fn done(self) -> Result<(), Error> {
         match self {
             Self::Done => Ok(()),
@@ -177,8 +178,6 @@ impl Answer {
     }
 
     fn unexpected(self) -> Error {
-        Error::unavailable(format!(
-            "the metastore returned the answer to another request: {self:?}"
-        ))
+        Error::unavailable(format!("unexpected response from the metastore: {self:?}"))
     }
 }

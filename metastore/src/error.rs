@@ -4,39 +4,39 @@ use std::time::Duration;
 
 use crate::keys::Version;
 
-/// An error of a request. Each variant needs another reaction of the caller.
+/// Why a request failed. Each variant calls for a different reaction.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// A condition of the transaction did not hold, and nothing was written. Read the key again and
-    /// decide again.
+    /// A condition of the transaction did not hold, and nothing was written. Read the key again
+    /// before you retry.
     #[error("condition on key {key:?} does not hold: {}", state(*found))]
     Conflict {
         /// The key of the first condition that did not hold.
         key: String,
-        /// The version of the key; none if it is absent.
+        /// The key's current version, or `None` if it does not exist.
         found: Option<Version>,
     },
-    /// The lease has ended, and its keys were deleted. Grant a new one.
-    #[error("lease not found, it has ended: grant a new one and write its keys again")]
+    /// The lease has expired or was revoked, and its keys were deleted. Grant a new one.
+    #[error("lease expired or revoked: grant a new one and write its keys again")]
     LeaseNotFound,
     /// Changes that a watch has to return are no longer in memory. Scan again, and watch from the
     /// page's revision.
     #[error("changes that the watch needs were compacted: scan again and watch from that revision")]
     Compacted,
-    /// The request breaks a rule, and would fail again.
+    /// The request is invalid or not permitted, and a retry would fail too.
     #[error("bad metastore request: {why}")]
     BadRequest {
         /// The rule, and the value that breaks it.
         why: String,
     },
-    /// The member does not lead, and did nothing. [`RemoteMetastore`](crate::RemoteMetastore)
-    /// redirects the request and never returns this error.
-    #[error("this member of the metastore does not lead: {}", leader_hint(leader.as_deref()))]
+    /// The member is not the leader, and did nothing. [`RemoteMetastore`](crate::RemoteMetastore)
+    /// redirects the request, and never returns this error.
+    #[error("this metastore member is not the leader: {}", leader_hint(leader.as_deref()))]
     NotLeader {
         /// The address of the leader, if the member knows it.
         leader: Option<String>,
     },
-    /// No member could handle the request, and nothing was written. Try again later.
+    /// No member could handle the request, and nothing was written. Retry later.
     #[error("metastore unavailable: {why}")]
     Unavailable {
         /// The addresses that were tried, each with its last error.
@@ -45,15 +45,16 @@ pub enum Error {
     /// No member accepts this process, or the configured members belong to different clusters. Check the
     /// addresses and the certificates.
     ///
-    /// Only [`cluster`](crate::Metastore::cluster) returns it, before the first connection. Later the same
-    /// is [`Unavailable`](Self::Unavailable): it passes when certificates are being replaced.
+    /// Only [`cluster`](crate::Metastore::cluster) returns this, before the first connection. Later
+    /// refusals are reported as [`Unavailable`](Self::Unavailable), because they can be temporary
+    /// during a certificate rotation.
     #[error("no metastore at the configured addresses accepts this process: {why}")]
     Refused {
         /// The addresses that were tried, each with its reason.
         why: String,
     },
-    /// There was no answer in time. **The write may have been applied, or may still be.**
-    #[error("metastore did not answer within {timeout:?}, the outcome is unknown: {why}")]
+    /// The request timed out. **The write may have been applied, or may still be.**
+    #[error("metastore did not respond within {timeout:?}, so the outcome is unknown: {why}")]
     TimedOut {
         /// The timeout, retries included.
         timeout: Duration,
@@ -68,12 +69,12 @@ pub enum Error {
 pub struct StateError(pub String);
 
 impl Error {
-    /// Makes a [`Error::BadRequest`].
+    /// Creates an [`Error::BadRequest`].
     pub fn bad_request(why: impl Into<String>) -> Self {
         Self::BadRequest { why: why.into() }
     }
 
-    /// Makes an [`Error::Unavailable`].
+    /// Creates an [`Error::Unavailable`].
     pub fn unavailable(why: impl Into<String>) -> Self {
         Self::Unavailable { why: why.into() }
     }
@@ -87,14 +88,14 @@ impl From<StateError> for Error {
 
 fn state(found: Option<Version>) -> String {
     match found {
-        Some(version) => format!("it has version {version}"),
-        None => "it is absent".into(),
+        Some(version) => format!("the key has version {version}"),
+        None => "the key does not exist".into(),
     }
 }
 
 fn leader_hint(leader: Option<&str>) -> String {
     match leader {
-        Some(address) => format!("ask {address}"),
-        None => "it knows no leader, try again".into(),
+        Some(address) => format!("the leader is at {address}"),
+        None => "no leader is known, retry later".into(),
     }
 }

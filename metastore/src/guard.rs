@@ -1,7 +1,7 @@
 //! Authorization: a guard decides who may change which keys.
 //!
-//! The metastore itself knows nothing of what its keys mean. A program that gives them a meaning hands a
-//! [`Guard`] to the servers.
+//! The metastore does not interpret its keys. The program that defines them passes a [`Guard`] to
+//! the servers.
 
 use std::fmt::Debug;
 
@@ -11,18 +11,19 @@ use crate::error::StateError;
 use crate::keys::KeyValue;
 use crate::transaction::Transaction;
 
-/// Reads a key of the state that a change is judged by.
+/// Reads a key from the state against which a request is authorized.
 pub type ReadKey<'a> = dyn Fn(&str) -> Result<Option<KeyValue>, StateError> + 'a;
 
 /// Decides which keys a process may read and change.
 ///
-/// The leader asks it before it proposes a change. All conditions of a transaction hold in the state that the
-/// guard reads. So the present value of a key that has a condition is the one that the transaction replaces: if
-/// it changes before the transaction is applied, nothing is written.
+/// The leader consults the guard before it proposes a change. All conditions of the transaction
+/// hold in the state that the guard reads. The current value of a key with a condition is therefore
+/// the one that the transaction replaces: if it changes before the transaction is applied, nothing
+/// is written.
 ///
-/// A guard is not asked about processes with the role `admin`, which may do everything.
+/// The guard is not consulted for the role `admin`, which has every permission.
 pub trait Guard: Debug + Send + Sync {
-    /// Judges a transaction with writes. `caller` is the name in the certificate of the process.
+    /// Authorizes a transaction with writes. `caller` is the name in the process's certificate.
     fn judge(
         &self,
         caller: &PeerName,
@@ -30,7 +31,7 @@ pub trait Guard: Debug + Send + Sync {
         read: &ReadKey<'_>,
     ) -> Result<Verdict, StateError>;
 
-    /// Judges whether a process may read the value of a key by its name. Scans and watches are not judged.
+    /// Authorizes reading a single key. Scans and watches are not checked.
     fn judge_read(
         &self,
         _caller: &PeerName,
@@ -40,23 +41,24 @@ pub trait Guard: Debug + Send + Sync {
         Ok(Verdict::Allowed)
     }
 
-    /// Returns why the servers refuse all connections of a process, if they do. A server asks before the first
-    /// request of a connection, and then every few seconds. It does not ask about other members.
+    /// Returns the reason if a process is blocked from connecting. A server checks this before a
+    /// connection's first request, and then every few seconds. Connections from other members are
+    /// not checked.
     fn block(&self, _caller: &PeerName, _read: &ReadKey<'_>) -> Result<Option<String>, StateError> {
         Ok(None)
     }
 
-    /// Judges whether a process may take numbers of a sequence.
+    /// Authorizes allocating numbers from a sequence.
     fn judge_sequence(&self, caller: &PeerName, name: &str) -> Verdict;
 }
 
 /// The decision of a [`Guard`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The process may make the change.
+    /// The request is permitted.
     Allowed,
-    /// The process may make the change, and the audit log says this of it.
+    /// The change is permitted, and is recorded in the audit log with this text.
     Notable(String),
-    /// The process may not make the change, for this reason. It names the role that may.
+    /// The request is denied for this reason, which names the role that has the permission.
     Refused(String),
 }

@@ -6,15 +6,15 @@ use bytes::Bytes;
 
 use crate::limits::PAGE_ENTRIES_MAX;
 
-/// A revision of the store. As the version of a key it is the revision that last wrote the key.
+/// A revision of the store. A key's version is the revision that last wrote it.
 ///
-/// The whole store has one revision, which only grows. So a key that is deleted and created again
-/// has a new version.
+/// The whole store has one revision, which only increases. A key that is deleted and recreated
+/// therefore has a new version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(u64);
 
 impl Version {
-    /// Makes a version from its number, for example one that was stored.
+    /// Creates a version from its number, for example a stored one.
     pub const fn new(number: u64) -> Self {
         Self(number)
     }
@@ -31,12 +31,12 @@ impl Display for Version {
     }
 }
 
-/// Identifies a lease. An id is never used again.
+/// Identifies a lease. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(u64);
 
 impl LeaseId {
-    /// Makes a lease's id from its number.
+    /// Creates a lease id from its number.
     pub const fn new(number: u64) -> Self {
         Self(number)
     }
@@ -62,7 +62,7 @@ pub struct KeyValue {
     pub value: Bytes,
     /// The revision that last wrote the key.
     pub version: Version,
-    /// The lease that deletes the key when it ends, if the key has one.
+    /// The key's lease, if any. The key is deleted when the lease expires or is revoked.
     pub lease: Option<LeaseId>,
 }
 
@@ -91,7 +91,7 @@ pub struct Scan {
     pub prefix: String,
     /// The page begins after this key. Pass the last key of the previous page.
     pub after: Option<String>,
-    /// The most entries in the page. There are never more than [`PAGE_ENTRIES_MAX`].
+    /// The maximum number of entries in the page, capped at [`PAGE_ENTRIES_MAX`].
     pub limit: usize,
 }
 
@@ -104,13 +104,14 @@ impl Scan {
 
 /// A page of a scan: entries at one revision.
 ///
-/// The next page is of a later revision. A key that is written between two pages may be missed.
+/// The next page may be read at a later revision, so a key that is written between two pages may be
+/// missed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
     /// The entries in the order of their keys.
     pub entries: Vec<KeyValue>,
-    /// Whether entries follow after the last one. That may be so below the limit: pages are also
-    /// bounded in bytes.
+    /// Whether more entries follow. This can be true for a page below the limit, because pages are
+    /// also limited in bytes.
     pub more: bool,
     /// The revision of the page. A watch from here on returns all later changes.
     pub revision: Version,
@@ -123,6 +124,7 @@ pub struct Change {
     pub revision: Version,
     /// The key.
     pub key: String,
-    /// The new entry; none if the key was deleted, by a transaction or by the end of its lease.
+    /// The new entry, or `None` if the key was deleted, by a transaction or together with its
+    /// lease.
     pub now: Option<KeyValue>,
 }

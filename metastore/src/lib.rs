@@ -1,10 +1,11 @@
-//! The metastore of Inkfast as its users see it: a small, replicated store of ordered keys.
+//! The API and client of Inkfast's metastore: a small, ordered key-value store, replicated with
+//! Raft.
 //!
-//! It has the few facts on which all processes of a cluster must agree, for example which bookies
-//! store a ledger. The metastore itself knows nothing about ledgers: its users map them to keys.
+//! The metastore holds the metadata on which all processes of a cluster must agree, such as which
+//! bookies store a ledger. It knows nothing about ledgers itself: its users map them to keys.
 //!
-//! [`Metastore`] is the contract. [`RemoteMetastore`] is the client of a running metastore, and
-//! [`MemoryMetastore`] is a store in this process, for tests.
+//! [`Metastore`] is the interface. [`RemoteMetastore`] is the client of a running metastore, and
+//! [`MemoryMetastore`] is an in-process store for tests.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -15,38 +16,38 @@
 //! let created = store.commit(Transaction::new().create("owner", "alice")).await?;
 //! store.commit(Transaction::new().replace("owner", created, "bob")).await?;
 //!
-//! // The version is used up: the same change cannot happen twice.
+//! // The version is outdated, so the same change cannot be applied twice.
 //! let again = store.commit(Transaction::new().replace("owner", created, "carol")).await;
 //! assert!(matches!(again, Err(Error::Conflict { .. })));
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! # What is promised
+//! # Guarantees
 //!
-//! **Versions.** Keys are text in byte order, values are bytes. The store has one *revision*, a
-//! number that grows with each transaction. The revision that last wrote a key is the key's
-//! [`Version`]. A version is never used twice, not even after the key was deleted. So a key that
-//! still has the version that you read has not been written since.
+//! **Versions.** Keys are strings, sorted bytewise, and values are bytes. The store has one
+//! *revision*, which increases with each transaction. The revision that last wrote a key is the
+//! key's [`Version`]. Versions are never reused, even after the key is deleted. If a key still has
+//! the version that you read, it has not been written since.
 //!
 //! **Transactions.** Either all conditions of a [`Transaction`] hold and all of its writes happen at
 //! one revision, or nothing happens. Conditions compare versions, not values.
 //!
-//! **Linearizable requests.** Each request takes effect at one moment between its call and its
-//! answer. A read sees every write that was answered before the read began. A write is answered
-//! once a majority of the members has it on disk, so no crash takes it back.
+//! **Linearizability.** Each request takes effect at one instant between its call and its response.
+//! A read sees every write that was acknowledged before the read began. A write is acknowledged
+//! once it is durable on a majority of the members, so it survives any crash.
 //!
-//! **Stale reads.** [`Metastore::get_stale`] and [`Metastore::scan_stale`] are answered by any
-//! member, even without a majority. They may return an older state.
+//! **Stale reads.** Any member serves [`Metastore::get_stale`] and [`Metastore::scan_stale`], even
+//! without a majority. They may return an older state.
 //!
-//! **Retries.** A write without an answer is sent again with the same request id. The metastore
-//! remembers its answers for [a minute](state::REMEMBERED_MS), twice as long as a client retries,
-//! and so applies the write once.
+//! **Retries.** A write that gets no response is retried with the same request id. The metastore
+//! stores its responses for [a minute](state::REMEMBERED_MS), twice as long as a client retries,
+//! and so applies the write only once.
 //!
-//! **Leases.** The keys of a lease are deleted when it ends: on request, or when it was not kept
-//! alive for its TTL. Leases serve liveness only. They are timed by the metastore's clock, they last
-//! longer when the leader changes, and their holder may notice the end late. To exclude other
-//! writers, use a condition on a version, not a lease.
+//! **Leases.** A lease's keys are deleted when it is revoked, or when it expires after its TTL
+//! without a keep-alive. Leases serve liveness only: they are timed by the metastore's clock, a
+//! leader failover extends them, and their holder may notice the expiry late. For mutual exclusion,
+//! use a condition on a version, not a lease.
 //!
 //! **Sequences.** [`Metastore::next_sequence`] returns blocks of numbers. Numbers may be lost, but
 //! never repeated.
@@ -58,8 +59,8 @@
 //! # Errors
 //!
 //! After [`Error::TimedOut`] **the outcome is unknown**: the write may have been applied, and may
-//! still be applied later. Only a newer version of the key settles it. To see the old version is no
-//! proof. After every other error, nothing was written.
+//! still be applied later. Only a newer version of the key settles the outcome; reading the old
+//! version proves nothing. After any other error, nothing was written.
 //!
 //! # Limits
 //!
@@ -76,16 +77,17 @@
 //!
 //! # How it works
 //!
-//! [`state`] is a deterministic state machine: it applies commands to rows of bytes. The store in
-//! memory and every member of the real one run the same code. [`messages`] describes the wire
-//! format. Of several members one leads and answers all requests but stale reads;
-//! [`RemoteMetastore`] finds it, and finds the next one when it is lost.
+//! [`state`] is a deterministic state machine that applies commands to rows of bytes. The in-memory
+//! store and every real member run the same code. [`messages`] describes the wire format. The
+//! leader serves all requests except stale reads; [`RemoteMetastore`] discovers it, and follows
+//! failovers.
 //!
-//! # What is not here
+//! # Non-goals
 //!
-//! Old values: the store keeps only the last value of a key. Reads within a transaction: it compares
-//! versions. Permissions for single keys: a [`Guard`](guard::Guard) decides which process may write what, and
-//! read by its name. Every process of the cluster may scan and watch everything.
+//! - No history: only the latest value of a key is kept.
+//! - No reads within a transaction: it only compares versions.
+//! - No built-in ACLs: a [`Guard`](guard::Guard) authorizes writes and reads of single keys. Every
+//!   process of the cluster may scan and watch all keys.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -122,14 +124,14 @@ pub use status::{MemberInfo, MemberStatus};
 pub use transaction::{Condition, Transaction, Write};
 pub use watch::Watch;
 
-/// The usual timeout of a request, retries included.
+/// The default request timeout, including retries.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A store of keys that the processes of a cluster share, with [these
-/// promises](crate#what-is-promised).
+/// A key-value store shared by the processes of a cluster, with [these
+/// guarantees](crate#guarantees).
 ///
 /// Every request can fail with [`Error::BadRequest`], [`Error::Unavailable`] or
-/// [`Error::TimedOut`]. To drop the future of a request does not cancel the request.
+/// [`Error::TimedOut`]. Dropping a request's future does not cancel the request.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -149,58 +151,58 @@ pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// ```
 #[async_trait]
 pub trait Metastore: Send + Sync {
-    /// Reads a key; none if it is absent.
+    /// Reads a key. Returns `None` if it does not exist.
     async fn get(&self, key: &str) -> Result<Option<KeyValue>, Error>;
 
     /// Reads a page of the keys with a prefix.
     async fn scan(&self, scan: Scan) -> Result<Page, Error>;
 
-    /// Reads a key as any member has it. The entry may be out of date.
+    /// Reads a key from any member. The entry may be stale.
     ///
-    /// This works while a single member can be reached. Of two such reads, the second may return the
-    /// older state. Use it for display, or where a later write checks the version.
+    /// This works as long as one member is reachable. A later stale read may return an older state
+    /// than an earlier one. Use it for display, or where a later write checks the version.
     async fn get_stale(&self, key: &str) -> Result<Option<KeyValue>, Error>;
 
-    /// Reads a page as any member has it, like [`get_stale`](Self::get_stale). The whole page is of
-    /// the revision that it names.
+    /// Reads a page from any member, like [`get_stale`](Self::get_stale). The whole page is
+    /// consistent with its revision.
     async fn scan_stale(&self, scan: Scan) -> Result<Page, Error>;
 
     /// Applies all writes if all conditions hold, and returns the new version of the written keys.
     ///
     /// Fails with [`Error::Conflict`] if a condition does not hold, and with
-    /// [`Error::LeaseNotFound`] if a lease of a written key has ended.
+    /// [`Error::LeaseNotFound`] if a written key's lease no longer exists.
     async fn commit(&self, transaction: Transaction) -> Result<Version, Error>;
 
-    /// Takes the next `count` numbers of a sequence. A new sequence begins with 0, or higher if the
-    /// metastore was [restored](state::leap).
+    /// Allocates the next `count` numbers of a sequence. A new sequence starts at 0, or higher if
+    /// the metastore was [restored](state::leap).
     async fn next_sequence(&self, name: &str, count: u64) -> Result<Range<u64>, Error>;
 
-    /// Begins a lease. It ends when it was not kept alive for `ttl`.
+    /// Grants a lease, which expires after `ttl` without a keep-alive.
     async fn grant_lease(&self, ttl: Duration) -> Result<LeaseId, Error>;
 
-    /// Extends a lease by its whole TTL from now. Fails with [`Error::LeaseNotFound`] if it has
-    /// ended.
+    /// Renews a lease for its full TTL. Fails with [`Error::LeaseNotFound`] if it no longer exists.
     async fn keep_alive(&self, lease: LeaseId) -> Result<(), Error>;
 
-    /// Ends a lease and deletes its keys. Fails with [`Error::LeaseNotFound`] if it has ended.
+    /// Revokes a lease and deletes its keys. Fails with [`Error::LeaseNotFound`] if it no longer
+    /// exists.
     async fn end_lease(&self, lease: LeaseId) -> Result<(), Error>;
 
     /// Watches the keys with a prefix for changes after a revision.
     ///
-    /// Pass the revision of a page that you have read (of several pages, the first one's), or of the
-    /// last change that another watch returned. Revision 0 asks for all changes since the store is
-    /// new.
+    /// Pass the revision of a page that you have read (the first, if there were several), or of the
+    /// last change that another watch returned. Revision 0 requests all changes since the store was
+    /// created.
     ///
     /// Fails with [`Error::Compacted`] if changes after the revision are no longer in memory: scan
     /// again, and watch from the page's revision. Fails with [`Error::BadRequest`] if the store has
     /// not reached the revision.
     async fn watch(&self, prefix: &str, after: Version) -> Result<Watch, Error>;
 
-    /// Returns the id of the cluster, which was made when its first metastore started.
+    /// Returns the cluster id, which was generated when the first member bootstrapped the cluster.
     async fn cluster(&self) -> Result<Uuid, Error>;
 
-    /// Returns the newest [generation](state::generation) of the metastore that this process knows. It is 0
-    /// before the first answer, and if the metastore was never restored.
+    /// Returns the newest metastore [generation](state::generation) that this process knows. It is
+    /// 0 before the first response, and if the metastore was never restored.
     fn newest_generation(&self) -> u64 {
         0
     }

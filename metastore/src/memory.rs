@@ -24,10 +24,9 @@ use crate::watch::{ChangeSource, Watch};
 /// request.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A metastore in the memory of this process. It answers like the real one, and is lost when it is
-/// dropped.
+/// An in-process metastore. It behaves like the real one, and loses its data when it is dropped.
 ///
-/// Leases expire by tokio's clock, so a test can pause it and pass their time at once.
+/// Leases expire by tokio's clock, so a test can pause and advance it.
 ///
 /// ```
 /// use std::time::Duration;
@@ -71,7 +70,7 @@ struct MemoryWatch {
 pub struct MemoryRows(BTreeMap<Vec<u8>, Bytes>);
 
 impl MemoryMetastore {
-    /// Makes an empty metastore of a new cluster.
+    /// Creates an empty metastore with a new cluster id.
     #[expect(clippy::new_without_default, reason = "each one is another cluster")]
     pub fn new() -> Self {
         let inner = Inner {

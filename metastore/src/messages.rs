@@ -1,4 +1,4 @@
-//! The wire format of requests and answers.
+//! The wire format of requests and responses.
 //!
 //! A client opens a stream and sends requests on it. Each request is one frame and gets one frame
 //! back, in order. The bodies are protobuf messages.
@@ -8,9 +8,9 @@
 //! | 1 | to the metastore | `Request` |
 //! | 2 | to the client | `Answer` |
 //!
-//! The client requests changes with `more` each time, so a watch that is not read causes no traffic.
-//! The answer comes with the next change, or without one after
-//! [5 seconds](crate::state::PROGRESS_INTERVAL).
+//! The client requests each batch of changes with `more`, so an unread watch causes no traffic. The
+//! response is sent with the next change, or empty after [5
+//! seconds](crate::state::PROGRESS_INTERVAL).
 //!
 //! ```protobuf
 #![doc = include_str!("messages.proto")]
@@ -32,7 +32,7 @@ mod conversion;
 
 use conversion::{id_bytes, id_of};
 
-/// The largest piece of a backup.
+/// The maximum size of a backup chunk.
 pub const PIECE_BYTES_MAX: usize = 1 << 20;
 
 const KIND_REQUEST: u8 = 1;
@@ -45,17 +45,17 @@ pub enum Request {
     Get {
         /// The key.
         key: String,
-        /// Whether any member may answer, from an older state.
+        /// Whether any member may respond, possibly with stale data.
         stale: bool,
     },
     /// Reads a page.
     Scan {
         /// The prefix, and where the page begins.
         scan: Scan,
-        /// Whether any member may answer, from an older state.
+        /// Whether any member may respond, possibly with stale data.
         stale: bool,
     },
-    /// Extends a lease by its whole TTL from now.
+    /// Renews a lease for its full TTL.
     KeepAlive(LeaseId),
     /// Opens a watch. Only [`Request::More`] may follow on the stream.
     Watch {
@@ -75,7 +75,7 @@ pub enum Request {
     },
     /// Reads the status of the member.
     Status,
-    /// Makes a metastore a voter.
+    /// Adds a member as a voter.
     AddMember {
         /// Its address, as `host:port`.
         address: String,
@@ -84,14 +84,14 @@ pub enum Request {
     },
     /// Changes the address of a member.
     MoveMember {
-        /// The new address, at which it answers.
+        /// The new address, at which the member must be reachable.
         address: String,
         /// The id that it must have, if the caller knows it.
         id: Option<Uuid>,
     },
     /// Removes a member.
     RemoveMember(Uuid),
-    /// Makes a voter the leader.
+    /// Transfers leadership to a voter.
     TransferLeader(Uuid),
     /// Begins a backup. No other request may follow on the stream.
     Backup,
@@ -185,7 +185,7 @@ fn request_message(request: Request) -> proto::Request {
     message
 }
 
-/// Decodes a request. Returns the answer to one that is not valid.
+/// Decodes a request. If it is invalid, returns the error to respond with.
 pub fn decode_request(frame: &Frame) -> Result<Request, Error> {
     if frame.kind != KIND_REQUEST {
         return Err(Error::bad_request(format!("unknown frame kind {}", frame.kind)));
@@ -245,15 +245,15 @@ fn optional_id(id: Option<Bytes>) -> Result<Option<Uuid>, Error> {
     id.as_deref().map(id_of).transpose().map_err(Error::bad_request)
 }
 
-/// Encodes an answer.
+/// Encodes a response.
 pub fn answer_frame(answer: &Result<Answer, Error>) -> Frame {
     Frame { kind: KIND_ANSWER, body: encode_answer(answer).into() }
 }
 
-/// Decodes an answer, or returns why it is not valid.
+/// Decodes a response, or returns why it is invalid.
 pub fn answer_from_frame(frame: Frame) -> Result<Result<Answer, Error>, String> {
     if frame.kind != KIND_ANSWER {
-        return Err(format!("unknown frame kind {} of an answer", frame.kind));
+        return Err(format!("unknown frame kind {} in a response", frame.kind));
     }
     decode_answer(frame.body)
 }
@@ -295,32 +295,34 @@ pub(crate) fn encode_answer(answer: &Result<Answer, Error>) -> Vec<u8> {
 /// Decodes the body of an answer, or returns why it is not valid.
 pub(crate) fn decode_answer(bytes: Bytes) -> Result<Result<Answer, Error>, String> {
     let message = proto::Answer::decode(bytes).map_err(|error| error.to_string())?;
-    let answer =
-        match message.body.ok_or("unknown answer: the metastore may be newer than this program")? {
-            AnswerBody::Value(value) => Answer::Value(value.entry.map(Into::into)),
-            AnswerBody::Page(page) => Answer::Page(Page {
-                entries: page.entries.into_iter().map(Into::into).collect(),
-                more: page.more,
-                revision: Version::new(page.revision),
-            }),
-            AnswerBody::Committed(version) => Answer::Committed(Version::new(version)),
-            AnswerBody::Sequence(range) => Answer::Sequence(range.start..range.end),
-            AnswerBody::Granted(lease) => Answer::Granted(LeaseId::new(lease)),
-            AnswerBody::Done(()) => Answer::Done,
-            AnswerBody::Changes(batch) => Answer::Changes(batch.try_into()?),
-            AnswerBody::Status(status) => Answer::Status(status.try_into()?),
-            AnswerBody::Piece(bytes) => Answer::Piece(bytes),
-            AnswerBody::Conflict(proto::Conflict { key, found }) => {
-                return Ok(Err(Error::Conflict { key, found: found.map(Version::new) }));
-            }
-            AnswerBody::LeaseNotFound(()) => return Ok(Err(Error::LeaseNotFound)),
-            AnswerBody::Compacted(()) => return Ok(Err(Error::Compacted)),
-            AnswerBody::NotLeader(proto::NotLeader { leader }) => {
-                return Ok(Err(Error::NotLeader { leader }));
-            }
-            AnswerBody::BadRequest(why) => return Ok(Err(Error::BadRequest { why })),
-            AnswerBody::Unavailable(why) => return Ok(Err(Error::Unavailable { why })),
-        };
+    let answer = match message
+        .body
+        .ok_or("unknown response: the metastore may be newer than this program")?
+    {
+        AnswerBody::Value(value) => Answer::Value(value.entry.map(Into::into)),
+        AnswerBody::Page(page) => Answer::Page(Page {
+            entries: page.entries.into_iter().map(Into::into).collect(),
+            more: page.more,
+            revision: Version::new(page.revision),
+        }),
+        AnswerBody::Committed(version) => Answer::Committed(Version::new(version)),
+        AnswerBody::Sequence(range) => Answer::Sequence(range.start..range.end),
+        AnswerBody::Granted(lease) => Answer::Granted(LeaseId::new(lease)),
+        AnswerBody::Done(()) => Answer::Done,
+        AnswerBody::Changes(batch) => Answer::Changes(batch.try_into()?),
+        AnswerBody::Status(status) => Answer::Status(status.try_into()?),
+        AnswerBody::Piece(bytes) => Answer::Piece(bytes),
+        AnswerBody::Conflict(proto::Conflict { key, found }) => {
+            return Ok(Err(Error::Conflict { key, found: found.map(Version::new) }));
+        }
+        AnswerBody::LeaseNotFound(()) => return Ok(Err(Error::LeaseNotFound)),
+        AnswerBody::Compacted(()) => return Ok(Err(Error::Compacted)),
+        AnswerBody::NotLeader(proto::NotLeader { leader }) => {
+            return Ok(Err(Error::NotLeader { leader }));
+        }
+        AnswerBody::BadRequest(why) => return Ok(Err(Error::BadRequest { why })),
+        AnswerBody::Unavailable(why) => return Ok(Err(Error::Unavailable { why })),
+    };
     Ok(Ok(answer))
 }
 

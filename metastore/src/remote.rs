@@ -1,7 +1,7 @@
 //! The client of a running metastore.
 //!
-//! [`members`] has the addresses and connections, [`cluster_choice`] determines which cluster they belong
-//! to, [`leader`] finds the member that leads, and [`request`] sends requests there until there is an answer.
+//! [`members`] holds the addresses and connections, [`cluster_choice`] determines which cluster
+//! they belong to, [`leader`] discovers the leader, and [`request`] sends and retries requests.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -60,16 +60,16 @@ const REFUSALS_MAX: Duration = Duration::from_secs(1);
 
 /// The client of a metastore with one or more members.
 ///
-/// Requests go to the leader, which the client finds by itself: it needs the address of one member,
-/// and learns the others. If the leader does not answer for 0.4 s, the client asks all members for
-/// the new one.
+/// Requests go to the leader, which the client discovers automatically: it needs the address of one
+/// member, and learns the others. If the leader does not respond for 0.4 s, the client asks all
+/// members for the new one.
 ///
-/// A request without an answer is sent again until the timeout, a write for 30 s at most. Retries
-/// have the same request id, so the metastore applies a write once.
+/// A request that gets no response is retried until the timeout, and a write for at most 30 s.
+/// Retries have the same request id, so the metastore applies a write only once.
 ///
-/// A watch continues at the new leader, and fails with [`Error::Unavailable`] if there is none within
-/// the timeout. A process can have 10,000 watches. While it has any, it sends the leader a small
-/// request about every second.
+/// A watch resumes at the new leader, and fails with [`Error::Unavailable`] if there is none within
+/// the timeout. A client can have 10,000 watches. While it has any, it sends the leader a heartbeat
+/// every 0.5 to 1 s.
 pub struct RemoteMetastore {
     endpoint: Endpoint,
     leader: Arc<Leader>,
@@ -78,21 +78,21 @@ pub struct RemoteMetastore {
 }
 
 impl RemoteMetastore {
-    /// Makes the client of a metastore. `addresses` has some of its members, as `host:port`. Connects
-    /// with the first request.
+    /// Creates a client. `addresses` lists some of the members, as `host:port`. The first request
+    /// connects.
     ///
-    /// `timeout` is for each request, retries included.
+    /// `timeout` applies to each request, including its retries.
     pub fn new(endpoint: &Endpoint, addresses: Vec<String>, timeout: Duration) -> Self {
         let leader = Arc::new(Leader::new(Members::new(endpoint, addresses)));
         let watches = Arc::new(WatchContext::new(leader.clone(), timeout));
         Self { endpoint: endpoint.clone(), leader, watches, timeout }
     }
 
-    /// Waits until the metastore has a leader that answers, without a timeout. Logs the reason while
-    /// it waits.
+    /// Waits, without a timeout, until the metastore has a leader that responds. Logs the reason
+    /// while it waits.
     ///
-    /// Fails only if it is useless to wait: every member refuses the connections of this process, or
-    /// `addresses` is empty.
+    /// Fails only if waiting cannot help: every member refuses this process's connections, the
+    /// addresses are evenly split between clusters, or `addresses` is empty.
     pub async fn wait_until_available(&self) -> Result<(), Error> {
         let since = Instant::now();
         let mut timeout = WAIT_MIN;
@@ -109,8 +109,8 @@ impl RemoteMetastore {
         }
     }
 
-    /// Returns the status of each member by its address, or why there was none within 2 s. Includes
-    /// the members that others have named.
+    /// Returns each member's address with its status, or with an error if it did not respond within
+    /// 2 s. Includes members that were discovered through others.
     pub async fn status(&self) -> Vec<(String, Result<MemberStatus, Error>)> {
         let mut all = Vec::<(String, Result<MemberStatus, Error>)>::new();
         // Without an answer, the errors below say more.
@@ -146,36 +146,37 @@ impl RemoteMetastore {
         all
     }
 
-    /// Makes the metastore at an address a voter. It must belong to this cluster, and receives the
-    /// whole state first. Does nothing if it is a voter.
+    /// Adds the member at an address as a voter. It must belong to this cluster, and first receives
+    /// the whole state. Does nothing if it is already a voter.
     ///
-    /// Fails with [`Error::TimedOut`] if that takes longer than 60 s. The transfer of the state goes
-    /// on: call again to wait for it.
+    /// Fails with [`Error::TimedOut`] if that takes longer than 60 s. The state transfer continues:
+    /// call this again to wait for it.
     pub async fn add_member(&self, address: &str) -> Result<(), Error> {
         check_address(address)?;
         self.change_members(Request::AddMember { address: address.into(), id: None }).await
     }
 
-    /// Does the same as [`add_member`](Self::add_member), but fails if the metastore at the address
-    /// has another id.
+    /// Like [`add_member`](Self::add_member), but fails if the member at the address has another
+    /// id.
     pub async fn join(&self, id: Uuid, address: &str) -> Result<(), Error> {
         check_address(address)?;
         self.change_members(Request::AddMember { address: address.into(), id: Some(id) }).await
     }
 
-    /// Changes the address of a member. Waits up to 60 s until the member answers there. Fails if it is
+    /// Changes a member's address, and waits up to 60 s for it to respond there. Fails if `id` is
     /// not a member, for example because it was removed.
     pub async fn move_member(&self, id: Uuid, address: &str) -> Result<(), Error> {
         check_address(address)?;
         self.change_members(Request::MoveMember { address: address.into(), id: Some(id) }).await
     }
 
-    /// Removes a member within 60 s, whether it is running or not. A leader transfers its leadership
-    /// first. Fails for the last voter, and for an id that is not a member.
+    /// Removes a member within 60 s, whether it is running or not. A leader transfers its
+    /// leadership first. Fails for the last voter, for an id that is not a member, and if the
+    /// responding voters would not form a majority.
     pub async fn remove_member(&self, id: Uuid) -> Result<(), Error> {
         if !self.has_member(id).await? {
             return Err(Error::bad_request(format!(
-                "no member has the id {id}: the status lists all members"
+                "no member has the id {id}: `inkfast metastore status` lists all members"
             )));
         }
         match self.change_members(Request::RemoveMember(id)).await {
@@ -185,12 +186,12 @@ impl RemoteMetastore {
         }
     }
 
-    /// Makes a voter the leader. Returns when it leads, within 60 s.
+    /// Transfers leadership to a voter, and waits up to 60 s for it to become the leader.
     pub async fn transfer_leader(&self, id: Uuid) -> Result<(), Error> {
         self.change_members(Request::TransferLeader(id)).await
     }
 
-    /// Begins a backup of the whole store at its present revision.
+    /// Starts a backup of the whole store at its current revision.
     pub async fn backup(&self) -> Result<Backup, Error> {
         self.find_leader().await?;
         Backup::begin(&self.leader).await

@@ -1,11 +1,11 @@
 //! The state of a metastore, and the commands that change it.
 //!
-//! The state is a map of [`Rows`]. [`apply`] is the only function that changes it. It reads no clock
-//! and draws no random number, so the same commands in the same order make the same rows and answers
-//! on every member.
+//! The state is a map of [`Rows`], which commands change through [`apply`]. That function uses no
+//! clock and no randomness, so the same commands in the same order produce the same rows and
+//! responses on every member.
 //!
-//! Two things are in memory only, and every member builds them for itself: the [`LeaseDeadlines`],
-//! and the recent changes for watches, in the [`ChangeFeed`].
+//! Two structures exist only in memory, and each member builds its own: the [`LeaseDeadlines`], and
+//! the [`ChangeFeed`] with the recent changes for watches.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -43,17 +43,18 @@ use rows::{
 };
 pub use rows::{Rows, RowsMut};
 
-/// How long answers are remembered for retries, in milliseconds of the commands' time. At 5,000
-/// writes a second they take about 60 MB on disk.
+/// How long responses are stored to deduplicate retries, in milliseconds of command time. At 5,000
+/// writes per second they take about 60 MB on disk.
 pub const REMEMBERED_MS: u64 = 60 * 1000;
 /// The most old answers that one command removes, so that no command takes long.
 const FORGOTTEN_PER_COMMAND: usize = 4;
 
-/// Applies a command to the rows, and returns the answer to its request. Appends the changed keys to
-/// `changes`.
+/// Applies a command to the rows, and returns the response to its request. Appends the changed keys
+/// to `changes`.
 ///
 /// A retry, which is a command with the id of an earlier request, changes nothing and gets the
-/// earlier answer. After a [`StateError`] the command may be half applied: roll the rows back.
+/// stored response. After a [`StateError`] the command may be partially applied: roll the rows
+/// back.
 pub fn apply(
     rows: &mut impl RowsMut,
     command: Command,
@@ -90,7 +91,7 @@ pub fn apply(
     Ok(answer)
 }
 
-/// Reads a key; none if it is absent.
+/// Reads a key. Returns `None` if it does not exist.
 pub fn get(rows: &impl Rows, key: &str) -> Result<Option<KeyValue>, StateError> {
     let stored = read::<StoredKey>(rows, &key_row(key))?;
     Ok(stored.map(|stored| stored.into_key_value(key.into())))
@@ -124,14 +125,14 @@ pub fn scan(rows: &impl Rows, scan: &Scan) -> Result<Page, StateError> {
     Ok(page)
 }
 
-/// Returns the TTL of a lease; none if the lease has ended.
+/// Returns the TTL of a lease, or `None` if the lease does not exist.
 pub fn lease_ttl(rows: &impl Rows, lease: LeaseId) -> Result<Option<Duration>, StateError> {
     let stored = read::<StoredLease>(rows, &lease_row(lease.get()))?;
     Ok(stored.map(|stored| Duration::from_millis(stored.ttl_ms)))
 }
 
-/// Returns whether a process with this name in its certificate may use a lease; none if the lease has ended.
-/// Leases without an owner are for all.
+/// Returns whether the certificate with this name may use a lease, or `None` if the lease does not
+/// exist. Anyone may use a lease without an owner.
 pub fn may_use_lease(
     rows: &impl Rows,
     lease: LeaseId,
@@ -141,7 +142,7 @@ pub fn may_use_lease(
     Ok(stored.map(|stored| stored.owner.is_none_or(|owner| owner == name)))
 }
 
-/// Returns the answer to a request that was applied, as long as it is [remembered](REMEMBERED_MS).
+/// Returns the response to an applied request, as long as it is [stored](REMEMBERED_MS).
 pub fn answer_to(
     rows: &impl Rows,
     request: Uuid,
@@ -150,7 +151,7 @@ pub fn answer_to(
     answer.map(|answer| decode_answer(answer).map_err(StateError)).transpose()
 }
 
-/// Returns the error for the first condition that does not hold; none if all hold.
+/// Returns the error for the first condition that does not hold, or `None` if all hold.
 pub fn conflict(rows: &impl Rows, conditions: &[Condition]) -> Result<Option<Error>, StateError> {
     for condition in conditions {
         if let Err(conflict) = check_condition(rows, condition)? {
@@ -160,7 +161,7 @@ pub fn conflict(rows: &impl Rows, conditions: &[Condition]) -> Result<Option<Err
     Ok(None)
 }
 
-/// Returns the newest version of the operations that were applied.
+/// Returns the highest version of any operation applied so far.
 pub fn operations_version(rows: &impl Rows) -> Result<u32, StateError> {
     Ok(read::<Counters>(rows, COUNTERS)?.unwrap_or_default().operations.max(1))
 }
@@ -171,30 +172,31 @@ pub fn leases(rows: &impl Rows) -> Result<Vec<LeaseId>, StateError> {
         .iter()
         .map(|row| match row[LEASES.len()..].try_into() {
             Ok(number) => Ok(LeaseId::new(u64::from_be_bytes(number))),
-            Err(_) => {
-                Err(StateError(format!("row {}: not the key of a lease", row.escape_ascii())))
-            }
+            Err(_) => Err(StateError(format!("row {}: not a valid lease key", row.escape_ascii()))),
         })
         .collect()
 }
 
-/// Returns the present revision; 0 in an empty store.
+/// Returns the current revision, which is 0 in an empty store.
 pub fn revision(rows: &impl Rows) -> Result<Version, StateError> {
     Ok(Version::new(read::<Counters>(rows, COUNTERS)?.unwrap_or_default().revision))
 }
 
-/// Returns the generation of the state. Each restore of a backup [raises](leap) it; it is 0 before the first.
-/// Members and clients leave the members of an earlier one.
+/// Returns the generation of the state. It starts at 0, and each restore [increases](leap) it.
+/// Clients and bookies reject members of earlier generations.
 pub fn generation(rows: &impl Rows) -> Result<u64, StateError> {
     Ok(read::<StoredGeneration>(rows, GENERATION)?.unwrap_or_default().number)
 }
 
-/// Returns the [time](Command::time_ms) of the state: the highest of an applied command.
+/// Returns the [time](Command::time_ms) of the state: the highest of any applied command.
 pub fn time_ms(rows: &impl Rows) -> Result<u64, StateError> {
     Ok(read::<Counters>(rows, COUNTERS)?.unwrap_or_default().time_ms)
 }
 
-/// The answer to a command. The outer error is that of the rows.
+/// The response to a command. The outer error is a storage error.
+///
+/// Responses are stored in the rows, including the text of errors. Changing such a text makes the
+/// rows differ between members of different releases.
 type Outcome = Result<Result<Answer, Error>, StateError>;
 
 fn commit(

@@ -6,32 +6,34 @@ use crate::keys::Version;
 
 /// The status of one member, with its view of the cluster.
 ///
-/// It can be out of date, for example if the member is cut off. Of several statuses, believe the one
-/// with the highest term.
+/// The status can be stale, for example during a network partition. If members disagree, trust the
+/// one with the highest term.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// The id of the member, made with its directory.
+    /// The member's id, generated when its directory was created.
     pub id: Uuid,
-    /// The address at which others reach it, as `host:port`.
+    /// The member's advertised address, as `host:port`.
     pub address: String,
-    /// Its term, which grows with each election.
+    /// The Raft term, which increases with each election.
     pub term: u64,
     /// The leader of that term, if the member knows it.
     pub leader: Option<Uuid>,
-    /// The index of the last entry in its log; none if the log is empty.
+    /// The index of the last entry in the Raft log, or `None` if the log is empty.
     pub log: Option<u64>,
-    /// The index of the last entry that it has applied; none before the first one.
+    /// The index of the last applied entry, or `None` if none was applied yet.
     pub applied: Option<u64>,
     /// The revision of its state.
     pub revision: Version,
     /// The newest version of the [operations](crate::state::Operation::version) that it can apply.
     pub version: u32,
-    /// All members that it knows. It is missing itself while it is not a member.
+    /// All members that this one knows. It is not listed itself while it is not part of the
+    /// cluster.
     pub members: Vec<MemberInfo>,
-    /// What its operator should mend, in sentences: a member that is too far away, or a disk that is
-    /// nearly full. Empty from earlier releases.
+    /// Problems that need an operator's attention, as sentences: high latency to a member, or a
+    /// nearly full disk. Earlier releases report none.
     pub warnings: Vec<String>,
-    /// When its certificate ends, in milliseconds since 1970. Earlier releases do not say it.
+    /// When the member's certificate expires, as Unix time in milliseconds. Earlier releases do not
+    /// report it.
     pub certificate_ends_at_ms: Option<u64>,
 }
 
@@ -40,9 +42,9 @@ pub struct MemberStatus {
 pub struct MemberInfo {
     /// The id of the member.
     pub id: Uuid,
-    /// The address at which others reach it, as `host:port`.
+    /// The member's advertised address, as `host:port`.
     pub address: String,
-    /// Whether it counts in majorities. A learner only receives the log.
+    /// Whether the member counts towards a majority. A learner only receives the log.
     pub voter: bool,
 }
 

@@ -1,10 +1,10 @@
-//! Transactions: writes under conditions.
+//! Transactions: conditional writes.
 
 use bytes::Bytes;
 
 use crate::keys::{LeaseId, Version};
 
-/// Writes that all happen at one revision, if all conditions hold.
+/// A set of writes that are applied atomically, at one revision, if all conditions hold.
 ///
 /// The conditions are checked in their order, before the writes. A transaction may write each key
 /// once.
@@ -39,7 +39,7 @@ pub struct Transaction {
 /// A condition of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// The key is absent.
+    /// The key does not exist.
     Absent {
         /// The key.
         key: String,
@@ -62,7 +62,7 @@ pub enum Write {
         key: String,
         /// The new value.
         value: Bytes,
-        /// The lease that deletes the key when it ends; none for a key that stays.
+        /// The lease to attach the key to, or `None` for a permanent key.
         lease: Option<LeaseId>,
     },
     /// Deletes the key, if it exists.
@@ -73,7 +73,7 @@ pub enum Write {
 }
 
 impl Transaction {
-    /// Makes an empty transaction.
+    /// Creates an empty transaction.
     pub fn new() -> Self {
         Self::default()
     }
@@ -93,13 +93,13 @@ impl Transaction {
         self.write(Write::Put { key: key.into(), value: value.into(), lease: Some(lease) })
     }
 
-    /// Writes the key if it is absent.
+    /// Writes the key if it does not exist.
     pub fn create(self, key: impl Into<String>, value: impl Into<Bytes>) -> Self {
         let key = key.into();
         self.condition(Condition::Absent { key: key.clone() }).put(key, value)
     }
 
-    /// Writes the key under a lease if it is absent.
+    /// Writes the key under a lease if it does not exist.
     pub fn create_leased(
         self,
         key: impl Into<String>,

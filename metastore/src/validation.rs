@@ -1,4 +1,4 @@
-//! Validation of requests. Clients validate before they send, and members before they apply.
+//! Request validation. Clients validate before they send, and members before they propose.
 
 use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
@@ -71,7 +71,7 @@ fn is_host(host: &str) -> bool {
     }
 }
 
-/// Rejects an operation that breaks a limit, whatever the state of the store is.
+/// Rejects an operation that exceeds a limit, regardless of the state of the store.
 pub fn check_operation(operation: &Operation) -> Result<(), Error> {
     match operation {
         Operation::Commit(transaction) => check_transaction(transaction),
@@ -79,7 +79,7 @@ pub fn check_operation(operation: &Operation) -> Result<(), Error> {
             check_key(name)?;
             if !(1..=SEQUENCE_BLOCK_MAX).contains(count) {
                 return Err(Error::bad_request(format!(
-                    "a block of {count} numbers: it must have 1 to {SEQUENCE_BLOCK_MAX}"
+                    "invalid block of {count} numbers: the size must be 1 to {SEQUENCE_BLOCK_MAX}"
                 )));
             }
             Ok(())
@@ -87,7 +87,8 @@ pub fn check_operation(operation: &Operation) -> Result<(), Error> {
         Operation::GrantLease { ttl } | Operation::GrantOwnedLease { ttl, .. } => {
             if !(LEASE_TTL_MIN..=LEASE_TTL_MAX).contains(ttl) {
                 return Err(Error::bad_request(format!(
-                    "a lease of {ttl:?}: the TTL must be {LEASE_TTL_MIN:?} to {LEASE_TTL_MAX:?}"
+                    "invalid lease TTL {ttl:?}: the TTL must be {LEASE_TTL_MIN:?} to \
+                     {LEASE_TTL_MAX:?}"
                 )));
             }
             Ok(())

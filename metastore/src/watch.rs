@@ -1,4 +1,4 @@
-//! Watches, as their users see them.
+//! The public interface of watches.
 
 use std::fmt::{self, Debug, Formatter};
 
@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use crate::error::Error;
 use crate::keys::Change;
 
-/// Returns the changes of the keys with a prefix, as they happen.
+/// A stream of changes to the keys with a prefix.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -26,12 +26,12 @@ use crate::keys::Change;
 /// # }
 /// ```
 ///
-/// A watch continues at the next leader when the old one is lost. It does so without a gap, unless
-/// the new leader has restarted and no longer has the changes in memory: then the watch fails with
+/// A watch resumes at the next leader after a failover, without missing a change. If the new leader
+/// has restarted and no longer has the changes in memory, the watch fails with
 /// [`Error::Compacted`].
 ///
-/// Drop a watch that you no longer read. If a call of [`next`](Self::next) was cancelled, its answer
-/// stays in a buffer that all requests of the process share.
+/// Drop a watch that you no longer read. If a call to [`next`](Self::next) was cancelled, its
+/// response stays in a buffer that all requests of the process share.
 pub struct Watch(Box<dyn ChangeSource>);
 
 /// The changes of one watch.
@@ -49,9 +49,9 @@ impl Watch {
     /// Waits for the next changes, and returns at least one. They are in the order of revisions, and
     /// all changes of a revision come together.
     ///
-    /// To drop the future loses no change, so it can stand in a `select!`. Fails with
-    /// [`Error::Compacted`] if the next changes are no longer in memory, and again at each later
-    /// call. After [`Error::Unavailable`] the next call continues where the watch was.
+    /// This method is cancel safe, so it can be used in `select!`. It fails with
+    /// [`Error::Compacted`] if the next changes are no longer in memory, and again on every later
+    /// call. After [`Error::Unavailable`], the next call resumes where the watch left off.
     pub async fn next(&mut self) -> Result<Vec<Change>, Error> {
         self.0.next().await
     }

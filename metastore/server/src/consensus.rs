@@ -1,8 +1,8 @@
-//! Consensus: all members apply the same proposals in the same order.
+//! Raft: all members apply the same proposals in the same order.
 //!
-//! This module and its children are the only users of openraft. A proposal is opaque bytes. The
-//! [log](log) keeps proposals on disk, the [network](network) sends them to the other members, and
-//! the [state machine](state_machine) applies them and makes their answers.
+//! This module and its children drive openraft. A proposal is opaque bytes. The [log](log) stores
+//! proposals on disk, the [network](network) replicates them, and the [state
+//! machine](state_machine) applies them and produces their responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -93,8 +93,8 @@ pub(crate) struct ConsensusStatus {
 }
 
 impl Consensus {
-    /// Takes part in the consensus from the log and the state on disk. A member that founds a cluster
-    /// enters `address` as its own.
+    /// Starts Raft from the log and the state on disk. A member that bootstraps a cluster registers
+    /// `address` as its own.
     pub(crate) async fn start(
         storage: &Storage,
         state_machine: StateMachine,
@@ -230,7 +230,7 @@ impl Consensus {
             () = self.0.confirming.closed() => {}
         }
         // The core exits too, and may know the cause.
-        let panicked = |_| "a task of the consensus has panicked".to_owned();
+        let panicked = |_| "a Raft task panicked".to_owned();
         restart(timeout(CORE_ERROR_DEADLINE, core).await.unwrap_or_else(panicked))
     }
 
@@ -238,10 +238,10 @@ impl Consensus {
         let mut metrics = self.0.raft.metrics();
         loop {
             if let Err(error) = &metrics.borrow_watched().running_state {
-                return format!("the consensus has ended: {error}");
+                return format!("Raft stopped: {error}");
             }
             if metrics.changed().await.is_err() {
-                return "the consensus has panicked".to_owned();
+                return "Raft panicked".to_owned();
             }
         }
     }
@@ -250,7 +250,7 @@ impl Consensus {
     pub(crate) async fn stop(&self) {
         self.hand_over().await;
         if let Err(error) = self.0.raft.shutdown().await {
-            tracing::warn!(%error, "stopping the consensus failed");
+            tracing::warn!(%error, "Raft shutdown failed");
         }
     }
 
@@ -313,7 +313,7 @@ async fn start_alone(raft: &Raft, storage: &Storage, address: &str) -> Result<()
     // members.
     let elected = raft.wait(Some(ELECTION_DEADLINE));
     if let Err(error) = elected.state(ServerState::Leader, "the only voter leads").await {
-        tracing::warn!(%error, "the only voter does not lead yet");
+        tracing::warn!(%error, "the only voter is not the leader yet");
     }
     Ok(())
 }
@@ -328,7 +328,7 @@ fn unknown_outcome(why: String) -> Error {
 }
 
 fn stopping() -> Error {
-    Error::unavailable("it is stopping")
+    Error::unavailable("the member is shutting down")
 }
 
 fn fatal(error: Fatal<Types>) -> StateError {

@@ -1,4 +1,4 @@
-//! The errors of a member's start, and of its end.
+//! Errors that keep a member from starting, or stop it.
 
 use std::path::PathBuf;
 
@@ -19,55 +19,54 @@ pub enum Error {
     },
     /// Another process has locked the directory.
     #[error(
-        "the directory {} is in use by another process: stop that one, or give another directory",
+        "the directory {} is in use by another process: stop that process, or use another directory",
         path.display()
     )]
     InUse {
         /// The directory.
         path: PathBuf,
     },
-    /// A file is damaged, or was never written by a metastore.
+    /// A file is corrupt, or was not written by a metastore.
     #[error(
-        "not a file of a metastore, or a damaged one: {why}; if it is damaged, remove the member \
-         and let an empty directory join, or restore a backup"
+        "corrupt file, or not a metastore file: {why}; if it is corrupt, remove the member and \
+         join again with an empty directory, or restore a backup"
     )]
     NotAMetastore {
-        /// The file and the damage.
+        /// The file, and what is wrong with it.
         why: String,
     },
     /// A newer version of Inkfast wrote the file.
-    #[error("the file has format {found}, which this program does not know: run a newer one")]
+    #[error("the file has format {found}, which this release does not support: run a newer one")]
     NewerFormat {
         /// The format of the file.
         found: u32,
     },
-    /// The directory is an older copy: its member has forgotten changes that it had confirmed.
+    /// The directory is an older copy, which is missing changes that the member had acknowledged.
     #[error(
-        "this directory is an older copy of its member's, which lacks changes that the member had \
-         confirmed: remove member {member} from the metastore, and let one with an empty directory join"
+        "this directory is an older copy, which is missing changes that the member had \
+         acknowledged: remove member {member} from the metastore, and join again with an empty \
+         directory"
     )]
     RolledBack {
         /// The id of the member.
         member: Uuid,
     },
     /// A backup cannot be read or written.
-    #[error("the backup {} cannot be used: {why}; name another file", path.display())]
+    #[error("the backup {} cannot be used: {why}; specify another file", path.display())]
     Backup {
         /// The file.
         path: PathBuf,
         /// The reason.
         why: String,
     },
-    /// The clock of this machine is wrong, and a restore needs it.
+    /// This machine's clock is wrong, and a restore depends on it.
     #[error(
-        "this machine's clock shows a time before 2026, and restores are put in order by it: set \
+        "this machine's clock shows a time before 2026, and restores are ordered by it: set \
          the clock, and restore again"
     )]
     Clock,
     /// The cluster rejected this member.
-    #[error(
-        "cannot join the cluster: {0}; are the addresses and certificates those of its members?"
-    )]
+    #[error("cannot join the cluster: {0}; check the addresses and certificates")]
     Join(String),
     /// The member stopped working: its disk failed, Raft stopped, its directory was rolled back, or
     /// its history has diverged from the leader's. The text says what to do next.

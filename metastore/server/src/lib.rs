@@ -1,74 +1,78 @@
 //! The metastore daemon of Inkfast.
 //!
-//! A [`MetastoreServer`] is one member of a [metastore](inkfast_metastore). It keeps the state in a
-//! directory, agrees with the other members on every change, and answers requests over the network.
-//! The trait [`Metastore`](inkfast_metastore::Metastore) says what the metastore promises. This page
-//! says how the promises are kept.
+//! A [`MetastoreServer`] is one member of a [metastore](inkfast_metastore). It stores the state in
+//! a directory, replicates every change with Raft, and serves requests over the network. The
+//! [`Metastore`](inkfast_metastore::Metastore) trait states the guarantees, and this page explains
+//! how they are implemented.
 //!
 //! | module | contents |
 //! |---|---|
-//! | `service` | decides who may do what, answers requests, keeps leases and watches |
-//! | `consensus` | talks to openraft and to the other members |
-//! | `storage` | the files: identity, log, state and snapshots |
-//! | `raft` | what the members agree on: entries, votes, members |
-//! | `membership` | the way of a member into its cluster |
+//! | `service` | authorization, request handling, leases and watches |
+//! | `consensus` | the integration with openraft, and communication between members |
+//! | `storage` | the files: identity, Raft log, state and snapshots |
+//! | `raft` | Raft's types: entries, votes and membership |
+//! | `membership` | bootstrapping, joining and address changes |
 //! | `backup` | backups and restores |
 //!
 //! # Requests
-//! Only the leader answers. Any other member returns the leader's address, and the client goes there.
+//! The leader serves all requests except stale reads and status. Other members redirect the client
+//! to it.
 //!
-//! *A change* becomes a command, which the leader proposes: it writes the command to its log and
-//! sends it to the others. Once a majority has it on disk, every member applies it, in the same
-//! order, and the leader answers. All commands that arrive during a sync share the next one.
+//! *A change* becomes a command, which the leader appends to its Raft log and replicates. Once the
+//! command is durable on a majority, every member applies it in log order, and the leader responds.
+//! All commands that arrive during an fsync share the next one.
 //!
-//! *A read* waits until a majority has confirmed that the leader still leads, in one round for all
-//! reads that arrived meanwhile. Then it is a read transaction of the leader's state. A *stale* read
-//! is answered by any member, without a round.
+//! *A read* waits until a majority has confirmed the leadership (Raft's ReadIndex), in one round
+//! for all reads that arrived meanwhile. It then runs as a read transaction on the leader's state.
+//! Any member serves a *stale* read, without that round.
 //!
 //! # Files
-//! `log.redb` has the identity of the member, its vote and its log. It is synced before any answer
-//! that depends on it. `state.redb` has the rows that commands change, and the last entry applied. It
-//! is synced only now and then, and before the log is purged: entries that a crash has reverted are
-//! applied again. An open after a crash reads the whole log, which is short, but not the state.
+//! `log.redb` contains the member's identity, its vote and its Raft log. It is synced before any
+//! response that depends on it. `state.redb` contains the rows that commands change, and the last
+//! applied entry. It is synced only occasionally, and before the log is purged: entries that a
+//! crash has reverted are applied again. Crash recovery reads the whole log, which is short, but
+//! not the state.
 //!
 //! A *snapshot* is one read transaction of the state, sent in chunks while changes continue. A member
 //! that is new, or too far behind, receives a snapshot and then the log after it. A backup is a
 //! snapshot in a file.
 //!
-//! # Roles
-//! The certificate of a process says its role and name. Only admins change the members and take backups. Only
-//! members take part in the consensus, each in its own name. A lease is of the certificate that it was granted
-//! to. Which keys clients and bookies may change is decided by a [`Guard`](inkfast_metastore::guard::Guard),
-//! which the leader asks before it proposes a change ([`Options::with_guard`]).
+//! # Authorization
+//! A process's certificate states its role and name. Only admins add or remove other members and
+//! take backups. Only members take part in Raft, each under its own id. A lease belongs to the
+//! certificate that it was granted to. A [`Guard`](inkfast_metastore::guard::Guard) decides which
+//! keys clients and bookies may change; the leader consults it before it proposes a change
+//! ([`Options::with_guard`]).
 //!
 //! # Leases
-//! The state has the leases and their TTL. Only the leader's memory has their deadlines, so a
-//! keep-alive costs no entry of the log, just a confirmation that the leader still leads. A new leader
-//! gives every lease its whole TTL again, and so does one that was suspended. When a lease expires,
-//! the leader proposes the command that ends it.
+//! The state stores the leases and their TTLs. The deadlines exist only in the leader's memory, so
+//! a keep-alive needs no log entry, only a confirmation of the leadership. A new leader renews
+//! every lease for its full TTL, and so does a leader that was suspended. When a lease expires, the
+//! leader proposes a command that revokes it.
 //!
 //! # Watches
-//! Every member keeps the latest changes in memory. On the stream of a watch, the client requests the
-//! next changes again and again. After a change of leader, it continues at the new one after the last
-//! revision that it has seen.
+//! Every member keeps the latest changes in memory. The client repeatedly requests the next changes
+//! on the watch's stream. After a failover, it resumes at the new leader from the last revision
+//! that it has seen.
 //!
 //! # Members
-//! The identity of a member is created with its directory, and the others verify it with every
-//! connection. So a lost directory comes back as another member, and never votes twice in the name of
-//! the first. A new member starts as a learner, and becomes a voter once it has caught up. Changes of
-//! the membership are made one at a time, by joint consensus, and only if the members that respond are a
-//! majority before and after. A new member replaces a silent one at the same address.
+//! A member's identity is created with its directory, and the other members verify it on every
+//! connection. A member that has lost its directory therefore returns with a new identity, and
+//! cannot vote twice. A new member starts as a learner, and becomes a voter once it has caught up.
+//! Membership changes use joint consensus, one at a time, and only if the responding members form a
+//! majority both before and after. A new member replaces an unresponsive one at the same address.
 //!
-//! A member stops permanently if it has forgotten entries that it had acknowledged, or has applied entries
-//! that the leader lacks. Both mean that a directory was replaced by an older copy.
+//! A member stops permanently if it has lost entries that it had acknowledged, or has applied
+//! entries that the leader is missing. Both mean that a directory was replaced by an older copy.
 //!
-//! A disk error stops the member: a failed sync is never retried. [`MetastoreServer::failed`] reports
-//! it, and the other members continue.
+//! A disk error stops the member: a failed fsync is never retried. [`MetastoreServer::failed`]
+//! reports it, and the other members continue.
 //!
-//! So does a full disk. Before it is full, the leader refuses what needs more space: new ledgers and logs
-//! first. It does so for its own disk, and for those of the others that a majority needs.
+//! A full disk also stops the member. Before that happens, the leader refuses writes that need more
+//! space, starting with new ledgers and logs. It considers its own disk, and those of the members
+//! that a majority needs.
 //!
-//! # Not here
+//! # Non-goals
 //! No encryption at rest, no quotas by client or role, and no history: only the last value of a key is
 //! kept.
 
@@ -121,31 +125,31 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The settings of a member.
 #[derive(Clone)]
 pub struct Config {
-    /// The directory of the member. It is created if it is missing.
+    /// The member's data directory. It is created if it does not exist.
     pub dir: PathBuf,
-    /// The address to listen on, `host:port`. Port 0 takes any free port.
+    /// The address to listen on, `host:port`. Port 0 selects a free port.
     pub listen: String,
-    /// The address at which clients and members reach this one, if that is not `listen`. Required if
-    /// `listen` means all addresses of the machine (`0.0.0.0`).
+    /// The address at which clients and members reach this one, if it differs from `listen`.
+    /// Required if `listen` is a wildcard address (`0.0.0.0`).
     pub advertise: Option<String>,
-    /// The addresses of members whose cluster a new member joins. If there are none, a new member
-    /// starts a new cluster. One that was a voter before only looks there for members that have moved: a
-    /// removed member does not join again.
+    /// The addresses of members whose cluster a new member joins. If this is empty, a new member
+    /// bootstraps a new cluster. A member that has been a voter uses the addresses only to find
+    /// members that have moved: a removed member does not rejoin.
     pub join: Vec<String>,
-    /// The certificate, of the role `metastore`.
+    /// The certificate, which must have the role `metastore`.
     pub identity: Identity,
-    /// The source of sockets.
+    /// The network implementation.
     pub net: Net,
-    /// The source of the directory.
+    /// The file system implementation.
     pub disks: Disks,
-    /// The length of the log.
+    /// The size limits of the Raft log.
     pub log_limits: LogLimits,
 }
 
 /// A running member of a metastore.
 ///
-/// Dropping it stops it at once, as a crash would: all that was answered is on disk. The directory
-/// stays locked for a moment.
+/// Dropping the server stops it immediately, like a crash; every acknowledged write is already
+/// durable. The directory stays locked for a moment.
 pub struct MetastoreServer {
     local: LocalMember,
     endpoint: Endpoint,
@@ -157,11 +161,11 @@ pub struct MetastoreServer {
 }
 
 impl MetastoreServer {
-    /// Starts a member, and returns when it answers requests. There may be no leader yet. A new member
-    /// that joins a cluster has become a voter.
+    /// Starts a member, and returns once it serves requests. There may be no leader yet. A new
+    /// member that joins a cluster is a voter by then.
     ///
-    /// A new member waits without a deadline for the cluster that it joins, and logs that it waits. So
-    /// the members of a cluster may be started in any order.
+    /// A new member waits indefinitely for the cluster that it joins, and logs that it is waiting.
+    /// The members of a cluster can therefore be started in any order.
     ///
     /// Fails if the directory is in use, belongs to another program or has a newer format, if the
     /// address is in use or cannot be advertised, or if the cluster rejects the member.
@@ -169,7 +173,7 @@ impl MetastoreServer {
         Self::start_with(config, Options::default())
     }
 
-    /// Does the same with more settings.
+    /// Like [`start`](Self::start), with additional options.
     pub fn start_with(config: Config, options: Options) -> BoxFuture<'static, Result<Self, Error>> {
         // Boxed, so that the crates that await it do not compile the whole server again.
         Self::start_member(config, options).boxed()
@@ -249,21 +253,21 @@ impl MetastoreServer {
         self.local.identity.id
     }
 
-    /// Returns the reason when this member has stopped working: its disk failed, or its consensus
-    /// ended. All requests fail from then on, and the process should end.
+    /// Waits until this member fails, and returns the reason: see [`Error::Ended`]. The process
+    /// should then exit.
     pub fn failed(&self) -> BoxFuture<'_, Error> {
         self.consensus.failed().map(Error::Ended).boxed()
     }
 
-    /// Stops the member: transfers leadership, closes all connections, and closes the files. The
-    /// directory is free when it returns.
+    /// Shuts the member down gracefully: transfers leadership, and closes all connections and
+    /// files. The directory is unlocked when the future resolves.
     pub fn stop(self) -> BoxFuture<'static, ()> {
         self.stop_member().boxed()
     }
 
     async fn stop_member(mut self) {
         if timeout(STOP_TIMEOUT, self.consensus.stop()).await.is_err() {
-            tracing::warn!("the consensus has not ended within {STOP_TIMEOUT:?}");
+            tracing::warn!("Raft did not shut down within {STOP_TIMEOUT:?}");
         }
         self.endpoint.close("the metastore is stopping").await;
         self.tasks.shutdown().await;

@@ -1,9 +1,9 @@
-//! Joining a cluster, and keeping the other members informed of this one's address.
+//! Joins a cluster, and announces this member's address to the others.
 //!
-//! A member is its directory: the identity in it, which the others verify with every connection. So
-//! a lost directory comes back as another member, and never votes twice in the name of the first.
+//! A member's identity is stored in its directory, and the others verify it on every connection. A
+//! member that has lost its directory therefore returns with a new identity, and cannot vote twice.
 //!
-//! The changes of the members themselves are part of the [consensus](crate::consensus).
+//! Membership changes themselves are part of the [consensus](crate::consensus).
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ pub(crate) async fn bootstrap(config: &Config, has_member: bool) -> Result<Boots
     let failed = |error: MetastoreError| Error::Join(error.to_string());
     members.wait_until_available().await.map_err(failed)?;
     let cluster = members.cluster().await.map_err(failed)?;
-    endpoint.close("the id of the cluster is known").await;
+    endpoint.close("the cluster id is known").await;
     Ok(Bootstrap::Join { cluster })
 }
 
@@ -97,11 +97,11 @@ pub(crate) async fn announce(
         };
         match announced {
             Err(error @ MetastoreError::BadRequest { .. }) => {
-                tracing::error!(%error, "new address of this member rejected");
+                tracing::error!(%error, "this member's new address was rejected");
                 return;
             }
             Err(error) => {
-                tracing::warn!(%error, "announcing the new address of this member failed, retrying");
+                tracing::warn!(%error, "announcing this member's new address failed, retrying");
             }
             Ok(()) => {}
         }

@@ -1,6 +1,7 @@
-//! What a member of the metastore measures.
+//! The metrics of a metastore member.
 //!
-//! The crate `metrics` passes the numbers on to the process's recorder. Without one, they cost nothing.
+//! The `metrics` crate passes the values to the process's recorder. Without a recorder, they cost
+//! nothing.
 
 use inkfast_disk::Space;
 use metrics::{
@@ -62,17 +63,26 @@ fn describe() {
     describe_histogram!(
         "inkfast_metastore_change_seconds",
         Unit::Seconds,
-        "From a change until a majority has it on disk, on the leader"
+        "Write latency on the leader, from proposing a change until it is committed and applied"
     );
     describe_counter!(
         "inkfast_metastore_expired_leases_total",
-        "Leases that have ended because their owner gave no sign of life, on the leader"
+        "Leases that expired without a keep-alive, counted on the leader"
     );
     describe_gauge!("inkfast_metastore_leading", "1 if this member is the leader");
-    describe_gauge!("inkfast_metastore_term", "The term; it grows with each election");
-    describe_gauge!("inkfast_metastore_members", "The members that this one knows");
-    describe_gauge!("inkfast_metastore_log_index", "The last change in the log of this member");
-    describe_gauge!("inkfast_metastore_applied_index", "The last change that it has applied");
-    describe_gauge!("inkfast_metastore_free_bytes", Unit::Bytes, "Free space of the file system");
+    describe_gauge!("inkfast_metastore_term", "Current Raft term; increases with each election");
+    describe_gauge!(
+        "inkfast_metastore_members",
+        "Members known to this member, including learners"
+    );
+    describe_gauge!(
+        "inkfast_metastore_log_index",
+        "Index of the last entry in this member's Raft log"
+    );
+    describe_gauge!(
+        "inkfast_metastore_applied_index",
+        "Index of the last Raft entry that this member has applied"
+    );
+    describe_gauge!("inkfast_metastore_free_bytes", Unit::Bytes, "Free space on the file system");
     describe_gauge!("inkfast_metastore_capacity_bytes", Unit::Bytes, "Size of the file system");
 }

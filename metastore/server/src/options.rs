@@ -1,4 +1,4 @@
-//! Settings that few members need.
+//! Advanced settings of a member.
 
 use std::time::Duration;
 
@@ -7,14 +7,14 @@ use inkfast_metastore::guard::Guard;
 
 use crate::raft::timing::Timing;
 
-/// How long the log of a member may get before a snapshot replaces its entries.
+/// How large a member's Raft log may grow before a snapshot replaces its entries.
 #[derive(Clone, Copy, Debug)]
 pub struct LogLimits {
     /// The number of entries between two snapshots.
     pub snapshot_entries: u64,
-    /// The number of entries before a snapshot that are kept, for followers that are a little behind.
+    /// The number of entries kept from before a snapshot, for followers that lag slightly.
     pub kept_entries: u64,
-    /// The bytes after which all entries are purged, whatever their number.
+    /// The growth in bytes after which all entries are purged, regardless of their number.
     pub snapshot_bytes: usize,
 }
 
@@ -32,7 +32,7 @@ impl LogLimits {
     }
 }
 
-/// Settings that few members need. There may be more of them later.
+/// Advanced settings of a member. Later releases may add more.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct Options {
@@ -46,18 +46,18 @@ impl Options {
     /// The longest round trip that [`with_round_trip`](Self::with_round_trip) accepts.
     pub const ROUND_TRIP_MAX: Duration = Timing::ROUND_TRIP_MAX;
 
-    /// Sets the longest round trip between members; 80 ms by default, and at most
-    /// [`ROUND_TRIP_MAX`](Self::ROUND_TRIP_MAX). The longer it is, the later a lost leader is replaced.
+    /// Sets the maximum round-trip time between members. The default and minimum is 80 ms, and the
+    /// limit is [`ROUND_TRIP_MAX`](Self::ROUND_TRIP_MAX). A higher value slows leader failover.
     ///
-    /// All members should have the same value. They may differ while it is changed.
+    /// All members should use the same value, except during a rolling change.
     #[must_use]
     pub fn with_round_trip(mut self, round_trip: Duration) -> Self {
         self.timing = Timing::new(round_trip);
         self
     }
 
-    /// Sets the free disk space below which the leader refuses new ledgers and logs; 5 % of the file system
-    /// by default, and at most 256 MiB.
+    /// Sets the free disk space below which the leader refuses new ledgers and logs. The default is
+    /// 5 % of the file system, up to 256 MiB.
     #[must_use]
     pub const fn with_min_free(mut self, min_free: MinFree) -> Self {
         self.min_free = Some(min_free);
@@ -72,8 +72,8 @@ impl Options {
         self
     }
 
-    /// Sets how many clients are served at a time; 1024 by default. Bookies, metastores and admins have places
-    /// of their own.
+    /// Sets the maximum number of concurrent client connections; 1024 by default. Bookies, members
+    /// and admins do not count towards this limit.
     #[must_use]
     pub const fn with_max_clients(mut self, max_clients: usize) -> Self {
         self.max_clients = Some(max_clients);

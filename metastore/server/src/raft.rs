@@ -1,6 +1,6 @@
-//! What the members agree on: entries of the log, votes and members, as openraft's types and as messages.
+//! Raft's log entries, votes and membership, as openraft's types and as messages.
 //!
-//! Nothing here knows a file or a connection.
+//! This module does no I/O.
 
 pub(crate) mod codec;
 pub(crate) mod landmarks;

@@ -1,5 +1,4 @@
-//! Answers requests: reads from the state, changes through the consensus, and keep-alives of leases
-//! from memory.
+//! Serves requests: reads from the state, changes through Raft, and lease keep-alives from memory.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -137,7 +136,7 @@ impl MetastoreService {
             }
             Request::KeepAlive(lease) => self.keep_alive(caller, lease).await,
             Request::Watch { .. } | Request::More | Request::Backup => {
-                let why = "a watch or backup needs a stream of its own, from its first request";
+                let why = "a watch or backup must be the first request on a stream of its own";
                 Err(Error::bad_request(why))
             }
             Request::Change { request, operation } => {
@@ -252,13 +251,13 @@ impl MetastoreService {
     /// Returns the id of the member at an address. Fails if it is not the expected one.
     async fn member_at(&self, address: &str, expected: Option<Uuid>) -> Result<Uuid, LookupError> {
         let found = self.transport.identify(address).await.map_err(|error| {
-            let why = format!("no metastore of this cluster answers at {address}: {error}");
+            let why = format!("no metastore of this cluster responds at {address}: {error}");
             LookupError::Unreachable(why)
         })?;
         match expected {
             Some(expected) if expected != found => Err(LookupError::WrongMember(format!(
-                "at {address} answers {found}, not {expected}: \
-                 give it an address of its own with --advertise"
+                "the member at {address} is {found}, not {expected}: give each member its own \
+                 address with --advertise"
             ))),
             _ => Ok(found),
         }

@@ -2,8 +2,8 @@
 //!
 //! | file | contents | synced |
 //! |---|---|---|
-//! | `log.redb` | the member's identity, its vote, its log and its landmarks ([`log_file`]) | before any answer that depends on it |
-//! | `state.redb` | the rows that commands change, and the last entry applied ([`state_store`]) | now and then, and before the log is purged |
+//! | `log.redb` | the member's identity, its vote, its log and its landmarks ([`log_file`]) | before any response that depends on it |
+//! | `state.redb` | the rows that commands change, and the last entry applied ([`state_store`]) | occasionally, and before the log is purged |
 //!
 //! After a crash, the state is behind the log, and the missing entries are applied again.
 
@@ -161,7 +161,7 @@ pub(crate) fn open_state(disk: &dyn Disk, recovered: &RecoveredLog) -> Result<Da
     };
     let log_id = |id: Option<LogId>| id.map_or_else(|| "nothing".into(), |id| id.to_string());
     Err(Error::not_a_metastore(format!(
-        "{STATE} is missing, or an old copy: it has the log up to {}, and {LOG} begins after {}",
+        "{STATE} is missing or outdated: it covers the Raft log up to {}, but {LOG} begins after {}",
         log_id(applied),
         log_id(recovered.purged)
     )))

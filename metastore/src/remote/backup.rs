@@ -17,9 +17,9 @@ const BEGIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout of each further piece.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A backup of a metastore at one revision, received piece by piece.
+/// A backup of a metastore at one revision, received in chunks.
 ///
-/// Write the pieces to a file, one after the other. `inkfast metastore restore` reads it.
+/// Write the chunks to a file in order. `inkfast metastore restore` reads that file.
 #[derive(Debug)]
 pub struct Backup {
     stream: Stream,
@@ -34,10 +34,10 @@ impl Backup {
         Ok(Self { stream: opened.stream, ended: first.is_empty(), first: Some(first) })
     }
 
-    /// Waits for the next bytes. Returns none at the end, when the backup is complete.
+    /// Waits for the next chunk. Returns `None` when the backup is complete.
     ///
-    /// Fails with [`Error::Unavailable`] if the stream breaks, or is silent for 30 s. The backup is
-    /// then incomplete and useless: begin another one.
+    /// Fails with [`Error::Unavailable`] if the stream breaks or stalls for 30 s. The backup is
+    /// then incomplete and unusable: start another one.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         let piece = match self.first.take() {
             Some(first) => first,

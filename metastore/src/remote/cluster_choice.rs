@@ -1,10 +1,11 @@
-//! The choice of the cluster, when the configured addresses may belong to several.
+//! Chooses the cluster when the configured addresses may belong to several.
 //!
-//! A metastore that is started on an empty disk without `--join` founds a new cluster. If it was a member
-//! before, the other addresses still lead to its old cluster. So a client that does not know its cluster yet
-//! compares the lists of members: the cluster to which most of the configured addresses belong is the old one.
+//! A member that is started on an empty disk without `--join` bootstraps a new cluster, while the
+//! other addresses still lead to its old one. A client that does not know its cluster yet therefore
+//! compares the member lists, and chooses the cluster to which most of the configured addresses
+//! belong.
 //!
-//! Usually the first member that answers lists them all, and nothing else is asked.
+//! Usually the first member to respond lists all the addresses, and no other is asked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,9 +1,9 @@
-//! The leader, as all requests of the process know it, and the search for a new one.
+//! Leader discovery, shared by all requests of a client.
 //!
-//! The known leader changes when it answers that it does not lead, when its connection is lost, or
-//! when a member names the leader of a later term. While a request has no leader, or waits for an
-//! answer for too long, one task asks all members for their status. The requests only wait for its
-//! result, so ten thousand of them send no more than one.
+//! The known leader changes when it responds that it is not the leader, when its connection is
+//! lost, or when a member reports the leader of a later term. While a request has no leader, or has
+//! waited too long for a response, one task polls all members for their status. Requests only wait
+//! for its result, so ten thousand of them cause no more polling than one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -24,7 +24,7 @@ use crate::status::MemberStatus;
 const PROBE_AFTER: Duration = Duration::from_millis(400);
 /// The deadline of a member's status in the search.
 pub(super) const PROBE_DEADLINE: Duration = Duration::from_millis(400);
-/// The shortest pause between two rounds of the search; the longest is twice as long.
+/// The minimum interval between two polling rounds; the maximum is twice as long.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Finds the leader among the members.
@@ -126,7 +126,7 @@ impl Leader {
         if let Ok(done) = timeout(patience, &mut work).await {
             return Some(done);
         }
-        member.note("no answer yet");
+        member.note("no response yet");
         let _search = self.keep_searching();
         tokio::select! {
             biased;
@@ -146,8 +146,8 @@ impl Leader {
     /// Handles the answer of a member that it does not lead. It may have named the leader.
     pub(super) fn redirect(&self, from: &Arc<Member>, to: Option<&str>) {
         from.note(match to {
-            Some(address) => format!("not the leader, names {address}").into(),
-            None => std::borrow::Cow::from("not the leader, knows none"),
+            Some(address) => format!("not the leader, redirects to {address}").into(),
+            None => std::borrow::Cow::from("not the leader, and no leader is known"),
         });
         let to = to.and_then(|address| self.members.at(address));
         let to = to.filter(|to| !Arc::ptr_eq(to, from));
@@ -273,8 +273,8 @@ impl Leader {
 
     fn note_status(&self, member: &Member, status: &MemberStatus) {
         member.note(match status.leader_address() {
-            Some(address) => format!("names the leader {address} of term {}", status.term),
-            None => format!("knows no leader in term {}", status.term),
+            Some(address) => format!("reports leader {address} in term {}", status.term),
+            None => format!("reports no leader in term {}", status.term),
         });
         self.on_status(status);
     }
@@ -339,8 +339,8 @@ impl Refusals {
     }
 }
 
-/// Returns whether the peer refuses our connections for good. A busy member refuses some for the
-/// moment only.
+/// Returns whether the peer refuses our connections permanently. A busy member refuses them only
+/// temporarily.
 pub(super) fn is_refusal(error: &WireError) -> bool {
     matches!(error, WireError::Refused { temporary: false, .. } | WireError::WrongPeer { .. })
 }

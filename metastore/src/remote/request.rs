@@ -1,4 +1,4 @@
-//! Requests, with their retries at other members.
+//! Sends requests, and retries them at other members.
 
 use std::mem;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::command::Answer;
 use crate::error::Error;
 use crate::messages::{Request, answer_from_frame, encode_request};
 
-/// The number of attempts without a pause after them.
+/// The number of attempts before the backoff starts.
 const IMMEDIATE_ATTEMPTS_MAX: u32 = 3;
 /// The first deadline of a request that any member can answer. It doubles after each round through
 /// all members.
@@ -69,7 +69,7 @@ impl Leader {
             (Some(stream), Some(connection)) => {
                 Ok(OpenedStream { answer, stream, connection, member })
             }
-            _ => Err(Error::unavailable("the stream ended with its first answer")),
+            _ => Err(Error::unavailable("the stream closed after the first response")),
         }
     }
 
@@ -171,10 +171,9 @@ impl PendingRequest {
                 Some(Ok((Err(Error::Unavailable { why }), _))) => member.note(why),
                 Some(Ok(reply)) => return Some((member, reply)),
                 Some(Err(error)) => leader.fail(&member, self.connection.as_ref(), &error),
-                None => tracing::debug!(
-                    old = member.address(),
-                    "leader changed, sending a request again"
-                ),
+                None => {
+                    tracing::debug!(old = member.address(), "leader changed, retrying the request")
+                }
             }
             if attempt >= IMMEDIATE_ATTEMPTS_MAX {
                 sleep(jittered(PAUSE)).await;

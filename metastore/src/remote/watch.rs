@@ -1,4 +1,4 @@
-//! Watches at the leader, which continue at the next one when it is lost.
+//! Watches on the leader, which resume at the next leader after a failover.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -107,7 +107,7 @@ impl RemoteWatch {
     ) -> Result<Self, Error> {
         check_watch(prefix)?;
         let permit = context.permits.clone().try_acquire_owned().map_err(|_| {
-            Error::bad_request(format!("this process has {WATCHES_MAX} watches already: drop some"))
+            Error::bad_request(format!("this client already has {WATCHES_MAX} watches: drop some"))
         })?;
         let mut watch = Self {
             context: context.clone(),
@@ -137,7 +137,9 @@ impl RemoteWatch {
             let opened = match opened {
                 Some(Ok(Ok(opened))) => opened,
                 Some(Ok(Err(error))) => return Err(error),
-                Some(Err(_)) | None => return Err(Error::unavailable("the runtime shuts down")),
+                Some(Err(_)) | None => {
+                    return Err(Error::unavailable("the runtime is shutting down"));
+                }
             };
             opened.answer.clone().done()?;
             self.state = State::Open(Box::new(OpenWatch { opened, deadline: None }));
@@ -193,7 +195,8 @@ impl ChangeSource for RemoteWatch {
 impl OpenWatch {
     /// Requests the next changes, unless a cancelled call has done so, and waits for them.
     async fn next(&mut self) -> Result<Result<ChangeBatch, Error>, WireError> {
-        let late = || WireError::TimedOut { what: "the next changes of a watch".into() };
+        let late =
+            || WireError::TimedOut { what: "waiting for the next changes of a watch".into() };
         let stream = &mut self.opened.stream;
         let deadline = match self.deadline {
             Some(deadline) => deadline,

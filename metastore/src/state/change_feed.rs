@@ -1,10 +1,10 @@
 //! The recent changes of a store, and the watchers that read them.
 //!
 //! The process that applies commands publishes their changes here, once they are durable and before
-//! the clients are answered. All watchers share the changes: a [`Watcher`] is only a prefix and a
-//! position, so a slow one costs no memory. It is woken by a change of its prefix, and then searches
-//! the recent changes from its position on. If they no longer reach back that far, it fails with
-//! [`Error::Compacted`].
+//! it responds to the clients. All watchers share the changes: a [`Watcher`] is only a prefix and a
+//! position, so a slow one costs no memory. A change under its prefix wakes it, and it then
+//! searches the recent changes from its position. If they no longer reach back that far, it fails
+//! with [`Error::Compacted`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -20,15 +20,15 @@ use crate::keys::{Change, Version};
 use crate::limits::OPERATION_BYTES;
 use crate::validation::check_watch;
 
-/// The most changes that are kept in memory for watches.
+/// The maximum number of changes kept in memory for watches.
 pub const RECENT_CHANGES_MAX: usize = 100_000;
 /// The largest total size of these changes. They count like the writes of a transaction, but a put
 /// counts its key twice.
 pub const RECENT_BYTES_MAX: usize = 64 << 20;
-/// The most watchers of a store.
+/// The maximum number of watchers of a store.
 pub const WATCHERS_MAX: usize = 100_000;
-/// How long a watch without changes is silent. Then the metastore reports how far the watch has come:
-/// so the client knows that the leader is alive, and needs no older changes from the next leader.
+/// How often an idle watch gets a progress notification. It tells the client that the leader is
+/// alive, and that it needs no older changes from the next leader.
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The largest batch of changes, unless one revision alone is larger.
@@ -78,7 +78,7 @@ struct Registration {
 }
 
 impl ChangeFeed {
-    /// Makes the feed of the changes after a revision.
+    /// Creates a feed of the changes after a revision.
     pub fn new(revision: Version) -> Self {
         Self(Arc::new(Mutex::new(State {
             recent: VecDeque::new(),
@@ -127,9 +127,9 @@ impl ChangeFeed {
 
     /// Watches a prefix for changes after a revision.
     ///
-    /// `revision` is that of the store, read after the request came. Fails with
+    /// `revision` is the store's revision, read after the request arrived. Fails with
     /// [`Error::BadRequest`] if `after` is higher, because the client cannot have seen it in this
-    /// store, and with [`Error::Compacted`] if changes after it are no longer in memory.
+    /// store, and with [`Error::Compacted`] if later changes are no longer in memory.
     pub fn watch(&self, prefix: &str, after: Version, revision: Version) -> Result<Watcher, Error> {
         check_watch(prefix)?;
         if after > revision {
@@ -283,8 +283,8 @@ impl Watcher {
     /// Waits for the next changes, and returns them in the order of revisions. A revision is never
     /// split.
     ///
-    /// Fails with [`Error::Compacted`] if the next changes are no longer in memory, and again at each
-    /// later call. To drop the future loses no change.
+    /// Fails with [`Error::Compacted`] if the next changes are no longer in memory, and again on
+    /// every later call. This method is cancel safe.
     pub async fn next(&mut self) -> Result<ChangeBatch, Error> {
         loop {
             // Listen before the search, so that a change right after it wakes this call.

@@ -1,4 +1,4 @@
-//! The leap of all counters when an old copy of the state, such as a backup, is restored.
+//! Advances all counters when an old copy of the state, such as a backup, is restored.
 
 use super::rows::{COUNTERS, GENERATION, RowsMut, SEQUENCES, key_row, read, text, write};
 use super::{end_lease, generation, leases, rows_with_prefix, scan};
@@ -6,22 +6,24 @@ use crate::error::StateError;
 use crate::keys::{KeyValue, Scan};
 use crate::proto::{Counters, StoredGeneration, StoredKey, StoredSequence};
 
-/// How far counters leap at least. No cluster uses as many numbers between two backups.
+/// The minimum amount by which a restore advances the counters. No cluster uses this many numbers
+/// between two backups.
 pub const LEAP: u64 = 1 << 32;
 
 /// Raises all counters of an old copy of the state past every number that may have been used since
 /// the copy was made.
 ///
-/// The revision, the lease ids and all sequences leap by [`LEAP`], or to `floor` if that is higher.
-/// If the same copy is restored twice, the second time needs a higher floor.
+/// The revision, the lease ids and all sequences advance by [`LEAP`], or to `floor` if that is
+/// higher. If the same copy is restored twice, the second restore needs a higher floor.
 ///
 /// The [generation] becomes `floor`, and at least one more than before.
 ///
 /// All keys get the new revision as their version, so conditions on older versions fail. All leases
-/// end and their keys are deleted, so their holders notice the restore.
+/// are revoked and their keys deleted, so their holders notice the restore.
 pub fn leap(rows: &mut impl RowsMut, floor: u64) -> Result<(), StateError> {
     let raised = |what: &str, number: u64| {
-        let overflow = || StateError(format!("{what} cannot leap by {LEAP}: it is at {number}"));
+        let overflow =
+            || StateError(format!("cannot advance {what} by {LEAP}: {number} is too high"));
         number.checked_add(LEAP).map(|raised| raised.max(floor)).ok_or_else(overflow)
     };
     let mut counters = read::<Counters>(rows, COUNTERS)?.unwrap_or_default();

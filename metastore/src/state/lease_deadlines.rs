@@ -1,8 +1,8 @@
 //! The deadlines of leases, in memory.
 //!
-//! The state has the leases and their TTLs, and decides whether a lease exists. A keep-alive moves
-//! only the deadline in memory, so it costs no write. After a restart every lease has its whole TTL
-//! again.
+//! The state stores the leases and their TTLs, and determines whether a lease exists. A keep-alive
+//! only moves the deadline in memory, so it costs no write. A restart renews every lease for its
+//! full TTL.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub struct LeaseDeadlines {
 }
 
 impl LeaseDeadlines {
-    /// Reads all leases of a state. Each has its whole TTL from now.
+    /// Loads all leases from a state. Each gets its full TTL.
     pub fn load(rows: &impl Rows, now: Instant) -> Result<Self, StateError> {
         let mut leases = Self::default();
         for lease in state::leases(rows)? {
@@ -29,7 +29,7 @@ impl LeaseDeadlines {
         Ok(leases)
     }
 
-    /// Reads a lease again after the state has changed. If it exists, it has its whole TTL from now.
+    /// Reloads a lease after the state has changed. If it exists, it gets its full TTL.
     pub fn update(
         &mut self,
         rows: &impl Rows,
@@ -43,7 +43,7 @@ impl LeaseDeadlines {
         Ok(())
     }
 
-    /// Extends a lease by its whole TTL from now. Returns false if it does not exist.
+    /// Renews a lease for its full TTL. Returns false if it does not exist.
     pub fn keep_alive(&mut self, lease: LeaseId, now: Instant) -> bool {
         let Some((ttl, _)) = self.end(lease) else {
             return false;
@@ -52,7 +52,7 @@ impl LeaseDeadlines {
         true
     }
 
-    /// Extends every lease by its whole TTL from now.
+    /// Renews every lease for its full TTL.
     pub fn restart(&mut self, now: Instant) {
         self.by_deadline.clear();
         for (lease, (ttl, _)) in std::mem::take(&mut self.by_lease) {
@@ -60,7 +60,7 @@ impl LeaseDeadlines {
         }
     }
 
-    /// Removes and returns the expired leases. The caller must end them in the state.
+    /// Removes and returns the expired leases. The caller must revoke them in the state.
     pub fn take_expired(&mut self, now: Instant) -> Vec<LeaseId> {
         let mut expired = Vec::new();
         while let Some((deadline, lease)) = self.by_deadline.first().copied()

@@ -7,8 +7,8 @@
 //! | `l` lease | the TTL of the lease |
 //! | `m` lease, key | empty; the key belongs to the lease |
 //! | `s` name | the next number of the sequence |
-//! | `r` request | the answer to the request, for its retries |
-//! | `o` serial | the id and time of an answered request, oldest first |
+//! | `r` request | the response to the request, for its retries |
+//! | `o` serial | the id and time of a completed request, oldest first |
 //! | `g` | the generation: a row of its own, since earlier releases keep rows that they do not know |
 //!
 //! Numbers in row keys are big-endian, so that they sort. Values are protobuf messages.
@@ -109,5 +109,5 @@ pub(crate) fn order_row(serial: u64) -> Vec<u8> {
 /// Returns the text after the first `skip` bytes of a row's key.
 pub(crate) fn text(row: &[u8], skip: usize) -> Result<String, StateError> {
     String::from_utf8(row.get(skip..).unwrap_or_default().to_vec())
-        .map_err(|_| StateError(format!("row {}: its key is not UTF-8", row.escape_ascii())))
+        .map_err(|_| StateError(format!("row {}: the key is not valid UTF-8", row.escape_ascii())))
 }

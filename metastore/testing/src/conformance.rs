@@ -1,7 +1,7 @@
-//! The conformance suite: one function for each promise of a metastore.
+//! The conformance suite: one function for each guarantee of a metastore.
 //!
-//! Each function panics if the store breaks the promise. It uses new keys, so the store need not be
-//! empty, and the suite can run many times.
+//! Each function panics if the store violates the guarantee. It uses new keys, so the store need
+//! not be empty, and the suite can run repeatedly.
 
 mod leases;
 mod limits;
@@ -35,7 +35,7 @@ pub use watches::{
     watch_returns_keys_deleted_with_a_lease, watch_splits_no_transaction,
 };
 
-/// Checks all promises.
+/// Checks all guarantees.
 pub async fn run(store: &dyn Metastore) {
     put_needs_no_condition(store).await;
     create_succeeds_once(store).await;

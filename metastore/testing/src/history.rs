@@ -1,9 +1,9 @@
 //! Histories of concurrent clients, and the check that they are linearizable.
 //!
 //! Clients perform random operations on a store ([`History::run_client`]) while the test injects
-//! faults. The history records each request, its answer, and the order of calls and answers.
-//! [`History::check`] then decides whether each operation can have taken effect at one moment
-//! between its call and its answer.
+//! faults. The history records each request, its response, and the order of calls and responses.
+//! [`History::check`] then decides whether each operation can have taken effect at one instant
+//! between its call and its response.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -25,15 +25,15 @@
 //! In general this is NP-complete, because the order of the writes has to be guessed. Here it is
 //! known. Each commit also writes a *marker*, a key of its own. After the run, the version of the
 //! marker is the revision at which the commit was applied. A missing marker proves that the commit
-//! was not applied, even if the client got no answer. So one pass over the operations is enough:
+//! was not applied, even if the client got no response. So one pass over the operations is enough:
 //!
 //! - The applied commits give a model of the keys at every revision.
 //! - Each operation gets the revision at which it took effect. A commit has its own revision, and a
 //!   scan that of its page. A get or a conflict names only versions of keys, and gets the first
 //!   possible revision with these versions: a later one would only restrict the operations after it.
-//! - If one operation was answered before another was called, the revision of the other must not be
+//! - If one operation completed before another was called, the revision of the other must not be
 //!   lower, and must be higher if the other is a commit.
-//! - Each answer must match the model at the operation's revision.
+//! - Each response must match the model at the operation's revision.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -48,7 +48,7 @@ mod client;
 #[cfg(test)]
 mod tests;
 
-/// The requests of clients, and their answers. Clones share the history.
+/// The requests of clients, and their responses. Clones share the history.
 #[derive(Clone, Debug)]
 pub struct History {
     prefix: Arc<str>,
@@ -88,11 +88,11 @@ pub struct Summary {
     pub gets: usize,
     /// Pages that were read.
     pub scans: usize,
-    /// Blocks of sequences that were given out.
+    /// Sequence blocks that were allocated.
     pub blocks: usize,
-    /// Commits that were answered with a revision.
+    /// Commits that succeeded.
     pub committed: usize,
-    /// Commits that were answered with a conflict.
+    /// Commits that failed with a conflict.
     pub conflicts: usize,
     /// Operations whose outcome was unknown to the client.
     pub unanswered: usize,
@@ -110,8 +110,8 @@ pub enum Failure {
 }
 
 impl History {
-    /// Begins a history of the keys with a prefix. They must be absent, and written by nothing but
-    /// the clients of this history.
+    /// Starts a history of the keys with a prefix. They must not exist yet, and only this history's
+    /// clients may write them.
     pub fn new(prefix: &str) -> Self {
         Self { prefix: prefix.into(), log: Arc::default() }
     }

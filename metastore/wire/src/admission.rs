@@ -1,4 +1,4 @@
-//! Limits the connections of a server, so that no client can take the places of others.
+//! Connection limits of a server, so that no client can use up the slots of others.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{PeerName, Role, frame_budget::FrameBudget};
 
-/// The most clients that a server serves at a time, unless it is configured.
+/// The default limit on concurrent client connections to a server.
 pub const DEFAULT_MAX_CLIENTS: usize = 1024;
 
 /// The most connections of each other role. These processes are the cluster itself, and few.
@@ -25,10 +25,10 @@ const UNVALIDATED_HANDSHAKES_MAX: usize = 32;
 const ADDRESS_HANDSHAKES_MAX: usize = 96;
 const HANDSHAKES_MAX: usize = 512;
 
-/// The places for connections, of each role its own.
+/// The connection slots. Each role has its own.
 pub(crate) struct ConnectionLimits {
     max_clients: usize,
-    /// The free places, in the order of [`Role::ALL`].
+    /// The free slots, in the order of [`Role::ALL`].
     free: [Arc<Semaphore>; Role::ALL.len()],
     /// The budgets of the certificates that are connected.
     frames: Mutex<BTreeMap<PeerName, Weak<FrameBudget>>>,
@@ -53,31 +53,31 @@ impl ConnectionLimits {
         })
     }
 
-    /// Takes a place for a connection, which is free again when the permit is dropped. The error is the reason
-    /// for rejecting the peer.
+    /// Takes a connection slot, which is released when the permit is dropped. The error is the
+    /// reason for rejecting the peer.
     pub(crate) fn take_place(&self, role: Role) -> Result<OwnedSemaphorePermit, String> {
         let free = Arc::clone(&self.free[role as usize]);
         free.try_acquire_owned().map_err(|_| match role {
             Role::Client => {
                 format!(
-                    "too many clients are connected: its limit is --max-clients {}",
+                    "too many clients are connected: the limit is --max-clients {}",
                     self.max_clients
                 )
             }
             _ => format!(
-                "too many processes with the role {role} are connected: its limit is {OTHERS_MAX}"
+                "too many processes with the role {role} are connected: the limit is {OTHERS_MAX}"
             ),
         })
     }
 }
 
-/// Counts the handshakes in progress by address, so that one address cannot take all places. Those
-/// whose address is not validated count together, because it may be forged.
+/// Counts the handshakes in progress by address, so that one address cannot use all slots.
+/// Unvalidated addresses count together, because they may be forged.
 #[derive(Clone, Default)]
 pub(crate) struct Handshakes(Arc<Mutex<BTreeMap<Option<IpAddr>, usize>>>);
 
 impl Handshakes {
-    /// Takes a place for a handshake, if there is one. An address that is not validated is `None`.
+    /// Takes a handshake slot, if one is free. An unvalidated address is `None`.
     pub(crate) fn begin(&self, address: Option<IpAddr>) -> Option<Handshake> {
         let mut counts = self.lock();
         let max =
@@ -95,7 +95,7 @@ impl Handshakes {
     }
 }
 
-/// The place of a handshake, which is free again when this is dropped.
+/// A handshake slot, released on drop.
 pub(crate) struct Handshake {
     address: Option<IpAddr>,
     handshakes: Handshakes,

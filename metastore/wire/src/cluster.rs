@@ -1,4 +1,4 @@
-//! What a process knows about its cluster: its id, and the newest generation of its metastore.
+//! What a process knows about its cluster: the id, and the metastore's newest generation.
 
 use std::sync::{
     OnceLock,
@@ -22,7 +22,7 @@ pub(crate) struct KnownCluster {
 /// The generation of this process's own data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum OwnGeneration {
-    /// This process is no metastore.
+    /// This process is not a metastore member.
     #[default]
     NoMetastore,
     /// It has yet to receive the data of its cluster.
@@ -102,11 +102,11 @@ impl KnownCluster {
             return Ok(());
         }
         let why = format!(
-            "this metastore has data from before a restore: generation {generation}, and the newest is \
-             {newest}; stop it, empty its directory, and start it with --join"
+            "this metastore has data from before a restore: generation {generation}, but the \
+             newest is {newest}; stop it, empty its directory, and start it with --join"
         );
         if self.logged.swap(newest, Ordering::Relaxed) != newest {
-            tracing::error!(why, "metastore refused");
+            tracing::error!(why, "outdated metastore rejected");
         }
         Err(why)
     }

@@ -13,8 +13,8 @@ use crate::{Connection, Endpoint, Error, Role, Target};
 /// How long connecting may take, over all addresses.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
 
-/// How long a handshake may take before another one begins beside it. QUIC retransmits lost
-/// packets after pauses that double, and so would notice the end of an outage late.
+/// How long a handshake may take before another one starts in parallel. QUIC retransmits with
+/// exponential backoff, and so would notice the end of an outage late.
 const HANDSHAKE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long an address is tried alone before the next one is tried as well.
@@ -60,7 +60,7 @@ where
     }
     let mut failure = Error::Unreachable {
         address: "the peer".into(),
-        why: "it has no address; give at least one".into(),
+        why: "no address is configured; specify at least one".into(),
     };
     while let Some(outcome) = running.join_next().await {
         match outcome {
@@ -72,7 +72,7 @@ where
     Err(failure)
 }
 
-/// Ranks errors by how much they explain: an answer from a peer most, a missing answer least.
+/// Ranks errors by how much they explain: a peer's response most, a timeout least.
 fn information(error: &Error) -> u8 {
     match error {
         Error::Refused { .. } | Error::WrongPeer { .. } => 2,
@@ -110,6 +110,6 @@ async fn with_deadline<T>(
     work: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
     timeout_at(deadline, work).await.map_err(|_| Error::TimedOut {
-        what: format!("connecting to {host_port}, {CONNECT_DEADLINE:?}"),
+        what: format!("connecting to {host_port} (limit {CONNECT_DEADLINE:?})"),
     })?
 }

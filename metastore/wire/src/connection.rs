@@ -1,4 +1,4 @@
-//! A connection whose peer has passed the handshake.
+//! A connection that has completed the handshake.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,21 +7,21 @@ use uuid::Uuid;
 
 use crate::{Error, Frame, PeerName, Stream, cluster::Origin, congestion, error::CLOSE_DONE};
 
-/// Describes the process at the other end of a connection.
+/// The process at the other end of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Its name, from its certificate.
+    /// The name in the peer's certificate.
     pub name: PeerName,
-    /// Its instance id, as it reported in the handshake.
+    /// The instance id that the peer reported in the handshake.
     pub instance: Uuid,
-    /// The version of the protocol that both sides use on this connection.
+    /// The protocol version negotiated for this connection.
     pub version: u32,
 }
 
-/// Reaches the server that this process has connected to.
+/// A connection from this process to a server.
 ///
-/// Clones share the connection. It ends when it is closed or lost, or when the last clone and the
-/// last stream are dropped.
+/// Clones share the connection. It stays open until it is closed or lost, or until the last clone
+/// and the last stream are dropped.
 #[derive(Clone, Debug)]
 pub struct Connection {
     quinn: quinn::Connection,
@@ -44,13 +44,14 @@ impl Connection {
         self.origin.cluster
     }
 
-    /// Returns the generation of a metastore's data, as it reported in the handshake. None if it has no data
-    /// yet, is of an earlier release, or is no metastore.
+    /// Returns the generation that a metastore member reported in the handshake. Returns `None` if
+    /// the server has no data yet, runs a release without generations, or is not a metastore
+    /// member.
     pub fn generation(&self) -> Option<u64> {
         self.origin.generation
     }
 
-    /// Returns whether the server is a metastore whose release has generations.
+    /// Returns whether the server is a metastore member whose release supports generations.
     pub fn knows_generations(&self) -> bool {
         self.origin.newest.is_some()
     }
@@ -66,10 +67,10 @@ impl Connection {
         self.quinn.open_bi().await.map(Stream::new).map_err(Error::connection_lost)
     }
 
-    /// Sends one frame on a new stream and returns the frame that answers it, within `deadline`.
+    /// Sends one frame on a new stream, and waits up to `deadline` for the response.
     ///
     /// If the request fails or its future is dropped, the stream is reset in both directions. The
-    /// server may have executed the request nevertheless.
+    /// server may still have executed the request.
     pub async fn request(&self, frame: Frame, deadline: Duration) -> Result<Frame, Error> {
         let exchange = async {
             let mut stream = self.open_stream().await?;
@@ -79,26 +80,28 @@ impl Connection {
             stream.sender.finish_or_reset_on_drop();
             let answer = stream.receiver.next().await?;
             stream.sender.finish();
-            answer.ok_or_else(|| Error::malformed("the peer ended a request without an answer"))
+            answer.ok_or_else(|| Error::malformed("the peer closed the stream without a response"))
         };
         timeout(deadline, exchange).await.map_err(|_| {
             let name = &self.peer.name;
             let address = self.quinn.remote_address();
-            Error::TimedOut { what: format!("a request to {name} at {address}, {deadline:?}") }
+            Error::TimedOut {
+                what: format!("a request to {name} at {address} (limit {deadline:?})"),
+            }
         })?
     }
 
-    /// Closes the connection at once, with a reason for the peer.
+    /// Closes the connection immediately, and sends the reason to the peer.
     pub fn close(&self, reason: &str) {
         self.quinn.close(CLOSE_DONE, reason.as_bytes());
     }
 
-    /// Waits until the connection has ended, and returns the cause.
+    /// Waits until the connection is closed or lost, and returns the cause.
     pub async fn closed(&self) -> Error {
         Error::connection_lost(self.quinn.closed().await)
     }
 
-    /// Returns whether the connection has ended, as far as this process knows.
+    /// Returns whether the connection is known to be closed or lost.
     pub fn is_closed(&self) -> bool {
         self.quinn.close_reason().is_some()
     }

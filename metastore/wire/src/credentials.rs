@@ -1,4 +1,4 @@
-//! Certificates and a key as they are stored, and the TLS setup that follows from them.
+//! Parses stored certificates and keys, and builds the TLS configuration from them.
 
 use std::{fs, path::Path, sync::Arc};
 
@@ -22,7 +22,7 @@ const ALPN: &[u8] = b"inkfast";
 /// What a connection needs to prove the name of this process and to verify its peer.
 pub(crate) struct Credentials {
     pub(crate) name: PeerName,
-    /// When the certificate ends, in milliseconds since 1970.
+    /// When the certificate expires, as Unix time in milliseconds.
     pub(crate) ends_at_ms: u64,
     pub(crate) client: quinn::ClientConfig,
     pub(crate) server: Arc<quinn::ServerConfig>,
@@ -48,12 +48,12 @@ impl Credentials {
             .map(|part| part.path.file_name().unwrap_or_default().display());
         Self::of_chain(name, roots, chain, key).map_err(|error| {
             if matches!(error, rustls::Error::InconsistentKeys(_)) {
-                return IdentityError::bad(key_path, format!("it is not the key of {file}"));
+                return IdentityError::bad(key_path, format!("the key does not match {file}"));
             }
             bad(match validity::explain(&error.to_string()) {
-                Some(why) => format!("it {why}"),
+                Some(why) => format!("the certificate {why}"),
                 None => format!(
-                    "{error}; check that {authority} is from the authority that has issued it"
+                    "{error}; check that {authority} belongs to the CA that issued this certificate"
                 ),
             })
         })
@@ -92,7 +92,8 @@ impl Credentials {
         server.alpn_protocols = vec![ALPN.to_vec()];
         server.send_tls13_tickets = 0;
 
-        let no_cipher = |_| rustls::Error::General("the TLS provider lacks QUIC's cipher".into());
+        let no_cipher =
+            |_| rustls::Error::General("the TLS provider does not support QUIC's cipher".into());
         let client = QuicClientConfig::try_from(client).map_err(no_cipher)?;
         let server = QuicServerConfig::try_from(server).map_err(no_cipher)?;
         Ok(Self {
@@ -120,7 +121,7 @@ impl Part<'_> {
         let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(self.bytes).collect();
         let certificates = certificates.map_err(|error| IdentityError::bad(self.path, error))?;
         if certificates.is_empty() {
-            return Err(IdentityError::bad(self.path, "it contains no PEM certificate"));
+            return Err(IdentityError::bad(self.path, "no PEM certificate found"));
         }
         Ok(certificates)
     }

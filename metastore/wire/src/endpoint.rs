@@ -30,13 +30,13 @@ const CLOSE_DEADLINE: Duration = Duration::from_secs(1);
 /// How often closing checks whether the socket is closed.
 const CLOSE_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
-/// How long a server waits for its address. After a restart, the process before it may still be ending, or a
-/// client of another server may have been given its port.
+/// How long a server waits for its address. After a restart, the previous process may still be
+/// exiting, or the port may have been assigned to a client socket.
 const BIND_DEADLINE: Duration = Duration::from_secs(10);
 
 const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Owns a UDP socket, and connects to other processes through it.
+/// A UDP socket through which a process connects to others.
 ///
 /// An endpoint made by [`server`](Self::server) also accepts connections, see
 /// [`serve`](crate::serve). One endpoint is enough for a process. Clones share it.
@@ -64,29 +64,29 @@ struct Inner {
     newest_version: AtomicU32,
 }
 
-/// Configures an endpoint that accepts connections.
+/// The configuration of an endpoint that accepts connections.
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
-    /// The address to listen on, `host:port`; port 0 selects a free port. The process also connects
-    /// to others from this address, so a loopback address reaches this machine only.
+    /// The address to listen on, `host:port`; port 0 selects a free port. Outgoing connections use
+    /// this address too, so a loopback address reaches only this machine.
     pub listen: String,
-    /// The instance id, which names the data of this process: it is chosen when the data is
+    /// The instance id, which identifies this process's data: it is generated when the data is
     /// created, and lost with it. Clients that expect another instance are rejected.
     pub instance: Uuid,
     /// The cluster's id. Peers of other clusters are rejected.
     pub cluster: Uuid,
-    /// The key of QUIC's stateless resets, by which a restarted process tells its peers that their
-    /// connections are lost. It must be secret, and stay the same as long as the address.
+    /// The key for QUIC stateless resets, which tell peers that a restart has lost their
+    /// connections. It must be secret, and must not change while the address stays the same.
     pub reset_key: [u8; 64],
     /// The roles whose connections are accepted.
     pub roles: &'static [Role],
 }
 
-/// Checks that a server can listen on an address and that others can reach it there.
+/// Checks that a server can listen on an address, and that the address can be announced to others.
 ///
-/// Fails if the address stays in use, or if it stands for all addresses of the machine (such as
-/// `0.0.0.0:7000`) and `is_advertised` is false, because no other address is announced. The check
-/// leaves the address free. It lets a server fail early that has work to do before it listens.
+/// Fails if the address is still in use after 10 s, or if it is a wildcard address (such as
+/// `0.0.0.0:7000`) and `is_advertised` is false. The address is released again. Use this to fail
+/// early in a server that has work to do before it listens.
 pub async fn check_listen_address(
     net: &Net,
     listen: &str,
@@ -103,7 +103,7 @@ pub async fn check_listen_address(
         && !others.is_empty()
     {
         // Such as `localhost` in both families. A client that knows only another address gets no answer.
-        tracing::info!(%listen, %address, not = ?others, "listening only on the first address of the name");
+        tracing::info!(%listen, %address, not = ?others, "listening only on the host name's first address");
     }
     bind(net, listen).await.map(drop)
 }
@@ -117,7 +117,7 @@ async fn bind(net: &Net, listen: &str) -> Result<Arc<dyn quinn::AsyncUdpSocket>,
         match net.bind(address) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && Instant::now() < deadline => {
                 if !is_waiting {
-                    tracing::info!(%address, "waiting, because the address is in use");
+                    tracing::info!(%address, "address in use, waiting");
                     is_waiting = true;
                 }
                 sleep(BIND_RETRY_INTERVAL).await;
@@ -131,8 +131,8 @@ impl Endpoint {
     /// Creates an endpoint that only connects to others, on any free port. Must be called within
     /// a tokio runtime.
     ///
-    /// Without a cluster id, the endpoint takes that of the first server that accepts it, and
-    /// rejects servers of other clusters from then on.
+    /// Without a cluster id, the endpoint adopts that of the first server that accepts it, and then
+    /// rejects servers of other clusters.
     pub fn client(
         net: &Net,
         identity: &Identity,
@@ -151,7 +151,8 @@ impl Endpoint {
 
     /// Creates an endpoint that also accepts connections, once [`serve`](crate::serve) runs.
     ///
-    /// Fails if the address cannot be resolved or stays in use.
+    /// Fails if the address cannot be resolved or bound. Waits up to 10 s for an address that is in
+    /// use.
     pub async fn server(
         net: &Net,
         identity: &Identity,
@@ -204,8 +205,8 @@ impl Endpoint {
         self.inner.cluster.id()
     }
 
-    /// Returns an endpoint with the same socket that takes the cluster id of no server. As long as the id is
-    /// not known, it connects to servers of all clusters, which [`Connection::cluster`] tells apart.
+    /// Returns an endpoint on the same socket that never adopts a server's cluster id. Until the id
+    /// is known, it connects to servers of any cluster; [`Connection::cluster`] tells them apart.
     #[must_use]
     pub fn undecided(&self) -> Self {
         Self { adopts_cluster: false, ..self.clone() }
@@ -213,25 +214,27 @@ impl Endpoint {
 
     /// Returns whether this is our cluster's id. An endpoint without a cluster id adopts it.
     ///
-    /// A [`Remote`](crate::Remote) gives up its connection to a server of another cluster.
+    /// A [`Remote`](crate::Remote) then drops its connection to a server of another cluster.
     pub fn adopt_or_match_cluster(&self, cluster: Uuid) -> bool {
         self.inner.cluster.adopt_or_match(cluster)
     }
 
     /// Returns the newest generation of the cluster's metastore that this process knows, or 0.
     ///
-    /// Each restore of the metastore from a backup raises its generation. A client refuses the metastores of
-    /// earlier generations from the moment on at which any metastore has named a newer one.
+    /// Each restore from a backup increases the generation. Once any member has reported a
+    /// generation, a client rejects members of earlier ones.
     pub fn newest_generation(&self) -> u64 {
         self.inner.cluster.newest()
     }
 
-    /// Remembers a generation of the cluster's metastore that this process has known before.
+    /// Records a metastore generation that this process learned earlier, for example before a
+    /// restart.
     pub fn learn_generation(&self, generation: u64) {
         self.inner.cluster.learn(generation);
     }
 
-    /// Returns the generation of this metastore's data; none if it has no data, or is no metastore.
+    /// Returns the generation of this metastore member's data, or `None` if it has no data or is
+    /// not a metastore member.
     pub fn own_generation(&self) -> Option<u64> {
         match self.inner.cluster.own() {
             OwnGeneration::Known(generation) => Some(generation),
@@ -239,15 +242,14 @@ impl Endpoint {
         }
     }
 
-    /// Sets the generation of this metastore's data, which it tells its clients from now on: none as long as
-    /// it has yet to receive the data of its cluster.
+    /// Sets the generation that this metastore member reports to its clients. Pass `None` until it
+    /// has received its cluster's data.
     pub fn set_own_generation(&self, generation: Option<u64>) {
         let generation = generation.map_or(OwnGeneration::NoData, OwnGeneration::Known);
         self.inner.cluster.set_own(generation);
     }
 
-    /// Speaks only versions of the protocol up to this one from now on, as an earlier release does. For
-    /// tests of clusters that are being upgraded.
+    /// Limits the protocol version, to imitate an earlier release in upgrade tests.
     #[doc(hidden)]
     pub fn limit_version(&self, newest: u32) {
         self.inner.newest_version.store(newest, Ordering::Relaxed);
@@ -263,7 +265,7 @@ impl Endpoint {
         let Some(quinn) = quinn else { return };
         quinn.close(CLOSE_DONE, reason.as_bytes());
         if timeout(CLOSE_DEADLINE, quinn.wait_idle()).await.is_err() {
-            tracing::debug!("endpoint closed before all peers have acknowledged it");
+            tracing::debug!("endpoint closed before all peers acknowledged it");
             // A cancelled handshake keeps its connection, and so the socket, for seconds. Other
             // sockets take its place to free the address: two, since quinn keeps the previous one.
             for socket in
@@ -327,7 +329,7 @@ impl Endpoint {
         self.inner.identity.name()
     }
 
-    /// Returns when the certificate of this process ends, in milliseconds since 1970. It follows a renewal.
+    /// Returns when this process's current certificate expires, as Unix time in milliseconds.
     pub fn certificate_ends_at_ms(&self) -> u64 {
         self.inner.identity.ends_at_ms()
     }

@@ -1,4 +1,4 @@
-//! Errors of connections and streams, one for each reaction of a caller.
+//! Connection and stream errors. Each variant calls for a different reaction.
 
 use quinn::{ConnectionError, VarInt};
 
@@ -20,13 +20,13 @@ pub(crate) const CLOSE_REFUSED: VarInt = VarInt::from_u32(1);
 /// Rejects a connection in the handshake for now: the peer may try again later.
 pub(crate) const CLOSE_BUSY: VarInt = VarInt::from_u32(2);
 
-/// Explains why a peer could not be reached, or why a connection or a stream has failed.
+/// Why a peer could not be reached, or why a connection or stream failed.
 ///
-/// It can be cloned because all callers that wait for a connection get the same outcome.
+/// The error is `Clone` because all callers that wait for a connection share one outcome.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// A host name could not be resolved.
-    #[error("cannot resolve {address}: {why}; an address is host:port")]
+    #[error("cannot resolve {address}: {why}; expected host:port")]
     Resolve {
         /// The address, as it was given.
         address: String,
@@ -41,22 +41,22 @@ pub enum Error {
         /// The system's error, and what to do about it.
         why: String,
     },
-    /// A server would listen on every address of its machine, and has none to announce to others.
+    /// A server is configured with a wildcard address, and has no address to advertise.
     #[error(
-        "{address} is not an address that others can connect to: give one with --advertise, or \
-         listen on one address only"
+        "{address} is not an address that others can connect to: set --advertise, or listen on a \
+         specific address"
     )]
     UnspecifiedAddress {
         /// The address, as it was given.
         address: String,
     },
-    /// A deadline has passed. The peer may have executed the request nevertheless.
+    /// An operation timed out. The peer may still have executed the request.
     #[error("timed out: {what}")]
     TimedOut {
-        /// The operation and its deadline.
+        /// The operation and its timeout.
         what: String,
     },
-    /// No connection could be made. Trying again later may help.
+    /// No connection could be established. A later retry may succeed.
     #[error("cannot reach {address}: {why}")]
     Unreachable {
         /// The peer's address.
@@ -64,17 +64,17 @@ pub enum Error {
         /// The cause.
         why: String,
     },
-    /// The peer has rejected the connection.
+    /// The peer rejected the connection.
     #[error("refused by {by}: {why}")]
     Refused {
         /// The peer's address.
         by: String,
         /// The peer's reason.
         why: String,
-        /// Whether trying again later may help.
+        /// Whether a later retry may succeed.
         temporary: bool,
     },
-    /// Another process than the expected one answers at the address.
+    /// The process at the address is not the expected one.
     #[error("wrong peer at {address}: {why}")]
     WrongPeer {
         /// The peer's address.
@@ -82,8 +82,8 @@ pub enum Error {
         /// The difference from the expected peer.
         why: String,
     },
-    /// A connection or a stream that worked has ended. The peer may or may not have executed the
-    /// last requests.
+    /// An established connection or stream was lost. The peer may or may not have executed the last
+    /// requests.
     #[error("connection lost: {why}")]
     Lost {
         /// The cause.
@@ -95,7 +95,7 @@ pub enum Error {
         /// The size of kind and body together.
         bytes: usize,
     },
-    /// The peer has sent data that cannot be decoded.
+    /// The peer sent data that cannot be decoded.
     #[error("malformed message: {why}")]
     Malformed {
         /// The violation of the format.
@@ -154,7 +154,7 @@ impl Error {
                 let why = match validity::certificate_warning(own_end_ms) {
                     Some(warning) => format!("our certificate {warning}"),
                     None => {
-                        "by its clock, our certificate is not valid now: check the clocks".into()
+                        "our certificate is not valid by the peer's clock: check the clocks".into()
                     }
                 };
                 Self::Refused { by: address, why, temporary: false }
@@ -162,28 +162,29 @@ impl Error {
             ConnectionError::ConnectionClosed(close)
                 if [UNKNOWN_AUTHORITY, WRONG_SIGNATURE].contains(&close.error_code.into()) =>
             {
-                let why = "our certificate is from another authority than those in its ca.pem";
+                let why = "our certificate was not issued by a CA in the peer's ca.pem";
                 Self::Refused { by: address, why: why.into(), temporary: false }
             }
             ConnectionError::ConnectionClosed(close) if is_tls_alert(close.error_code) => {
                 let reason = String::from_utf8_lossy(&close.reason).into_owned();
                 let why = format!(
-                    "it does not accept our certificate or protocol ({reason}); \
-                     check that the certificate is from this cluster's authority"
+                    "the peer rejected our certificate or protocol ({reason}); check that this \
+                     cluster's CA issued the certificate"
                 );
                 Self::Refused { by: address, why, temporary: false }
             }
             ConnectionError::ConnectionClosed(close)
                 if close.error_code == quinn::TransportErrorCode::CONNECTION_REFUSED =>
             {
-                let why = "it is stopping, or too many connections begin; try again later";
+                let why = "the server is shutting down, or has too many handshakes; retry later";
                 Self::Refused { by: address, why: why.into(), temporary: true }
             }
             ConnectionError::TransportError(error) if is_tls_alert(error.code) => {
-                let why = format!("its certificate {}", validity::explain_peer(&error.reason));
+                let why =
+                    format!("the peer's certificate {}", validity::explain_peer(&error.reason));
                 Self::WrongPeer { address, why }
             }
-            ConnectionError::TimedOut => Self::Unreachable { address, why: "no answer".into() },
+            ConnectionError::TimedOut => Self::Unreachable { address, why: "no response".into() },
             other => Self::Unreachable { address, why: other.to_string() },
         }
     }

@@ -6,7 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::Error;
 
-/// The largest kind and body that a frame may have together, in bytes.
+/// The maximum size of a frame's kind and body together, in bytes.
 pub const FRAME_BYTES_MAX: usize = (16 << 20) + (64 << 10);
 
 /// The size of the length field.
@@ -21,10 +21,10 @@ const COPY_BYTES_MAX: usize = 16 << 10;
 /// Frames that are already encoded become a chunk of their own from this size on.
 const CHUNK_BYTES_MIN: usize = 4 << 10;
 
-/// Carries one message: its kind and its encoded body.
+/// One message: its kind and its encoded body.
 ///
-/// The body of a received frame shares memory with the data that arrived around it. Copy a body
-/// that is kept for long.
+/// The body of a received frame shares memory with neighbouring data. Copy it if you keep it for
+/// long.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
     /// The type of the body. Each service numbers its own kinds.
@@ -122,7 +122,7 @@ impl FrameBatch {
         }
     }
 
-    /// Takes all frames out of the batch, as chunks for
+    /// Drains the batch, and returns its frames as chunks for
     /// [`FrameSender::send_encoded`](crate::FrameSender::send_encoded).
     pub fn take(&mut self) -> Vec<Bytes> {
         self.close_chunk();

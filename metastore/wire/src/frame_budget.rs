@@ -1,4 +1,4 @@
-//! Limits the memory for frames that have arrived in part.
+//! Limits the memory used by partially received frames.
 
 use std::sync::Arc;
 
@@ -51,7 +51,7 @@ impl FrameBudget {
             return Ok(Some(permit));
         }
         let _waiting = self.waiting.try_acquire_many(received).map_err(|_| {
-            Error::lost("too many frames of clients with this certificate have arrived in part")
+            Error::lost("too many partially received frames from clients with this certificate")
         })?;
         let permit = Arc::clone(&self.arriving).acquire_many_owned(frame).await;
         Ok(Some(permit.expect("the semaphore is never closed")))
@@ -75,7 +75,7 @@ mod tests {
         assert!(timeout(Duration::ZERO, &mut second).await.is_err());
         assert!(budget.reserve(UNCOUNTED_BYTES_MAX, 5).await.unwrap().is_none());
         let error = budget.reserve(60_000, 2_000).await.unwrap_err().to_string();
-        assert!(error.contains("too many frames"), "{error}");
+        assert!(error.contains("too many partially received frames"), "{error}");
         drop(first);
         assert!(second.await.unwrap().is_some());
     }

@@ -15,8 +15,8 @@ use crate::{
     proto::{Hello, Welcome},
 };
 
-/// The versions of the protocol that this program speaks. A connection uses the highest version
-/// that both sides speak: [`Peer::version`]. The versions of released programs stay.
+/// The protocol versions that this release supports. A connection uses the highest version that
+/// both sides support: [`Peer::version`]. Released versions remain supported.
 pub const PROTOCOL_VERSIONS: RangeInclusive<u32> = 1..=2;
 
 const KIND_HELLO: u8 = 1;
@@ -177,8 +177,8 @@ fn common_version(theirs: &RangeInclusive<u32>, ours: &RangeInclusive<u32>) -> R
         return Ok(highest);
     }
     Err(format!(
-        "no common protocol version: the client speaks {theirs:?}, the server {ours:?}; upgrade the \
-         older one"
+        "no common protocol version: the client supports {theirs:?}, the server {ours:?}; upgrade \
+         the older one"
     ))
 }
 

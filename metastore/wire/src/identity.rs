@@ -1,4 +1,4 @@
-//! The identity of a process: its name, and what proves it.
+//! The identity of a process: its name, certificate and key.
 
 use std::{ffi::OsString, fmt, fs, path::Path, sync::Arc};
 
@@ -8,25 +8,25 @@ use crate::{
     renewal::{CredentialFiles, CurrentCredentials},
 };
 
-/// Proves to peers which process this is, and verifies their certificates.
+/// Authenticates this process to its peers, and verifies their certificates.
 ///
-/// Holds the certificate and key of this process, and the certificates of the cluster's authority. An identity
-/// from files follows them: new connections use what the files have now. So certificates are renewed without
-/// a restart.
+/// Holds this process's certificate and key, and the cluster's CA certificates. An identity that
+/// was loaded from files reloads them for new connections, so certificates can be renewed without a
+/// restart.
 #[derive(Clone)]
 pub struct Identity(Arc<CurrentCredentials>);
 
 impl Identity {
-    /// Loads an identity from files: the authority's certificate `DIR/ca.pem`, and the certificate
-    /// and key `DIR/<role>.pem` and `.key`, or `DIR/<role>-<name>.pem` and `.key` if a name is
-    /// given. `ca.pem` may have several certificates, while the authority changes.
+    /// Loads an identity from files: the CA certificate `DIR/ca.pem`, and the certificate and key
+    /// `DIR/<role>.pem` and `.key`, or `DIR/<role>-<name>.pem` and `.key` if a name is given.
+    /// `ca.pem` may contain several certificates during a CA rotation.
     ///
-    /// Fails if the three do not belong together, if the certificate is for another role, or if it
-    /// is not valid at this time.
+    /// Fails if the three files do not match, if the certificate is for another role, or if it has
+    /// expired or is not yet valid.
     ///
-    /// If the files have changed before a connection begins, they are read again. If they do not belong
-    /// together then, because they are still being copied, say, the identity stays as it is, and the log has
-    /// a warning.
+    /// Changed files are reloaded before the next new connection. If they are invalid then, for
+    /// example because they are still being copied, the previous credentials stay in use and a
+    /// warning is logged.
     pub fn load(dir: &Path, role: Role, name: Option<&str>) -> Result<Self, IdentityError> {
         name.map_or(Ok(()), check_label)?;
         let files = CredentialFiles::new(dir, role, name);
@@ -36,18 +36,18 @@ impl Identity {
         CurrentCredentials::of_files(files).map(|current| Self(Arc::new(current)))
     }
 
-    /// Makes an identity from memory, for programs that get their keys from another place than files: the
-    /// certificate of the cluster's authority, and the certificate and key of this process. Each is PEM or
-    /// DER, and has the content of the file that [`load`](Self::load) reads.
+    /// Creates an identity from memory, for programs that do not keep their keys in files. Each
+    /// argument is PEM or DER, with the same content as the file that [`load`](Self::load) reads:
+    /// the CA certificate, this process's certificate, and its key.
     ///
-    /// Fails if the three do not belong together, or if the certificate is not valid at this time.
+    /// Fails if the three do not match, or if the certificate has expired or is not yet valid.
     pub fn from_bytes(
         authority: &[u8],
         certificate: &[u8],
         key: &[u8],
     ) -> Result<Self, IdentityError> {
         let credentials = Credentials::new(
-            Part { path: Path::new("the certificate of the authority"), bytes: authority },
+            Part { path: Path::new("the CA certificate"), bytes: authority },
             Part { path: Path::new("the certificate"), bytes: certificate },
             Part { path: Path::new("the key"), bytes: key },
         )?;
@@ -59,7 +59,7 @@ impl Identity {
         self.0.name()
     }
 
-    /// Returns when this process's certificate ends, in milliseconds since 1970.
+    /// Returns when this process's certificate expires, as Unix time in milliseconds.
     pub fn ends_at_ms(&self) -> u64 {
         self.credentials().ends_at_ms
     }
@@ -89,8 +89,8 @@ fn check_unnamed(dir: &Path, role: Role, missing: &Path) -> Result<(), IdentityE
     Err(IdentityError::bad(
         missing,
         format!(
-            "there is no such file, but certificates with names: {}; choose one with --identity {first}, \
-             or with `identity` in the configuration file",
+            "no such file, but there are certificates with these names: {}; choose one with \
+             --identity {first}, or with `identity` in the configuration file",
             names.join(", ")
         ),
     ))

@@ -1,9 +1,9 @@
-//! Carries frames between Inkfast's processes over QUIC, and authenticates them.
+//! The network layer of Inkfast: frames over QUIC, authenticated with mutual TLS.
 //!
-//! Clients, bookies and metastores talk to each other through this crate. It knows nothing about
+//! Clients, bookies and metastore members communicate through this crate. It knows nothing about
 //! ledgers.
 //!
-//! - [`Remote`] connects to one process, and connects again after the connection was lost.
+//! - [`Remote`] connects to one process, and reconnects when the connection is lost.
 //! - [`serve`] accepts connections and hands their streams to a [`Service`].
 //! - [`Endpoint`] owns the UDP socket that both of them use.
 //! - [`CertificateAuthority`] issues the certificates that a process loads as its [`Identity`].
@@ -14,19 +14,18 @@
 //!
 //! # Guarantees
 //!
-//! - **The right peer.** A peer has a certificate from the cluster's own authority, the expected
-//!   role, the same cluster id, and the expected instance id if one was given. Both sides check
-//!   this before the first request. An address proves nothing: a process that took over another
-//!   one's address rejects the connection.
-//! - **Whole frames.** The frames of a [`Stream`] arrive whole, in order, and at most once. When
-//!   they can no longer arrive, both sides get an [`Error`].
-//! - **Deadlines.** Connecting, handshakes, requests, and the rest of a frame that has begun to
-//!   arrive have deadlines. A peer that was silent for 6 s is lost. A peer that has restarted
-//!   resets the connection at the next packet. Two waits end only with the connection: for the
-//!   next frame to begin, and for a peer that does not read. Callers add deadlines where they
-//!   need them.
-//! - **Limits.** Whatever a peer sends, it cannot crash this process or make it hold more memory
-//!   than the limits below allow. Clients cannot take the places of servers and admins.
+//! - **Authentication.** A peer has a certificate from the cluster's CA, the expected role, the
+//!   same cluster id, and the expected instance id if one was given. Both sides check this before
+//!   the first request. Addresses are not trusted: a process that has taken over another's address
+//!   rejects the connection.
+//! - **Ordered delivery.** The frames of a [`Stream`] arrive complete, in order, and at most once.
+//!   When they can no longer be delivered, both sides get an [`Error`].
+//! - **Timeouts.** Connecting, handshakes, requests and partially received frames all have
+//!   timeouts. A connection is lost after 6 s of silence, and a restarted peer resets it at the
+//!   next packet. Two waits have no timeout while the connection is alive: for the start of the
+//!   next frame, and for a peer that does not read. Callers add their own where needed.
+//! - **Bounded resources.** No input from a peer can crash this process, or make it use more memory
+//!   than the limits below allow. Clients cannot use the connection slots of servers and admins.
 //!
 //! # Frames
 //!
@@ -55,9 +54,9 @@
 //!
 //! # Connecting from another language
 //!
-//! 1. Use QUIC version 1 and TLS 1.3 with the ALPN protocol `inkfast`, without session tickets
-//!    and early data. Both sides present a certificate, and accept only certificates that an
-//!    authority in `ca.pem` has signed. There are two while the authority changes.
+//! 1. Use QUIC version 1 and TLS 1.3 with the ALPN protocol `inkfast`, without session tickets or
+//!    early data. Both sides present a certificate, and accept only certificates signed by a CA in
+//!    `ca.pem`. That file contains two CAs during a rotation.
 //! 2. A certificate is valid for TLS clients and servers, and has two DNS names:
 //!    `<role>.<cluster>.inkfast` and `<name>.<role>.<cluster>.inkfast`. The roles are `client`,
 //!    `bookie`, `metastore` and `admin`. Cluster and name are labels of 1 to 63 characters out of
@@ -65,10 +64,10 @@
 //!    the role that it wants to reach and its own cluster.
 //! 3. The client opens the first bidirectional stream, sends a frame of kind 1 with the message
 //!    `Hello`, and finishes its direction.
-//! 4. The server answers on that stream with a frame of kind 2 with the message `Welcome`, or
+//! 4. The server responds on that stream with a frame of kind 2 with the message `Welcome`, or
 //!    closes the connection with the application error code 1 and a reason in UTF-8. It does so
-//!    within 2 s after the first packet. The code is 2 if the server has too many connections, and the
-//!    client may try again later.
+//!    within 2 s of the first packet. The code is 2 if the server has too many connections; the
+//!    client may then retry later.
 //! 5. The client compares the `Welcome` with what it expects. If they differ, it closes the
 //!    connection with the code 1.
 //! 6. From now on the client opens bidirectional streams, and the service defines the frames on
@@ -86,28 +85,27 @@
 //!
 //! # Versions
 //!
-//! A program uses what a version has added only with a peer that speaks it ([`Peer::version`]). A field that
-//! an earlier release leaves out means "unknown", never "no".
+//! A program uses a version's features only with peers that support it ([`Peer::version`]). A field
+//! that an earlier release omits means "unknown", never "no".
 //!
 //! | version | what it adds |
 //! |---|---|
 //! | 1 | |
-//! | 2 | Bookies take entries of up to 16 MiB. In version 1, some take only 1 MiB. |
+//! | 2 | Bookies accept entries of up to 16 MiB. In version 1, some accept only 1 MiB. |
 //!
-//! # Ends
+//! # Closing
 //!
-//! A connection that ends in order is closed with the code 0 and a reason. Resetting or stopping a
-//! stream, with any code, abandons this stream only. A client that no longer waits for an answer
-//! resets the stream of its request.
+//! A graceful close uses the code 0 and a reason. Resetting or stopping a stream, with any code,
+//! abandons only that stream. A client cancels a request by resetting its stream.
 //!
 //! The services declare their messages in `.proto` files beside the code: the bookies in
 //! `client/protocol/src/messages.proto`, the metastore in `metastore/src/messages.proto`.
 //!
-//! # Certificates that change
+//! # Certificate rotation
 //!
-//! An [`Identity`] from files follows them: both sides read changed files before they make a new connection.
-//! Existing connections stay open. A process warns in its log when its files do not belong together, and
-//! a server also when its certificate ends within 30 days.
+//! An [`Identity`] that was loaded from files reloads them: both sides read changed files before a
+//! new connection. Existing connections stay open. A process logs a warning if its files do not
+//! match, and a server also if its certificate expires within 30 days.
 //!
 //! # Limits
 //!
@@ -116,7 +114,7 @@
 //! | frame: kind and body | 16 MiB + 64 KiB; in the first release 2 MiB |
 //! | receiving the rest of a frame that has begun; waiting for memory before that | 10 s; 10 s |
 //! | received and unread data: a stream / a connection | 8 MiB / 32 MiB |
-//! | frames of a certificate that have arrived in part, over all connections to a server | 512 MiB |
+//! | partially received frames per certificate, over all connections to a server | 512 MiB |
 //! | sent and unacknowledged data of a connection | 16 MiB |
 //! | open streams of a connection | 16,384 |
 //! | connections of clients to a server; of each other role | 1024, or as configured; 1024 |
@@ -126,13 +124,14 @@
 //! | keep-alive packets of the client / idle timeout | 0.5 s / 6 s |
 //! | UDP payload, found by path MTU discovery | 1200 to 6500 bytes |
 //!
-//! # Not here
+//! # Non-goals
 //!
 //! - No authorization. A service gets the [`Peer`] with each stream, and decides what its role may do.
-//! - No retries. The peer may have executed a request that failed, and only the caller knows
-//!   whether sending it again is safe. [`Remote`] connects again; it repeats no request.
-//! - No load balancing. A [`Remote`] reaches one process, or the first of several that answers.
-//! - No list of revoked certificates. A service may refuse a peer by its name ([`Service::accompany`]).
+//! - No retries. The peer may have executed a failed request, and only the caller knows whether a
+//!   retry is safe. [`Remote`] reconnects, but never repeats a request.
+//! - No load balancing. A [`Remote`] reaches one process, or the first of several that responds.
+//! - No certificate revocation lists. A service may reject a peer by name ([`Service::admit`],
+//!   [`Service::accompany`]).
 //! - No TCP, no unencrypted connections, and no compression.
 
 mod admission;

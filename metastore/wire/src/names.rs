@@ -1,4 +1,4 @@
-//! The names of processes, as their certificates prove them.
+//! Process names, as stated in certificates.
 
 use std::{
     fmt,
@@ -14,7 +14,7 @@ const SUFFIX: &str = "inkfast";
 /// The longest label that DNS allows.
 const LABEL_BYTES_MAX: usize = 63;
 
-/// Names the purpose of a process. A server accepts only some roles.
+/// The role of a process in the cluster. A server accepts only certain roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
     /// Writes and reads ledgers.
@@ -52,19 +52,19 @@ impl FromStr for Role {
 
     fn from_str(text: &str) -> Result<Self, IdentityError> {
         Self::ALL.into_iter().find(|role| role.as_str() == text).ok_or_else(|| {
-            let why = "a role is client, bookie, metastore or admin";
+            let why = "expected client, bookie, metastore or admin";
             IdentityError::Name { name: text.into(), why: why.into() }
         })
     }
 }
 
-/// Names a process as its certificate does. It is displayed and parsed as
+/// The name in a process's certificate. It is displayed and parsed as
 /// `<name>.<role>.<cluster>.inkfast`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PeerName {
     /// The name of the cluster.
     pub cluster: String,
-    /// The purpose of the process.
+    /// The role of the process.
     pub role: Role,
     /// The name of the process. Several processes may share one.
     pub name: String,
@@ -97,7 +97,7 @@ impl FromStr for PeerName {
     fn from_str(text: &str) -> Result<Self, IdentityError> {
         let labels: Vec<&str> = text.split('.').collect();
         let [name, role, cluster, SUFFIX] = labels[..] else {
-            let why = format!("the form is <name>.<role>.<cluster>.{SUFFIX}");
+            let why = format!("expected <name>.<role>.<cluster>.{SUFFIX}");
             return Err(IdentityError::Name { name: text.into(), why });
         };
         check_label(name)?;
@@ -117,7 +117,7 @@ pub(crate) fn check_label(label: &str) -> Result<(), IdentityError> {
     let has_outer_hyphen = label.starts_with('-') || label.ends_with('-');
     let has_valid_length = (1..=LABEL_BYTES_MAX).contains(&label.len());
     if !has_valid_length || has_outer_hyphen || !label.bytes().all(is_allowed) {
-        let why = "a name has 1 to 63 characters out of a-z, 0-9 and -, and no - at its ends";
+        let why = "expected 1 to 63 characters from a-z, 0-9 and -, with no leading or trailing -";
         return Err(IdentityError::Name { name: label.into(), why: why.into() });
     }
     Ok(())
@@ -128,7 +128,7 @@ pub(crate) fn file_stem(role: Role, name: Option<&str>) -> String {
     name.map_or_else(|| role.to_string(), |name| format!("{role}-{name}"))
 }
 
-/// Explains why a name, or a file of an identity or authority, cannot be used.
+/// Why a name, or a certificate or key file, cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
     /// A name is not valid.
@@ -141,7 +141,7 @@ pub enum IdentityError {
     },
     /// A file cannot be read.
     #[error(
-        "cannot read {path}: {why}; create identities with the cluster's authority, and copy them \
+        "cannot read {path}: {why}; issue certificates with the cluster's CA, and copy them \
          to the machines that use them"
     )]
     Read {
@@ -158,10 +158,10 @@ pub enum IdentityError {
         /// The system's error.
         why: String,
     },
-    /// A file has the wrong content.
+    /// A file has invalid content.
     #[error("cannot use {path}: {why}")]
     Bad {
-        /// The file; of an identity from memory, the name of the part.
+        /// The file or, for an identity from memory, the name of the part.
         path: PathBuf,
         /// The problem with its content.
         why: String,

@@ -42,7 +42,7 @@ impl Net {
         let failed = |why| Error::Resolve { address: host_port.to_string(), why };
         let addresses: Vec<SocketAddr> = resolved.map_err(|error| failed(error.to_string()))?;
         if addresses.is_empty() {
-            return Err(failed("the name has no address".into()));
+            return Err(failed("the host name has no address".into()));
         }
         Ok(addresses)
     }

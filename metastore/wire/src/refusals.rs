@@ -1,4 +1,4 @@
-//! The log of refused connections.
+//! Rate-limited logging of refused connections.
 
 use std::{
     collections::HashMap,
@@ -23,7 +23,7 @@ const PAUSE: Duration = Duration::from_secs(60);
 /// The most refusals that are logged in this time.
 const LOGGED_MAX: usize = 64;
 
-/// Logs refused connections, but not every attempt of a client that tries again and again.
+/// Logs refused connections, but not every retry of a client.
 #[derive(Default)]
 pub(crate) struct RefusalLog {
     /// When each refusal was logged last.
@@ -64,12 +64,12 @@ pub(crate) fn certificate_refusal(error: &ConnectionError) -> Option<String> {
         }
         ConnectionError::ConnectionClosed(close) if is_tls_alert(close.error_code) => {
             let why = match u64::from(close.error_code) {
-                CERTIFICATE_EXPIRED => "by its clock, that has expired or is not valid yet".into(),
-                UNKNOWN_AUTHORITY | WRONG_SIGNATURE => "it trusts another authority".into(),
-                BAD_CERTIFICATE => "it expects another cluster or role".into(),
+                CERTIFICATE_EXPIRED => "expired or not yet valid by the client's clock".into(),
+                UNKNOWN_AUTHORITY | WRONG_SIGNATURE => "the client trusts another CA".into(),
+                BAD_CERTIFICATE => "the client expects another cluster or role".into(),
                 _ => close.error_code.to_string(),
             };
-            Some(format!("the client does not accept this server's certificate: {why}"))
+            Some(format!("the client rejected this server's certificate: {why}"))
         }
         _ => None,
     }

@@ -1,4 +1,4 @@
-//! One process, with a shared connection that is made again after it was lost.
+//! A shared connection to one process, with automatic reconnection.
 
 use std::{
     sync::{
@@ -24,7 +24,7 @@ const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// Describes the process that a [`Remote`] connects to.
+/// The process that a [`Remote`] connects to.
 #[derive(Clone, Debug)]
 pub struct Target {
     /// The role that the peer must have.
@@ -36,13 +36,14 @@ pub struct Target {
     pub addresses: Vec<String>,
 }
 
-/// Reaches one process over one shared connection.
+/// A shared connection to one process.
 ///
-/// The connection is made when it is first needed, and again after it was lost. Clones share it.
+/// The connection is established on first use, and again after it was lost. Clones share it.
 ///
-/// When the peer falls silent, the remote tries new connections beside the current one and
-/// switches to the first that succeeds. After an outage, QUIC alone would take as long again to
-/// recover as the outage took. Requests on the replaced connection fail with [`Error::Lost`].
+/// When the peer stops acknowledging packets, the remote tries new connections alongside the
+/// current one, and switches to the first that succeeds. QUIC alone would need as long to recover
+/// from an outage as the outage lasted. Requests on the replaced connection fail with
+/// [`Error::Lost`].
 #[derive(Clone)]
 pub struct Remote(Arc<Shared>);
 
@@ -83,14 +84,14 @@ impl Remote {
 
     /// Returns the current connection, or connects if there is none.
     ///
-    /// Connecting takes at most 2 s, after a pause of up to 500 ms that grows with the number of
-    /// failures in a row. All callers share one attempt and its outcome. The attempt continues if
-    /// the future is dropped.
+    /// Connecting takes at most 2 s, after a backoff of up to 500 ms that grows with consecutive
+    /// failures. All callers share one attempt and its outcome. The attempt continues if the future
+    /// is dropped.
     pub async fn connection(&self) -> Result<Connection, Error> {
         let mut attempt = self.attempt();
         match attempt.wait_for(Option::is_some).await.as_deref() {
             Ok(Some(outcome)) => outcome.clone(),
-            _ => Err(Error::lost("the attempt to connect was cancelled")),
+            _ => Err(Error::lost("the connection attempt was cancelled")),
         }
     }
 
@@ -119,7 +120,7 @@ impl Remote {
         let end = Instant::now() + deadline;
         let connection = timeout(deadline, self.connection()).await.map_err(|_| {
             let addresses = self.0.target.addresses.join(", ");
-            Error::TimedOut { what: format!("connecting to {addresses}, {deadline:?}") }
+            Error::TimedOut { what: format!("connecting to {addresses} (limit {deadline:?})") }
         })??;
         connection.request(frame, end.saturating_duration_since(Instant::now())).await
     }
@@ -213,9 +214,9 @@ async fn replace_when_silent(shared: Weak<Shared>, current: watch::Sender<Option
         if let Ok(replacement) = outcome
             && detector.is_silent(&connection)
         {
-            tracing::info!(peer = %connection.peer().name, "connection silent, replaced");
+            tracing::info!(peer = %connection.peer().name, "unresponsive connection replaced");
             current.send_replace(Some(Ok(replacement)));
-            connection.close("silent, replaced by a new connection");
+            connection.close("unresponsive, replaced by a new connection");
         }
     }
 }

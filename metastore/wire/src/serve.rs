@@ -31,27 +31,27 @@ const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Handles the streams that clients open.
 pub trait Service: Clone + Send + Sync + 'static {
-    /// Returns the service for a new connection. Its streams get clones of it, so it is the place
-    /// for state that the streams of one connection share. By default a clone of `self`.
+    /// Returns the service for a new connection. Each of its streams gets a clone, so the result
+    /// can hold per-connection state. The default is a clone of `self`.
     fn for_connection(&self) -> Self {
         self.clone()
     }
 
-    /// Handles one stream, until either side ends it.
+    /// Handles one stream, until either side closes it.
     ///
     /// Each stream has a task of its own. The future is dropped at any await point when the
     /// connection is lost or the endpoint is closed. Work that must complete belongs in another
     /// task.
     fn serve(&self, peer: Arc<Peer>, stream: Stream) -> impl Future<Output = ()> + Send;
 
-    /// Decides whether a peer is served, before the first stream of its connection is accepted. An error closes
-    /// the connection for that reason. By default every peer is served.
+    /// Decides whether to serve a peer, before its first stream is accepted. An error closes the
+    /// connection with that reason. The default admits every peer.
     fn admit(&self, _peer: &Peer) -> impl Future<Output = Result<(), String>> + Send {
         ready(Ok(()))
     }
 
-    /// Accompanies a connection as long as it lives. When the future ends, the connection is closed for the reason
-    /// that it returns. No stream is accepted while the future is ready. By default it never ends.
+    /// Runs for the lifetime of a connection. When the future resolves, no further stream is
+    /// accepted, and the connection is closed with the returned reason. The default never resolves.
     fn accompany(&self, _peer: Arc<Peer>) -> impl Future<Output = String> + Send {
         pending()
     }
@@ -60,16 +60,18 @@ pub trait Service: Clone + Send + Sync + 'static {
 /// Accepts connections and passes their streams to `service`, until the endpoint is closed or the
 /// future is dropped.
 ///
-/// A client that sends garbage or stalls loses its stream or its connection, and disturbs no other
-/// client. At most [`DEFAULT_MAX_CLIENTS`] clients are served at a time; further ones are refused. Other roles
-/// have places of their own. The handshakes in progress are limited too, in all and for each address.
+/// A client that sends garbage or stalls loses its stream or connection, without affecting other
+/// clients. At most [`DEFAULT_MAX_CLIENTS`] client connections are served at a time; further ones
+/// are refused. Other roles do not count towards this limit. Concurrent handshakes are limited too,
+/// in total and per address.
 ///
-/// Logs a warning now and then while the certificate of this process ends within 30 days.
+/// Logs a daily warning while this process's certificate expires within 30 days.
 pub async fn serve<S: Service>(endpoint: Endpoint, service: S) {
     serve_with(endpoint, service, DEFAULT_MAX_CLIENTS).await;
 }
 
-/// Does the same for another number of clients. To those that it refuses, it names the option `--max-clients`.
+/// Like [`serve`], with another limit on client connections. Refusals name the option
+/// `--max-clients`.
 pub async fn serve_with<S: Service>(endpoint: Endpoint, service: S, max_clients: usize) {
     let limits = Arc::new(ConnectionLimits::new(max_clients));
     let handshakes = Handshakes::default();
@@ -125,7 +127,7 @@ async fn serve_connection<S: Service>(
         Err(Error::Refused { why, .. }) => return refusals.log(address, &why),
         // Clients begin several handshakes at a time, and continue with the first that succeeds.
         Err(error) => {
-            tracing::debug!(%address, %error, "client gone before the end of the handshake");
+            tracing::debug!(%address, %error, "client disconnected during the handshake");
             return;
         }
     };
@@ -167,7 +169,7 @@ async fn serve_connection<S: Service>(
             },
         }
     };
-    tracing::debug!(%address, peer = %peer.name, %error, "connection ended");
+    tracing::debug!(%address, peer = %peer.name, %error, "connection closed");
 }
 
 /// Completes TLS and the handshake under one deadline. [`Error::Refused`] means that one side does not accept
@@ -177,7 +179,8 @@ async fn accept(
     incoming: quinn::Incoming,
     limits: &ConnectionLimits,
 ) -> Result<(quinn::Connection, Arc<Peer>, OwnedSemaphorePermit), Error> {
-    let timed_out = || Error::TimedOut { what: format!("the handshake, {HANDSHAKE_DEADLINE:?}") };
+    let timed_out =
+        || Error::TimedOut { what: format!("the handshake (limit {HANDSHAKE_DEADLINE:?})") };
     let deadline = Instant::now() + HANDSHAKE_DEADLINE;
     let ended = |error| match certificate_refusal(&error) {
         Some(why) => Error::refused_here(why),

@@ -1,4 +1,4 @@
-//! The certificates in a directory, as operators see them.
+//! Lists the certificates in a directory, for operators.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -12,39 +12,39 @@ use crate::{
     validity::{parse, unix_seconds},
 };
 
-/// Describes a certificate in the directory of a cluster's certificates.
+/// A certificate in a cluster's certificate directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StoredCertificate {
-    /// The name of its file.
+    /// The file name.
     pub file: String,
-    /// The role in the file's name; none for an authority, in `ca.pem`.
+    /// The role in the file name, or `None` for a CA in `ca.pem`.
     pub role: Option<Role>,
-    /// The name in the file's name, if it has one.
+    /// The process name in the file name, if there is one.
     pub name: Option<String>,
-    /// The name that the certificate proves, such as `b1.bookie.prod.inkfast`.
+    /// The name that the certificate was issued for, such as `b1.bookie.prod.inkfast`.
     pub subject: String,
-    /// The common name of the authority that has signed it.
+    /// The common name of the issuing CA.
     pub issuer: String,
-    /// Which authority of `ca.pem` that is.
+    /// Which CA in `ca.pem` signed the certificate.
     pub signer: Signer,
-    /// When it ends, in milliseconds since 1970.
+    /// When the certificate expires, as Unix time in milliseconds.
     pub ends_at_ms: u64,
 }
 
-/// Tells the authorities in a `ca.pem` apart, which may all have the same name.
+/// Identifies a CA in `ca.pem`. The CAs may all have the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Signer {
-    /// The first one, which signs new certificates.
+    /// The first CA, which signs new certificates.
     Current,
-    /// Another one, which is being replaced.
+    /// Another CA, which is being rotated out.
     Previous,
-    /// None of them: processes with this `ca.pem` refuse the certificate.
+    /// None of the CAs: processes with this `ca.pem` reject the certificate.
     Unknown,
 }
 
 impl StoredCertificate {
-    /// Lists the authorities in `DIR/ca.pem`, and then the certificates of processes by their files' names.
+    /// Lists the CAs in `DIR/ca.pem`, followed by the process certificates, sorted by file name.
     pub fn list(dir: &Path) -> Result<Vec<Self>, IdentityError> {
         let path = dir.join("ca.pem");
         let authorities = read_certificates(&path)?;
@@ -103,7 +103,7 @@ fn identity_of(stem: &str) -> Option<(Role, Option<String>)> {
     }
 }
 
-/// Finds the authority that has signed a chain of certificates, at whatever time that was.
+/// Finds the CA that signed a certificate chain, even if the chain has expired.
 fn signer(chain: &[CertificateDer<'_>], authorities: &[TrustAnchor<'_>]) -> Signer {
     let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
     let begin = parse(&chain[0]).map_or(0, |parsed| unix_seconds(parsed.validity().not_before));

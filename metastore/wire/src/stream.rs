@@ -24,8 +24,8 @@ const CHUNKS_MAX: usize = 32;
 /// The error code of a stream that is reset. Peers ignore its value.
 const ABANDONED: VarInt = VarInt::from_u32(0);
 
-/// Carries frames in both directions, each in its own order. The stream ends with its
-/// connection at the latest.
+/// A bidirectional stream of frames, ordered within each direction. It cannot outlive its
+/// connection.
 #[derive(Debug)]
 pub struct Stream {
     /// The direction to the peer.
@@ -62,7 +62,8 @@ impl Stream {
         stream
     }
 
-    /// Returns the address of the client that has opened the stream; none if this process has opened it.
+    /// Returns the address of the client that opened the stream, or `None` if this process opened
+    /// it.
     pub const fn peer_address(&self) -> Option<SocketAddr> {
         self.receiver.peer_address
     }
@@ -84,8 +85,8 @@ pub struct FrameSender {
 impl FrameSender {
     /// Passes a frame to QUIC, which sends it.
     ///
-    /// Waits while the send window is full because the peer does not read or the network is slow.
-    /// The wait ends only with the connection: add a deadline where that is too long.
+    /// Waits while the send window is full, because the peer does not read or the network is slow.
+    /// This wait has no timeout while the connection is alive: add one if you need it.
     ///
     /// If the future is dropped, half a frame may have been sent. All later calls then fail.
     pub async fn send(&mut self, frame: &Frame) -> Result<(), Error> {
@@ -106,7 +107,7 @@ impl FrameSender {
     pub async fn send_encoded(&mut self, frames: &mut [Bytes]) -> Result<(), Error> {
         // Stays set if this future is dropped or fails.
         if mem::replace(&mut self.is_broken, true) {
-            return Err(Error::lost("an earlier frame was sent in part only on this stream"));
+            return Err(Error::lost("an earlier frame was only partially sent on this stream"));
         }
         self.stream.write_all_chunks(frames).await.map_err(|error| match error {
             WriteError::Stopped(_) => Error::lost("the peer stopped reading this stream"),
@@ -117,7 +118,7 @@ impl FrameSender {
         Ok(())
     }
 
-    /// Ends this direction of the stream. All frames are still delivered, even if the sender is
+    /// Closes this direction of the stream. All frames are still delivered, even if the sender is
     /// dropped now.
     pub fn finish(&mut self) {
         self.finish_or_reset_on_drop();
@@ -167,8 +168,8 @@ pub struct FrameReceiver {
 impl FrameReceiver {
     /// Waits for the next frame. Returns `None` once the peer has finished its direction.
     ///
-    /// There is no deadline for a frame to begin, and one of 10 s for the rest of it. Dropping the
-    /// future loses no data.
+    /// There is no timeout for a frame to start, and one of 10 s for the rest of it. This method is
+    /// cancel safe: dropping the future loses no data.
     pub async fn next(&mut self) -> Result<Option<Frame>, Error> {
         loop {
             if let Some(frame) = self.next_buffered()? {
@@ -183,7 +184,7 @@ impl FrameReceiver {
                 let began = *self.frame_began.get_or_insert_with(Instant::now);
                 let read = self.stream.read_chunks(&mut chunks);
                 timeout_at(began + FRAME_DEADLINE, read).await.map_err(|_| Error::TimedOut {
-                    what: format!("the rest of a frame, {FRAME_DEADLINE:?}"),
+                    what: format!("receiving the rest of a frame (limit {FRAME_DEADLINE:?})"),
                 })?
             };
             let count = read.map_err(|error| match error {
@@ -194,7 +195,7 @@ impl FrameReceiver {
             match count {
                 Some(count) => self.decoder.push(chunks.into_iter().take(count)),
                 None if self.decoder.is_between_frames() => return Ok(None),
-                None => return Err(Error::malformed("the stream ended within a frame")),
+                None => return Err(Error::malformed("the stream ended in the middle of a frame")),
             }
         }
     }
@@ -207,8 +208,9 @@ impl FrameReceiver {
         {
             let reserving = budget.reserve(frame_bytes, received_bytes);
             self.reserved = timeout(FRAME_DEADLINE, reserving).await.map_err(|_| {
-                let what = "memory for a frame, because others with this certificate arrive slowly";
-                Error::TimedOut { what: format!("{what}, {FRAME_DEADLINE:?}") }
+                let what =
+                    "waiting for memory held by slow frames from clients with this certificate";
+                Error::TimedOut { what: format!("{what} (limit {FRAME_DEADLINE:?})") }
             })??;
         }
         Ok(())

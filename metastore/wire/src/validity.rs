@@ -1,4 +1,4 @@
-//! Whether certificates are valid, in words for people.
+//! Certificate expiry, and readable explanations of TLS errors.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -6,14 +6,15 @@ use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use webpki::{Cert, EndEntityCert, KeyUsage};
 use x509_parser::{certificate::X509Certificate, parse_x509_certificate, time::ASN1Time};
 
-/// How long before its end a certificate should be renewed.
+/// How long before its expiry a certificate should be renewed.
 const RENEWAL: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// The last second that has a date.
 const LAST_SECOND: u64 = 253_402_300_799;
 
-/// Returns what is wrong with a certificate that ends at this time, in milliseconds since 1970: that it
-/// ends within 30 days, or has ended. The text continues a sentence about the certificate.
+/// Returns a warning if a certificate has expired, or expires within 30 days. `ends_at_ms` is its
+/// expiry as Unix time in milliseconds. The text is a predicate, such as "expires on 2026-12-31:
+/// renew it".
 pub fn certificate_warning(ends_at_ms: u64) -> Option<String> {
     warning_at(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(), ends_at_ms)
 }
@@ -22,7 +23,7 @@ fn warning_at(now: Duration, ends_at_ms: u64) -> Option<String> {
     let end = Duration::from_millis(ends_at_ms);
     let date = date(end.as_secs());
     match end.checked_sub(now) {
-        None => Some(format!("has expired on {date}: renew it")),
+        None => Some(format!("expired on {date}: renew it")),
         Some(left) if left < RENEWAL => Some(format!("expires on {date}: renew it")),
         Some(_) => None,
     }
@@ -69,11 +70,13 @@ pub(crate) fn explain(tls_error: &str) -> Option<String> {
         rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok().map(date)
     };
     if let Some(end) = time_after("certificate is not valid after ") {
-        return Some(format!("has expired on {end}: renew it"));
+        return Some(format!("expired on {end}: renew it"));
     }
     let start = time_after("certificate is not valid before ")?;
     let now = time_after("verification time ")?;
-    Some(format!("is valid from {start} on, and this machine's clock says {now}: check the clock"))
+    Some(format!(
+        "is not valid before {start}, and this machine's clock shows {now}: check the clock"
+    ))
 }
 
 /// Explains a TLS error about the certificate of a peer, which is not accepted here. The text continues a
@@ -81,7 +84,7 @@ pub(crate) fn explain(tls_error: &str) -> Option<String> {
 pub(crate) fn explain_peer(tls_error: &str) -> String {
     // Two authorities may have the same name. Then only the signature is wrong.
     if ["UnknownIssuer", "BadSignature"].iter().any(|error| tls_error.contains(error)) {
-        return "is from another authority than those in our ca.pem".to_owned();
+        return "was not issued by a CA in our ca.pem".to_owned();
     }
     // "certificate not valid for name "A"; certificate is only valid for DnsName("B") or DnsName("C")"
     if let Some((_, names)) = tls_error.split_once("certificate not valid for name ") {
@@ -92,10 +95,10 @@ pub(crate) fn explain_peer(tls_error: &str) -> String {
             );
         }
     }
-    explain(tls_error).unwrap_or_else(|| format!("is not valid here: {tls_error}"))
+    explain(tls_error).unwrap_or_else(|| format!("was rejected: {tls_error}"))
 }
 
-/// Returns the date of a time in seconds since 1970, as `2026-12-31`.
+/// Formats a Unix time in seconds as a date, such as `2026-12-31`.
 pub(crate) fn date(seconds: u64) -> String {
     let since = Duration::from_secs(seconds.min(LAST_SECOND));
     (rcgen::date_time_ymd(1970, 1, 1) + since).date().to_string()
@@ -121,7 +124,7 @@ mod tests {
         let soon = "expires on 2026-12-31: renew it";
         assert_eq!(warning(29).as_deref(), Some(soon));
         let ended = warning_at(Duration::from_secs(1_798_761_600), 1_798_761_599_000).unwrap();
-        assert!(ended.starts_with("has expired on 2026-12-31"), "{ended}");
+        assert!(ended.starts_with("expired on 2026-12-31"), "{ended}");
         assert_eq!(warning_at(DAY, u64::MAX), None);
     }
 
@@ -156,10 +159,10 @@ mod tests {
         let explain = |error| explain(&rustls::Error::InvalidCertificate(error).to_string());
         let not_after = time(1_798_761_599);
         let expired = CertificateError::ExpiredContext { time: time(1_800_000_000), not_after };
-        assert_eq!(explain(expired).as_deref(), Some("has expired on 2026-12-31: renew it"));
+        assert_eq!(explain(expired).as_deref(), Some("expired on 2026-12-31: renew it"));
         let not_before = time(1_798_761_599);
         let early = explain(CertificateError::NotValidYetContext { time: time(100), not_before });
-        let expected = "is valid from 2026-12-31 on, and this machine's clock says 1970-01-01: check \
+        let expected = "is not valid before 2026-12-31, and this machine's clock shows 1970-01-01: check \
                         the clock";
         assert_eq!(early.as_deref(), Some(expected));
         assert_eq!(explain(CertificateError::UnknownIssuer), None);
@@ -169,7 +172,7 @@ mod tests {
     fn refused_certificates_are_explained_by_authority_and_name() {
         let explain = |error| explain_peer(&rustls::Error::InvalidCertificate(error).to_string());
         for error in [CertificateError::UnknownIssuer, CertificateError::BadSignature] {
-            assert!(explain(error).starts_with("is from another authority"));
+            assert!(explain(error).starts_with("was not issued by a CA"));
         }
         let wrong_name = CertificateError::NotValidForNameContext {
             expected: "bookie.dev.inkfast".try_into().unwrap(),
@@ -185,7 +188,7 @@ mod tests {
         );
         assert_eq!(
             explain(CertificateError::BadEncoding),
-            "is not valid here: invalid peer certificate: BadEncoding"
+            "was rejected: invalid peer certificate: BadEncoding"
         );
     }
 }

@@ -86,7 +86,7 @@ async fn backup_needs_a_member_and_a_new_file() {
     assert!(matches!(refused, Error::Backup { .. }), "{refused}");
     assert_eq!(fs::read(dir.path("file")).unwrap(), b"foreign");
     let refused = backup_directory(&dir.path("no"), &dir.path("other")).await.unwrap_err();
-    assert!(refused.to_string().contains("no member"), "{refused}");
+    assert!(refused.to_string().contains("no metastore member"), "{refused}");
     assert!(!dir.path("other").exists() && !dir.path("no").exists());
 
     let empty = dir.open("empty");
@@ -105,7 +105,7 @@ async fn restore_needs_an_empty_directory() {
     let rows = all_rows(&storage.store).await;
     storage.close().await;
     let refused = restore(&file, &dir.path("old")).await.unwrap_err();
-    assert!(refused.to_string().contains("give an empty one"), "{refused}");
+    assert!(refused.to_string().contains("use an empty directory"), "{refused}");
     assert_eq!(all_rows(&dir.open("old").store).await, rows);
 
     fs::create_dir(dir.path("other")).unwrap();

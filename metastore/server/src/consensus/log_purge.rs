@@ -70,7 +70,7 @@ async fn purge(raft: &Raft, upto: u64) -> bool {
 fn interrupt_slow_followers(raft: &Raft, network: &Network, snapshot: LogId) {
     let followers = raft.metrics().borrow_watched().replication.clone().unwrap_or_default();
     for (member, _) in followers.into_iter().filter(|(_, matched)| *matched < Some(snapshot)) {
-        tracing::warn!(%member, "follower too slow for the log, sending a snapshot");
+        tracing::warn!(%member, "follower is too far behind, sending a snapshot");
         network.interrupt(member);
     }
 }

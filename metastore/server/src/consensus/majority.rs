@@ -1,4 +1,4 @@
-//! Refuses changes of the membership after which the responding voters would be no majority.
+//! Rejects membership changes after which the responding voters would not form a majority.
 //!
 //! Such a change takes effect as soon as it is in the leader's log, can never be committed, and blocks all
 //! later changes. The members are asked for each change: a heartbeat may be from before a crash.

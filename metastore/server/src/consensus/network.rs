@@ -1,4 +1,4 @@
-//! The network as openraft uses it: sends requests to other members.
+//! openraft's network interface: sends requests to other members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -156,7 +156,7 @@ impl PeerClient {
 struct PeerError(String);
 
 impl From<PeerError> for RPCError<Types> {
-    /// Makes openraft pause before the next request, which is right for every cause.
+    /// Makes openraft back off before the next request, which is right for every cause.
     fn from(error: PeerError) -> Self {
         Self::Unreachable(Unreachable::new(&error))
     }
@@ -175,7 +175,9 @@ impl RaftNetworkV2<Types> for PeerClient {
         rpc.entries.truncate(fitting);
         let is_heartbeat = rpc.entries.is_empty();
         if !is_heartbeat && self.network.interrupted().remove(&self.target) {
-            return Err(PeerError("it is too far behind to be sent entries".into()).into());
+            return Err(
+                PeerError("the follower is too far behind, and needs a snapshot".into()).into()
+            );
         }
         let deadline = match is_heartbeat {
             true => option.hard_ttl(),

@@ -1,8 +1,7 @@
-//! What the leader knows of the other members: how far away they are, and whether their disks are nearly
-//! full.
+//! What the leader knows about the other members: their network latency and free disk space.
 //!
-//! The [timing](crate::raft::timing) says why the distance matters. The round trip to a member is the time of
-//! the shortest of a few requests, so that a busy machine does not look like a distant one.
+//! The [timing](crate::raft::timing) explains why latency matters. A member's round trip is the
+//! fastest of several requests, so that a busy machine does not look like a distant one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -88,8 +87,8 @@ impl Consensus {
         Ok(())
     }
 
-    /// Returns what the operator should mend: the nearly full disk of this member, and if it leads, the
-    /// distance of others.
+    /// Returns the warnings for the operator: this member's nearly full disk and, on the leader,
+    /// high latency to other members.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let others = self.0.others.lock();
         let far = others.iter().filter_map(|(id, other)| {
@@ -143,7 +142,7 @@ impl Consensus {
 impl FreeSpace {
     fn describe(self, id: Uuid, address: &str) -> String {
         format!(
-            "the disk of member {id} of the metastore at {address} is nearly full ({} MB free)",
+            "the disk of metastore member {id} at {address} is nearly full ({} MB free)",
             self.bytes / 1_000_000
         )
     }
@@ -309,11 +308,14 @@ fn describe(address: &str, from: &str, round_trip: Duration, limit: Duration) ->
     let max_ms = Timing::ROUND_TRIP_MAX.as_millis();
     match round_trip_ms <= max_ms {
         true => format!(
-            "{distance}: start every member with --round-trip {}ms, one after the other",
+            "{distance}: start every member with --round-trip {}ms, one at a time",
             enough_ms.min(max_ms)
         ),
         false => {
-            format!("{distance}: no setting allows more than {max_ms} ms, choose a nearer place")
+            format!(
+                "{distance}: no setting allows more than {max_ms} ms, move the members closer \
+                 together"
+            )
         }
     }
 }

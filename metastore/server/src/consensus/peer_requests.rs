@@ -1,4 +1,4 @@
-//! Answers the requests of other members.
+//! Handles requests from other members.
 
 use std::mem;
 use std::sync::Arc;
@@ -61,7 +61,7 @@ impl SnapshotReceiver {
             let is_idle =
                 |transfer: &mut Transfer| transfer.last_chunk_at.elapsed() >= IDLE_DEADLINE;
             if self.lock().take_if(is_idle).is_some() {
-                tracing::warn!("incomplete snapshot dropped, its sender has stopped");
+                tracing::warn!("incomplete snapshot dropped: the sender timed out");
             }
         }
     }
@@ -86,12 +86,14 @@ impl SnapshotReceiver {
         Ok(())
     }
 
-    /// Returns the vote of the leader that sent a chunk. Fails if a later leader sends a snapshot.
+    /// Returns the vote of the leader that sent a chunk. Fails if a newer leader is sending a snapshot.
     fn check_vote(&self, chunk: &SnapshotChunk) -> Result<Vote, String> {
         let vote = Vote::from_message(chunk.vote.clone().unwrap_or_default());
         let vote = vote.map_err(|error| error.to_string())?;
         match &*self.lock() {
-            Some(transfer) if vote < transfer.vote => Err("a later leader sends a snapshot".into()),
+            Some(transfer) if vote < transfer.vote => {
+                Err("a newer leader is sending a snapshot".into())
+            }
             _ => Ok(vote),
         }
     }
@@ -102,7 +104,7 @@ impl SnapshotReceiver {
             transfer.snapshot == chunk.snapshot && transfer.next_chunk == chunk.number
         };
         let transfer = self.take().filter(is_next);
-        transfer.ok_or_else(|| "unexpected chunk of a snapshot".to_owned())
+        transfer.ok_or_else(|| "unexpected snapshot chunk".to_owned())
     }
 
     fn take(&self) -> Option<Transfer> {

@@ -69,6 +69,6 @@ async fn confirm(raft: &Raft) -> Result<(), Error> {
     match raft.wait(Some(CATCH_UP_DEADLINE)).metrics(is_settled, "the read index").await {
         Ok(metrics) if is_applied(&metrics) => Ok(()),
         Ok(_) => Err(not_leader(None)),
-        Err(_) => Err(Error::unavailable("it has not applied yet what was committed before")),
+        Err(_) => Err(Error::unavailable("the leader has not yet applied all committed entries")),
     }
 }

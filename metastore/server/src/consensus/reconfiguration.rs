@@ -1,4 +1,4 @@
-//! Changes of the membership, and transfers of leadership, while the cluster works.
+//! Online membership changes and leadership transfers.
 //!
 //! A change of voters is made by joint consensus, in two steps. Between them, every commit needs a
 //! majority of the old voters and one of the new voters.
@@ -55,7 +55,7 @@ impl Consensus {
         if membership.get_node(&node).is_some() {
             self.set_address(node, address.clone(), deadline).await?;
         } else if membership.nodes().count() >= MEMBERS_MAX + replaced.len() {
-            let why = format!("there are {MEMBERS_MAX} members already: remove one first");
+            let why = format!("the metastore already has {MEMBERS_MAX} members: remove one first");
             return Err(Error::bad_request(why));
         } else {
             // First, because the commit of the change may need this member.
@@ -70,7 +70,8 @@ impl Consensus {
         drop(guard);
         if !self.catch_up(node, deadline).await? {
             let address = self.0.network.address(node);
-            let why = "follows already and is still catching up: repeat the request to continue";
+            let why =
+                "has joined as a learner and is still catching up: repeat the request to continue";
             return Err(Error::unavailable(format!("{node} at {address} {why}")));
         }
         let _guard = self.begin_change(deadline).await?;
@@ -96,7 +97,7 @@ impl Consensus {
             self.change(MembershipChange::RemoveNodes(&learners & &replaced), deadline).await?;
         }
         for old in replaced {
-            tracing::warn!(%old, new = %node, "silent member replaced by a new one at its address");
+            tracing::warn!(%old, new = %node, "unresponsive member replaced by a new one at its address");
         }
         Ok(())
     }
@@ -124,7 +125,7 @@ impl Consensus {
         }
         let _guard = self.begin_change(deadline).await?;
         if self.membership().get_node(&node).is_none() {
-            let why = format!("{id} was removed: an empty directory can join in its place");
+            let why = format!("{id} was removed: join again with an empty directory");
             return Err(Error::bad_request(why));
         }
         self.set_address(node, address, deadline).await
@@ -133,7 +134,7 @@ impl Consensus {
     /// Waits until no other change is in progress here.
     async fn begin_change(&self, deadline: Instant) -> Result<MutexGuard<'_, ()>, Error> {
         let guard = timeout_at(deadline, self.0.reconfiguring.lock()).await;
-        guard.map_err(|_| Error::unavailable("another change of the members is in progress"))
+        guard.map_err(|_| Error::unavailable("another membership change is in progress"))
     }
 
     async fn set_address(
@@ -189,7 +190,9 @@ impl Consensus {
             return Err(unknown_member(id));
         }
         if !membership.voter_ids().any(|voter| voter == NodeId(id)) {
-            return Err(Error::bad_request(format!("{id} is no voter and cannot lead")));
+            return Err(Error::bad_request(format!(
+                "{id} is not a voter, and cannot be the leader"
+            )));
         }
         if metrics.current_leader == Some(NodeId(id)) {
             return Ok(());
@@ -215,7 +218,7 @@ impl Consensus {
         let (NodeId(successor), _) = others.max_by_key(|(_, matched)| **matched)?;
         let deadline = Instant::now() + HAND_OVER_DEADLINE;
         if let Err(error) = self.transfer_to(*successor, deadline).await {
-            tracing::info!(%successor, %error, "transfer of leadership failed");
+            tracing::info!(%successor, %error, "leadership transfer failed");
         }
         self.leader_address()
     }
@@ -274,7 +277,7 @@ impl Consensus {
     /// the member is probably unreachable.
     fn too_late(&self, id: Uuid, done: &str) -> Error {
         let address = self.0.network.address(NodeId(id));
-        Error::bad_request(format!("{id} at {address} has not {done}: does it answer?"))
+        Error::bad_request(format!("{id} at {address} has not {done}: check that it is reachable"))
     }
 
     /// Commits a change after those in progress, and returns when [`Consensus::membership`] shows it.
@@ -285,7 +288,9 @@ impl Consensus {
             let raft = self.0.raft.clone();
             let changed = timeout(left, raft.change_membership(change.clone(), false)).await;
             let Ok(changed) = changed else {
-                return Err(unknown_outcome("no majority has taken the change of members".into()));
+                return Err(unknown_outcome(
+                    "no majority has acknowledged the membership change".into(),
+                ));
             };
             match changed {
                 Ok(change) => return self.wait_for_metrics(change.log_id, deadline).await,
@@ -340,11 +345,11 @@ pub(super) async fn finish_joint_changes(raft: Raft, reconfiguring: Arc<Mutex<()
         // Every change also completes an earlier one, so an empty change is enough.
         let empty = MembershipChange::AddVoterIds(BTreeSet::new());
         match timeout(JOINT_DEADLINE, raft.change_membership(empty, false)).await {
-            Ok(Ok(_)) => tracing::info!("incomplete change of members completed"),
+            Ok(Ok(_)) => tracing::info!("interrupted membership change completed"),
             Ok(Err(error)) => {
-                tracing::info!(%error, "completing a change of members failed, retrying");
+                tracing::info!(%error, "completing a membership change failed, retrying");
             }
-            Err(_) => tracing::info!("completing a change of members timed out, retrying"),
+            Err(_) => tracing::info!("completing a membership change timed out, retrying"),
         }
     }
 }
@@ -360,15 +365,17 @@ fn is_joint(membership: &Membership) -> bool {
 }
 
 fn only_voter() -> Error {
-    Error::bad_request("it is the only voter: add another first")
+    Error::bad_request("cannot remove the only voter: add another first")
 }
 
 fn removed_meanwhile(node: NodeId) -> Error {
-    Error::bad_request(format!("{node} was removed meanwhile"))
+    Error::bad_request(format!("{node} was removed concurrently"))
 }
 
 fn unknown_member(id: Uuid) -> Error {
-    Error::bad_request(format!("no member has the id {id}; the status lists all members"))
+    Error::bad_request(format!(
+        "no member has the id {id}: `inkfast metastore status` lists all members"
+    ))
 }
 
 #[cfg(test)]

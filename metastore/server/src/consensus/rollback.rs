@@ -1,10 +1,10 @@
-//! Notices a member whose directory was replaced by an older copy: it has forgotten entries that it had
-//! acknowledged, and the cluster may have committed them by its word.
+//! Detects that a member's directory was replaced by an older copy. The member has then lost
+//! entries that it had acknowledged, and that the cluster may have committed on that basis.
 //!
-//! Nothing in the directory shows that. But a leader remembers what each member has acknowledged in its
-//! term, and says so with every request. A member that lacks such an entry stops, and does not start again.
-//! What it had acknowledged to earlier leaders cannot be checked: [another member](super::divergence) detects
-//! that loss.
+//! Nothing in the directory shows this. But a leader remembers what each member has acknowledged in
+//! its term, and includes that in every request. A member that is missing such an entry stops
+//! permanently. Acknowledgements to earlier leaders cannot be checked: [another
+//! member](super::divergence) detects that loss.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -105,7 +105,7 @@ impl RollbackCheck {
             tracing::error!(%error, "recording the failure in the directory failed");
         }
         if !self.failure.initialized() {
-            tracing::error!("this member stops permanently: {why}");
+            tracing::error!("member stopped permanently: {why}");
             // Another request may have been first.
             let _ = self.failure.set(why);
         }

@@ -225,8 +225,9 @@ pub(crate) fn apply_entry(
             Ok((Ok(Answer::Done), None))
         }
         EntryPayload::Normal(Data(data)) => {
-            let command = decode_command(data)
-                .map_err(|error| StateError(format!("entry {log_id} has no command: {error}")))?;
+            let command = decode_command(data).map_err(|error| {
+                StateError(format!("entry {log_id} is not a valid command: {error}"))
+            })?;
             let ended = match command.operation {
                 Operation::EndLease(lease) => Some(lease),
                 _ => None,

@@ -171,7 +171,7 @@ fn leader_fails_when_its_disk_hangs() {
             run_while_disk_hangs(async move { proposing.propose(put("key", 1)).await }).await;
         assert!(matches!(proposed, Err(Error::TimedOut { .. })), "{proposed:?}");
         let failed = run_while_disk_hangs(async move { leader.failed().await }).await;
-        assert!(failed.contains("has not answered"), "{failed}");
+        assert!(failed.contains("has not responded"), "{failed}");
         drop(hanging);
     });
 }

@@ -1,8 +1,9 @@
 //! Requests between members: their frames, and how they reach a member.
 //!
-//! Every request is one frame, answered by one frame. Only the role `metastore` may send them.
+//! Every request and every response is one frame. Only the role `metastore` may send these
+//! requests.
 //!
-//! | frame kind | request | answer |
+//! | frame kind | request | response |
 //! |---|---|---|
 //! | 16 | vote for a candidate | 24, the vote |
 //! | 17 | pre-vote: as 16, but the member's vote stays as it is | 24, the vote |
@@ -12,8 +13,8 @@
 //! | 21 | the end of a snapshot, which is to be installed | 24, the vote |
 //! | 22 | how far the member is from others, and whether its disk is nearly full | 24, a report |
 //!
-//! A member may answer each with 25 and the text of an error instead. Members of earlier releases do
-//! not know 22, and answer it as an invalid request of a client.
+//! A member may instead respond to any of them with 25 and an error text. Members of earlier
+//! releases do not know 22, and reject it as an invalid client request.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -156,8 +157,8 @@ impl PeerTransport for WireTransport {
             connect(&self.endpoint, address).await.map_err(|error| error.to_string())?;
         if self.endpoint.own_generation() > Some(0) && !connection.knows_generations() {
             return Err(
-                "it is of an earlier release than the one that has restored this metastore, and \
-                        clients would refuse it: upgrade it"
+                "the member runs an older release than the one that restored this metastore, so \
+                 clients would reject it: upgrade it"
                     .into(),
             );
         }

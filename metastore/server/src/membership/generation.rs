@@ -1,7 +1,8 @@
-//! The generation of the state, which a member tells its clients.
+//! Publishes the generation of the state to a member's clients.
 //!
-//! Each restore of a backup raises it. So clients and bookies never go back to members whose directories are
-//! from before the restore, although these belong to the same cluster and may be a majority of its old members.
+//! Each restore increases the generation. Clients and bookies therefore never return to members
+//! whose directories predate the restore, even though these have the same cluster id and may form a
+//! majority of the old members.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use crate::storage::Storage;
 use crate::storage::identity::LocalMember;
 use crate::storage::state_store::StateStore;
 
-/// The pause before a new member looks again whether it has the state of its cluster.
+/// How often a new member checks whether it has received its cluster's state.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Tells the clients of a member the generation of its state.
@@ -49,7 +50,7 @@ impl GenerationPublisher {
             let members = self.consensus.status().members;
             self.has_state = members.iter().any(|member| member.id == self.local.identity.id);
             if let Err(error) = self.publish().await {
-                tracing::warn!(%error, "generation of the state not published");
+                tracing::warn!(%error, "publishing the generation failed");
                 return;
             }
         }

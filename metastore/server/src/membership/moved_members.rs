@@ -1,7 +1,8 @@
-//! Finding members that have moved while this one did not run.
+//! Finds members that moved while this one was down.
 //!
-//! A member tells the leader its new address. If most of them have moved, there is no leader, and none of them
-//! knows the new address of another one. So each looks at the addresses that it was started with (`--join`).
+//! A member announces its new address to the leader. If a majority has moved, there is no leader,
+//! and no member knows another's new address. Each one therefore probes the addresses that it was
+//! started with (`--join`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use tokio::time::sleep;
 use crate::consensus::Consensus;
 use crate::consensus::transport::{PeerTransport, WireTransport};
 
-/// The pause between two looks.
+/// The backoff between two rounds of probes.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Looks for the other members at these addresses, until each has answered, or a leader reaches this member.

@@ -1,8 +1,8 @@
-//! The times of heartbeats and elections, which follow from the distance between the members.
+//! Heartbeat intervals and election timeouts, derived from the round-trip time between members.
 //!
-//! openraft counts the answer to a heartbeat only if it arrives before the next heartbeat is due. A
-//! leader whose answers all come later can confirm no read, and no other member can be elected in its
-//! place.
+//! openraft counts a heartbeat's response only if it arrives before the next heartbeat is due. If
+//! all responses arrive later, the leader cannot confirm any read, and no other member can be
+//! elected either.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Who may do what, by the certificate of the caller.
+//! Authorization, based on the caller's certificate.
 //!
 //! | role | may |
 //! |---|---|
@@ -33,7 +33,7 @@ const KEYS_MAX: usize = 4;
 const OWNED_LEASES_VERSION: u32 = 2;
 /// How often it is checked whether a connected process was blocked.
 const BLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// The pause after a member did not know that version.
+/// How long to wait before asking the members again after one did not support that version.
 const VERSION_PAUSE: Duration = Duration::from_secs(10);
 
 /// The process that has sent a request.

@@ -1,8 +1,8 @@
 //! Refuses changes that need more space while a disk is nearly full.
 //!
-//! Reads, keep-alives, ends of leases, deletions and changes of the members still work, and so does what the
-//! cluster needs: registrations of known bookies, and small changes of what exists. The reserve is
-//! for these.
+//! Reads, keep-alives, lease revocations, deletions and membership changes still work. So do the
+//! writes that keep the cluster running: registrations of known bookies, and small changes to
+//! existing keys. The reserve is for these.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -55,8 +55,8 @@ impl MetastoreService {
             return Ok(());
         }
         Err(Error::bad_request(format!(
-            "{why}, so nothing is written that needs more space: free some space there, or delete logs or \
-             ledgers"
+            "{why}, so writes that need more space are refused: free some space there, or delete \
+             logs or ledgers"
         )))
     }
 }

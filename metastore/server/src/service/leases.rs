@@ -1,7 +1,7 @@
-//! Keeps leases alive, and ends those that expire.
+//! Renews leases, and revokes those that expire.
 //!
-//! The leader has the deadlines in memory only, so a keep-alive costs no entry of the log. A new
-//! leader gives every lease its whole TTL again.
+//! The leader keeps the deadlines only in memory, so a keep-alive needs no log entry. A new leader
+//! renews every lease for its full TTL.
 
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ impl MetastoreService {
         let request = Uuid::from_u64_pair(0, lease.get());
         let ended = self.change(request, Operation::EndLease(lease)).await;
         let Err(error) = ended else { return };
-        tracing::info!(%lease, %error, "ending a lease failed, it is live again if it still exists");
+        tracing::info!(%lease, %error, "revoking an expired lease failed, renewing it if it still exists");
         let leases = self.leases.clone();
         let now = Instant::now();
         let update = move |rows: &_| leases.lock().update(rows, lease, now);
@@ -79,7 +79,7 @@ impl MetastoreService {
             return Ok(Answer::Done);
         }
         match self.store.read(move |rows| state::lease_ttl(rows, lease)).await? {
-            Some(_) => Err(Error::unavailable("the lease has expired, and is about to end")),
+            Some(_) => Err(Error::unavailable("the lease has expired, and is being revoked")),
             None => Err(Error::LeaseNotFound),
         }
     }

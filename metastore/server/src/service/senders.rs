@@ -1,4 +1,4 @@
-//! Checks that candidates and leaders are members, and speak in their own name.
+//! Checks that candidates and leaders are members, and use their own ids.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,12 +34,12 @@ impl MetastoreService {
             Err(error) => return Some(error.to_string()),
         };
         if node[..] != peer.instance.as_bytes()[..] {
-            return Some(format!("{} speaks in the name of another member", peer.instance));
+            return Some(format!("{} sent a request with another member's id", peer.instance));
         }
         match self.consensus.may_be_member(peer.instance) || self.is_new_member(peer.instance).await
         {
             true => None,
-            false => Some(format!("{} is no member of this metastore", peer.instance)),
+            false => Some(format!("{} is not a member of this metastore", peer.instance)),
         }
     }
 
@@ -59,7 +59,7 @@ impl MetastoreService {
         // The only member would know of others.
         let may_be_replaced = answers.is_empty() && !members.is_empty();
         let is_member = may_be_replaced || known_there.any(|member| member.id == sender);
-        tracing::info!(%sender, is_member, "unknown member: asked the others");
+        tracing::info!(%sender, is_member, "checked an unknown sender with the other members");
         known.insert(sender, (Instant::now(), is_member));
         is_member
     }

@@ -90,7 +90,9 @@ impl MetastoreService {
                     // The caller has closed the stream, or sent a request before the answer.
                     _ = stream.receiver.next() => return Ok(()),
                 },
-                _ => Err(Error::bad_request("a watch's stream is for nothing else: open another")),
+                _ => Err(Error::bad_request(
+                    "a watch's stream accepts no other requests: open another",
+                )),
             };
         }
     }
@@ -132,7 +134,7 @@ impl MetastoreService {
             let answer = part.map(|part| Answer::Piece(part.unwrap_or_default()));
             let sent = timeout(BACKUP_DEADLINE, stream.sender.send(&answer_frame(&answer))).await;
             sent.map_err(|_| WireError::TimedOut {
-                what: format!("a part of a backup was not read within {BACKUP_DEADLINE:?}"),
+                what: format!("a backup chunk was not read within {BACKUP_DEADLINE:?}"),
             })??;
             if has_ended {
                 return Ok(());

@@ -1,8 +1,8 @@
-//! Operations that only newer members know.
+//! Operations that only newer members support.
 //!
-//! A member that has to apply an operation which it does not know stops. So the leader proposes an
-//! operation only when all members know it. That is when all of them are upgraded. From then on, a member
-//! of an earlier release cannot join.
+//! A member stops if it has to apply an unknown operation. The leader therefore proposes an
+//! operation only once all members have been upgraded to support it. From then on, a member of an
+//! earlier release cannot join.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -32,8 +32,8 @@ impl MetastoreService {
             if known < version {
                 let MemberInfo { id, address, .. } = member;
                 return Err(Error::bad_request(format!(
-                    "the member {id} at {address} knows operations of version {known}, and this one has \
-                     version {version}: upgrade all members first"
+                    "member {id} at {address} supports operations of version {known}, but this \
+                     operation needs version {version}: upgrade all members first"
                 )));
             }
         }
@@ -67,8 +67,8 @@ impl MetastoreService {
         }
         if known < used {
             return Err(Error::bad_request(format!(
-                "the metastore at {address} knows operations of version {known}, and the others may have \
-                 used version {used}: start a newer release there"
+                "the metastore at {address} supports operations of version {known}, but the others \
+                 may have used version {used}: start a newer release there"
             )));
         }
         Ok(())
@@ -91,9 +91,7 @@ pub(super) async fn status_of(
     let request = encode_request(Request::Status);
     let answer = transport.request(*id, address, request, STATUS_DEADLINE).await;
     let answer = answer.and_then(answer_from_frame).map_err(|why| {
-        Error::unavailable(format!(
-            "the member {id} at {address} may be of an earlier release: {why}"
-        ))
+        Error::unavailable(format!("member {id} at {address} may run an earlier release: {why}"))
     })?;
     answer.and_then(Answer::status)
 }

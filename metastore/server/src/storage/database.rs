@@ -43,7 +43,7 @@ fn check_format(database: &Database, name: &str) -> Result<(), Error> {
     let meta = match transaction.open_table(META) {
         Ok(meta) => meta,
         Err(TableError::TableDoesNotExist(_)) => {
-            return Err(damaged("it is a redb file of another program".into()));
+            return Err(damaged("the redb file belongs to another program".into()));
         }
         Err(error) => return Err(damaged(error.to_string())),
     };
@@ -52,8 +52,8 @@ fn check_format(database: &Database, name: &str) -> Result<(), Error> {
     match format.map(u32::from_le_bytes) {
         Some(found) if FORMATS.contains(&found) => Ok(()),
         Some(found) if found > FORMAT => Err(Error::NewerFormat { found }),
-        Some(found) => Err(damaged(format!("it has the format {found} of an older program"))),
-        None => Err(damaged("its format is missing".into())),
+        Some(found) => Err(damaged(format!("format {found} is too old for this release"))),
+        None => Err(damaged("the format version is missing".into())),
     }
 }
 

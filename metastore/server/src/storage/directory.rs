@@ -32,7 +32,7 @@ pub(crate) fn open(disks: &Disks, path: &Path) -> Result<Arc<dyn Disk>, Error> {
 /// Opens the directory of a member that does not run. Creates nothing in any other place.
 pub(crate) fn open_member(path: &Path) -> Result<Arc<dyn Disk>, Error> {
     let no_member =
-        || Error::Directory { path: path.into(), why: "it has no member of a metastore".into() };
+        || Error::Directory { path: path.into(), why: "no metastore member found".into() };
     if !path.exists() {
         return Err(no_member());
     }
@@ -60,7 +60,7 @@ fn open_if(
 pub(crate) fn open_empty(path: &Path) -> Result<Arc<dyn Disk>, Error> {
     let disk = open(&Disks::Os, path)?;
     if has_member(&*disk)? {
-        let why = format!("it has {LOG:?} already; give an empty one");
+        let why = format!("{LOG:?} already exists; use an empty directory");
         return Err(Error::Directory { path: path.into(), why });
     }
     Ok(disk)
@@ -95,7 +95,7 @@ fn check_owner(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
     let refuse = |why| Err(Error::Directory { path: path.into(), why });
     let names = disk.list().map_err(failed(path))?;
     match foreign_file(names) {
-        Some(name) => refuse(format!("it has {name:?} and no {LOG}; give an empty one")),
+        Some(name) => refuse(format!("found {name:?} but no {LOG}; use an empty directory")),
         None => Ok(()),
     }
 }

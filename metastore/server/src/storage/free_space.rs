@@ -81,8 +81,8 @@ impl SpaceGauge {
         if last.level != before {
             let event = match last.level {
                 SpaceLevel::Plenty => "free disk space sufficient",
-                SpaceLevel::Low => "free disk space low: a leader refuses new ledgers and logs",
-                SpaceLevel::Full => "disk nearly full: a leader refuses what needs more space",
+                SpaceLevel::Low => "free disk space low: new ledgers and logs may be refused",
+                SpaceLevel::Full => "disk nearly full: writes that need more space may be refused",
             };
             tracing::warn!(free_bytes, ?watermarks, "{event}");
         }

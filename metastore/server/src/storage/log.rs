@@ -103,7 +103,7 @@ impl Log {
         // An error means that writing failed before, which was logged then.
         let _ = self.change(|_| Ok(LogChange::Append(Vec::new()))).await;
         if let Err(error) = self.shared.close().await {
-            tracing::error!(%error, "closing the log failed");
+            tracing::error!(%error, "closing the Raft log failed");
         }
     }
 
@@ -125,7 +125,9 @@ impl Log {
             let indexes = entries.iter().map(|entry| entry.log_id.index);
             let has_gap = !indexes.eq(from_file.clone().take(entries.len()));
             if has_gap || (!is_partial && entries.len() < from_file.count()) {
-                return Err(io::Error::other(format!("entries of {range:?} are not in the log")));
+                return Err(io::Error::other(format!(
+                    "entries of {range:?} are not in the Raft log"
+                )));
             }
             if !is_partial {
                 entries.append(&mut recent);
@@ -152,7 +154,7 @@ impl Log {
         completion: Completion,
         apply: impl FnOnce(&mut InMemoryLog) -> io::Result<LogChange>,
     ) -> io::Result<()> {
-        let closed = || io::Error::other("the log has been closed");
+        let closed = || io::Error::other("the Raft log is closed");
         let bytes = u32::try_from(bytes.min(QUEUED_BYTES_MAX)).unwrap_or(u32::MAX);
         let permit = self.shared.budget.clone().acquire_many_owned(bytes).await;
         let _permit = permit.map_err(|_| closed())?;
@@ -174,7 +176,7 @@ impl Log {
     ) -> io::Result<()> {
         let (sender, durable) = oneshot::channel();
         self.queue(0, Completion::Reply(sender), apply).await?;
-        durable.await.map_err(|_| io::Error::other("the task that writes the log has ended"))?
+        durable.await.map_err(|_| io::Error::other("the Raft log's writer task has exited"))?
     }
 }
 
@@ -206,7 +208,10 @@ impl RaftLogReader<Types> for Log {
             if read.is_empty() && !rest.is_empty() {
                 let more = log.read(rest.clone(), READ_BYTES_MAX).await?;
                 if !log.begin_at(&more, rest.start) {
-                    return Err(io::Error::other(format!("the log has no entry {}", rest.start)));
+                    return Err(io::Error::other(format!(
+                        "the Raft log has no entry {}",
+                        rest.start
+                    )));
                 }
                 read = more.into();
             }

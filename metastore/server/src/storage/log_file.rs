@@ -1,7 +1,7 @@
 //! The file of the log: the identity of the member, its vote, and the entries that are not purged.
 //!
-//! Every value is [sealed](seal) with its key, so that a torn, damaged or misplaced record is
-//! detected. The indexes of the entries have no gap, and begin after the last purged entry.
+//! Every value is [sealed](seal) with its key, so that a torn, corrupt or misplaced record is
+//! detected. The entries' indexes are contiguous, and start after the last purged entry.
 
 use std::fmt::Display;
 use std::io;
@@ -123,10 +123,10 @@ impl LogFile {
             let (index, sealed) = row.map_err(damaged)?;
             let entry = decode_entry(index.value(), sealed.value())?;
             if entry.log_id.index != next {
-                return Err(damaged(format!("there is no entry {next}, but {}", index.value())));
+                return Err(damaged(format!("expected entry {next}, found {}", index.value())));
             }
             if last.is_some_and(|last| entry.log_id.leader_id < last.leader_id) {
-                return Err(damaged(format!("the term of entry {next} is lower than that before")));
+                return Err(damaged(format!("entry {next} has a lower term than its predecessor")));
             }
             landmarks.on_append(last, &entry);
             last = Some(entry.log_id);
@@ -250,13 +250,13 @@ fn value(
     let Some(sealed) = meta.get(name).map_err(damaged)? else { return Ok(None) };
     match unseal(name.as_bytes(), sealed.value()) {
         Some(value) => Ok(Some(Bytes::copy_from_slice(value))),
-        None => Err(damaged(format!("its {name} is damaged"))),
+        None => Err(damaged(format!("the {name} record is corrupt"))),
     }
 }
 
 fn decode_entry(index: u64, sealed: &[u8]) -> Result<Entry, StateError> {
     let value = unseal(&index.to_le_bytes(), sealed)
-        .ok_or_else(|| damaged(format!("entry {index} is damaged")))?;
+        .ok_or_else(|| damaged(format!("entry {index} is corrupt")))?;
     let entry = Entry::decode(Bytes::copy_from_slice(value))
         .map_err(|error| damaged(format!("entry {index}: {error}")))?;
     if entry.log_id.index != index {

@@ -1,4 +1,4 @@
-//! Snapshots of the state on their way to another member, or to a backup.
+//! Snapshots of the state, for transfer to another member or to a backup.
 //!
 //! A snapshot is one read transaction, sent in chunks while changes continue. A chunk is a protobuf
 //! message with rows. The last one also has the totals and the checksum of all rows, so that a
@@ -191,7 +191,7 @@ impl SnapshotWriter {
     /// Adds the rows of a chunk without a sync.
     pub(crate) fn add(&mut self, chunk: Bytes) -> Result<(), StateError> {
         if self.has_ended {
-            return Err(StateError("a snapshot continues after its end".into()));
+            return Err(StateError("the snapshot has data after its last chunk".into()));
         }
         let Chunk { rows: added, end } = Chunk::decode(chunk).map_err(state_error)?;
         state_store::write(&self.database, Durability::None, |rows, _| {
@@ -200,7 +200,7 @@ impl SnapshotWriter {
         added.iter().for_each(|row| self.totals.count(row));
         match end {
             Some(end) if end != self.totals => Err(StateError(format!(
-                "a snapshot is damaged: it has {:?}, and should have {end:?}",
+                "the snapshot is corrupt: found {:?}, expected {end:?}",
                 self.totals
             ))),
             end => {
@@ -219,7 +219,9 @@ impl SnapshotWriter {
     pub(crate) fn finish(self) -> Result<Database, StateError> {
         match self.has_ended {
             true => Ok(self.database),
-            false => Err(StateError("a snapshot is incomplete: its last chunk is missing".into())),
+            false => {
+                Err(StateError("the snapshot is incomplete: its last chunk is missing".into()))
+            }
         }
     }
 }

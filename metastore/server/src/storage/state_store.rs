@@ -351,7 +351,7 @@ pub(super) async fn run<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, StateError> + Send + 'static,
 ) -> Result<T, StateError> {
     let result = AssertUnwindSafe(executor.run(work)).catch_unwind().await;
-    result.unwrap_or_else(|_| Err(StateError("an operation on the disk panicked".into())))
+    result.unwrap_or_else(|_| Err(StateError("a disk operation panicked".into())))
 }
 
 /// Runs blocking work, and fails if it takes longer than `deadline`. The work continues then.
@@ -367,11 +367,11 @@ pub(crate) async fn run_within<T: Send + 'static>(
             return done;
         }
     }
-    Err(StateError(format!("the disk has not answered for {deadline:?}")))
+    Err(StateError(format!("the disk has not responded for {deadline:?}")))
 }
 
 fn closed() -> StateError {
-    StateError("it has been closed".into())
+    StateError("the state file is closed".into())
 }
 
 /// Creates the file of an empty state.
@@ -418,7 +418,7 @@ fn applied(
         return Err(failed("is missing"));
     };
     let value = unseal(META_APPLIED.as_bytes(), sealed.value());
-    let value = value.ok_or_else(|| failed("is damaged"))?;
+    let value = value.ok_or_else(|| failed("is corrupt"))?;
     SnapshotMeta::decode(Bytes::copy_from_slice(value)).map_err(state_error)
 }
 

@@ -402,7 +402,7 @@ fn state_older_than_the_log_is_refused() {
                 Storage::open(Arc::new(disk.clone()), Executor::Inline, Bootstrap::NewCluster);
             let refused = refused.unwrap_err();
             assert!(matches!(refused, Error::NotAMetastore { .. }), "{refused}");
-            assert!(refused.to_string().contains("state.redb is missing, or an old copy"));
+            assert!(refused.to_string().contains("state.redb is missing or outdated"));
         }
     });
 }

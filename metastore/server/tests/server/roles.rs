@@ -45,7 +45,7 @@ async fn only_admins_change_the_members_and_take_backups() {
     let admin = node.client(&server);
     assert!(admin.backup().await.unwrap().next().await.unwrap().is_some());
     let unreachable = admin.add_member("127.0.0.1:1").await.unwrap_err().to_string();
-    assert!(unreachable.contains("no metastore of this cluster answers"), "{unreachable}");
+    assert!(unreachable.contains("no metastore of this cluster responds"), "{unreachable}");
     server.stop().await;
 }
 
@@ -91,9 +91,9 @@ async fn only_members_take_part_in_the_consensus() {
     let target = Target { role: Role::Metastore, instance: None, addresses };
     let connection = Remote::new(&endpoint, target).connection().await.unwrap();
     for (kind, candidate, expected) in [
-        (VOTE, server.id(), "speaks in the name of another member"),
-        (PRE_VOTE, stranger, "is no member of this metastore"),
-        (VOTE, stranger, "is no member of this metastore"),
+        (VOTE, server.id(), "sent a request with another member's id"),
+        (PRE_VOTE, stranger, "is not a member of this metastore"),
+        (VOTE, stranger, "is not a member of this metastore"),
     ] {
         let answer = connection.request(vote(kind, candidate), DEADLINE).await.unwrap();
         let why = String::from_utf8_lossy(&answer.body).into_owned();

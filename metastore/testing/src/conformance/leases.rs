@@ -1,4 +1,4 @@
-//! Promises about leases.
+//! Guarantees of leases.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const SHORT: Duration = Duration::from_millis(300);
 /// How long a lease may exist after its TTL.
 const EXPIRY_DEADLINE: Duration = Duration::from_secs(20);
 
-/// Checks that the end of a lease deletes its keys and no others, at a new revision.
+/// Checks that revoking a lease deletes its keys and no others, at a new revision.
 pub async fn lease_deletes_its_keys(store: &dyn Metastore) {
     let prefix = fresh_prefix();
     let key = |name: &str| format!("{prefix}{name}");
@@ -68,7 +68,7 @@ pub async fn rewritten_key_leaves_its_lease(store: &dyn Metastore) {
     assert!(value(store, &key("freed")).await.is_some());
 }
 
-/// Checks that requests with a lease that has ended fail.
+/// Checks that requests with a revoked lease fail.
 pub async fn ended_leases_are_rejected(store: &dyn Metastore) {
     let prefix = fresh_prefix();
     let ended = grant(store, LONG).await;
@@ -85,7 +85,7 @@ pub async fn ended_leases_are_rejected(store: &dyn Metastore) {
     assert_eq!(value(store, &(prefix + "leased")).await, None);
 }
 
-/// Checks that a lease without a keep-alive ends after its TTL, not earlier.
+/// Checks that a lease without keep-alives expires after its TTL, and not earlier.
 pub async fn lease_expires(store: &dyn Metastore) {
     let key = fresh_prefix() + "expires";
     let granted = Instant::now();
@@ -102,7 +102,7 @@ pub async fn lease_expires(store: &dyn Metastore) {
     assert_eq!(store.end_lease(lease).await, Err(Error::LeaseNotFound));
 }
 
-/// Checks that a lease with keep-alives exists longer than its TTL.
+/// Checks that a lease with keep-alives outlives its TTL.
 pub async fn keep_alive_extends_a_lease(store: &dyn Metastore) {
     let ttl = SHORT * 5;
     let key = fresh_prefix() + "lives";

@@ -1,4 +1,4 @@
-//! Promises about the limits of requests.
+//! Guarantees about request limits.
 
 use std::fmt::Debug;
 use std::time::Duration;

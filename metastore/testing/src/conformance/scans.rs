@@ -1,4 +1,4 @@
-//! Promises about scans and their pages.
+//! Guarantees of scans and their pages.
 
 use std::time::Duration;
 

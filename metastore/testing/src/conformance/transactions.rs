@@ -1,4 +1,4 @@
-//! Promises about transactions and sequences.
+//! Guarantees of transactions and sequences.
 
 use inkfast_metastore::{Error, KeyValue, Metastore, Transaction};
 
@@ -54,7 +54,7 @@ pub async fn delete_needs_no_condition(store: &dyn Metastore) {
     commit(store, Transaction::new().delete(&key)).await;
 }
 
-/// Checks that a key which was deleted and made again with the same bytes has another version.
+/// Checks that a key that is deleted and recreated with the same value has a new version.
 pub async fn versions_are_never_reused(store: &dyn Metastore) {
     let key = fresh_prefix() + "again";
     let before = commit(store, Transaction::new().create(&key, "same")).await;

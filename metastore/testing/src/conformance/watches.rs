@@ -1,4 +1,4 @@
-//! Promises about watches.
+//! Guarantees of watches.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -50,7 +50,7 @@ pub async fn watch_returns_every_change_of_its_prefix(store: &dyn Metastore) {
     assert!(timeout(SILENCE, watch.next()).await.is_err(), "there must be no more changes");
 }
 
-/// Checks that all changes of a transaction come together, even if it is large.
+/// Checks that all changes of a transaction are delivered together, even if it is large.
 pub async fn watch_splits_no_transaction(store: &dyn Metastore) {
     const KEYS: usize = 500;
     let prefix = fresh_prefix();
@@ -82,7 +82,7 @@ pub async fn watch_splits_no_transaction(store: &dyn Metastore) {
     }
 }
 
-/// Checks that the keys that a lease deletes come together.
+/// Checks that the deletions of a lease's keys are delivered together.
 pub async fn watch_returns_keys_deleted_with_a_lease(store: &dyn Metastore) {
     let prefix = fresh_prefix();
     let mut watch = watch_now(store, &prefix).await;
@@ -129,7 +129,7 @@ pub async fn watch_begins_after_any_recent_revision(store: &dyn Metastore) {
     }
 }
 
-/// Checks that no change is lost or repeated when calls of `next` are cancelled again and again.
+/// Checks that no change is lost or repeated when calls to `next` are repeatedly cancelled.
 pub async fn cancelled_waits_lose_no_change(store: &dyn Metastore) {
     const CHANGES: usize = 50;
     let prefix = fresh_prefix();

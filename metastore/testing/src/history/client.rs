@@ -13,15 +13,15 @@ use super::History;
 const KEYS: usize = 5;
 const SEQUENCES: usize = 2;
 const SEQUENCE_BLOCK_MAX: u64 = 10;
-/// The pause after a request that found no leader.
+/// The delay after a request that found no leader.
 const PAUSE: Duration = Duration::from_millis(20);
 
 impl History {
     /// Performs random operations, one after the other, until `stop` returns true. It is called
     /// before each operation.
     ///
-    /// The operations depend on the seed and on the answers of the store: most conditions want a
-    /// version that this client has seen. Any number of clients may run at the same time.
+    /// The operations depend on the seed and on the store's responses: most conditions expect a
+    /// version that this client has seen. Any number of clients may run concurrently.
     pub async fn run_client(
         &self,
         store: &dyn Metastore,

@@ -69,7 +69,7 @@ async fn client_rejects_server_of_another_authority() {
     let (_server, address) = start(&other_certs).await;
     let error = connect_error(&remote(&certs.client(), &address)).await;
     assert!(matches!(error, Error::WrongPeer { .. }), "{error:?}");
-    assert_contains(&error, "its certificate is from another authority than those in our ca.pem");
+    assert_contains(&error, "the peer's certificate was not issued by a CA in our ca.pem");
 }
 
 #[tokio::test]
@@ -81,7 +81,7 @@ async fn client_names_the_end_of_an_expired_certificate() {
     let accepted = tokio::spawn(async move { server.accept().await.unwrap().await.map(drop) });
     let error = connect_error(&remote(&certs.client(), &address)).await;
     assert!(matches!(error, Error::WrongPeer { .. }), "{error:?}");
-    assert_contains(&error, "its certificate has expired on 2021-01-01: renew it");
+    assert_contains(&error, "the peer's certificate expired on 2021-01-01: renew it");
     accepted.await.unwrap().unwrap_err();
 }
 

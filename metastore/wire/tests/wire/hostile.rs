@@ -95,7 +95,7 @@ async fn excess_handshakes_are_refused_temporarily() {
     let refused = remote(&certs.client(), &address);
     let error = refused.connection().await.unwrap_err();
     assert!(matches!(error, Error::Refused { temporary: true, .. }), "{error:?}");
-    assert!(error.to_string().contains("try again later"), "{error}");
+    assert!(error.to_string().contains("retry later"), "{error}");
     // They all have the same address. This process has another one.
     let other = certs.identity(Role::Admin);
     let other = Endpoint::server(&Net::Os, &other, server("127.0.0.2:0")).await.unwrap();
@@ -116,7 +116,7 @@ async fn malformed_hello_is_rejected_with_a_reason() {
         (b"GET / HTTP/1.1\r\n\r\n", "exceeds the limit"),
         (&[1, 0, 0, 0, 9], "kind 9"),
         (&[3, 0, 0, 0, 1, 255, 255], "frame of kind 1"),
-        (&[3, 0, 0, 0, 1], "within a frame"),
+        (&[3, 0, 0, 0, 1], "in the middle of a frame"),
         (&[], "without a frame"),
     ] {
         let (_endpoint, connection) = raw_connect(&certs, &address).await;
@@ -166,7 +166,10 @@ async fn invalid_frame_ends_only_its_stream() {
         (&huge[..], Error::FrameTooLarge { bytes: FRAME_BYTES_MAX + 1 }),
         (&[255; 4], Error::FrameTooLarge { bytes: u32::MAX as usize }),
         (&[0; 4], Error::Malformed { why: "frame without a kind".into() }),
-        (&[9, 0, 0, 0, 1, 1], Error::Malformed { why: "the stream ended within a frame".into() }),
+        (
+            &[9, 0, 0, 0, 1, 1],
+            Error::Malformed { why: "the stream ended in the middle of a frame".into() },
+        ),
     ] {
         assert!(raw_exchange(&raw.connection, bytes).await.is_err());
         assert_eq!(raw.next_outcome().await, Err(error));

@@ -98,14 +98,14 @@ fn mismatched_files_are_rejected() {
 
     let good = fs::read(dir.join("client.key")).unwrap();
     fs::copy(other_dir.join("client.key"), dir.join("client.key")).unwrap();
-    assert!(load_error(load()).ends_with("client.key: it is not the key of client.pem"));
+    assert!(load_error(load()).ends_with("client.key: the key does not match client.pem"));
     fs::write(dir.join("client.key"), "no key").unwrap();
     assert!(load_error(load()).contains("client.key"));
     fs::write(dir.join("client.key"), good).unwrap();
 
     fs::copy(other_dir.join("client.pem"), dir.join("client.pem")).unwrap();
     fs::copy(other_dir.join("client.key"), dir.join("client.key")).unwrap();
-    assert!(load_error(load()).contains("check that ca.pem is from the authority"));
+    assert!(load_error(load()).contains("check that ca.pem belongs to the CA"));
 
     fs::copy(dir.join("bookie.pem"), dir.join("client.pem")).unwrap();
     fs::copy(dir.join("bookie.key"), dir.join("client.key")).unwrap();
@@ -116,7 +116,7 @@ fn mismatched_files_are_rejected() {
     fs::copy(dir.join("ca.pem"), dir.join("client.pem")).unwrap();
     assert!(load_error(load()).contains("exactly one name"));
     fs::remove_file(dir.join("client.pem")).unwrap();
-    assert!(load_error(load()).contains("create identities with the cluster's authority"));
+    assert!(load_error(load()).contains("issue certificates with the cluster's CA"));
 }
 
 #[test]
@@ -136,10 +136,13 @@ fn certificate_out_of_its_time_is_explained_by_dates() {
     let load = || Identity::load(certs.dir.path(), Role::Client, None);
     certs.issue_for_years("client", 2020, 2021);
     let error = load_error(load());
-    assert!(error.ends_with("client.pem: it has expired on 2021-01-01: renew it"), "{error}");
+    assert!(
+        error.ends_with("client.pem: the certificate expired on 2021-01-01: renew it"),
+        "{error}"
+    );
     certs.issue_for_years("client", 3000, 3001);
     let error = load_error(load());
-    assert!(error.contains("it is valid from 3000-01-01 on, and this machine's clock"), "{error}");
+    assert!(error.contains("is not valid before 3000-01-01, and this machine's clock"), "{error}");
     certs.issue_for_years("client", 2020, 3000);
     // 3000-01-01T00:00:00
     assert_eq!(load().unwrap().ends_at_ms(), 32_503_680_000_000);
@@ -160,11 +163,8 @@ fn identity_is_made_from_pem_or_der_in_memory() {
         assert_eq!(identity.name().to_string(), "client.client.main.inkfast");
 
         let mistakes: [([&[u8]; 3], &str); 4] = [
-            (
-                [certificate, certificate, key],
-                "check that the certificate of the authority is from",
-            ),
-            ([&[], certificate, key], "the certificate of the authority: it contains no PEM"),
+            ([certificate, certificate, key], "check that the CA certificate belongs to"),
+            ([&[], certificate, key], "the CA certificate: no PEM"),
             ([authority, key, key], "cannot use the certificate: "),
             ([authority, certificate, b"no key"], "cannot use the key: "),
         ];

@@ -256,9 +256,9 @@ async fn most_informative_error_is_returned() {
     };
     for (addresses, text) in [
         (&[&dead, "no.such.host.invalid:1", address.as_str()][..], "refused by"),
-        (&["127.0.0.1"], "an address is host:port"),
+        (&["127.0.0.1"], "expected host:port"),
         (&["127.0.0.1:0"], "cannot reach 127.0.0.1:0"),
-        (&[], "it has no address"),
+        (&[], "no address is configured"),
     ] {
         let error = Remote::new(&client, target(addresses)).connection().await.unwrap_err();
         assert!(error.to_string().contains(text), "{error}");

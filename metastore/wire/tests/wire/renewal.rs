@@ -83,7 +83,7 @@ async fn an_authority_is_replaced_without_a_refusal() {
     }
     let refused = remote(&old, &address).connection().await;
     let Err(Error::Refused { why, .. }) = refused else { panic!("{refused:?}") };
-    assert_eq!(why, "our certificate is from another authority than those in its ca.pem");
+    assert_eq!(why, "our certificate was not issued by a CA in the peer's ca.pem");
 }
 
 #[test]

@@ -93,7 +93,7 @@ async fn stream_that_ends_within_a_frame_is_an_error() {
     let (_server, address) = start(&certs).await;
     let remote = remote(&certs.client(), &address);
     let error = remote.request(frame(HALF, "longer than half"), LONG).await.unwrap_err();
-    assert_eq!(error, Error::Malformed { why: "the stream ended within a frame".into() });
+    assert_eq!(error, Error::Malformed { why: "the stream ended in the middle of a frame".into() });
     assert_answers(&remote).await;
 }
 
@@ -161,7 +161,7 @@ async fn cancelled_send_breaks_only_its_stream() {
     };
     assert!(timeout(Duration::from_millis(50), cut).await.is_err());
     let error = stream.sender.send(&frame(1, "after")).await.unwrap_err();
-    assert!(error.to_string().contains("sent in part only"), "{error}");
+    assert!(error.to_string().contains("only partially sent"), "{error}");
     stream.sender.finish();
     drop(stream);
     assert_eq!(connection.request(frame(1, "x"), LONG).await, Ok(frame(1, "x")));

@@ -44,7 +44,7 @@ fn member_stays_a_learner_while_it_catches_up() {
         for _ in 0..2 {
             let error = consensus.add_member(OTHER.0, OTHER.1).await.unwrap_err();
             assert!(matches!(error, Error::Unavailable { .. }), "the caller must retry: {error}");
-            assert!(error.to_string().contains("follows already"), "{error}");
+            assert!(error.to_string().contains("has joined as a learner"), "{error}");
             let members = consensus.status().members;
             assert!(members.iter().any(|member| member.id == OTHER.0 && !member.voter));
         }

@@ -75,7 +75,7 @@ async fn writes_fail_when_the_disk_does_not_answer() {
     let appended =
         run_while_disk_hangs(async move { appended.blocking_append(entries(1..2)).await });
     let refused = appended.await.unwrap_err();
-    assert!(refused.to_string().contains("has not answered for 10s"), "{refused}");
+    assert!(refused.to_string().contains("has not responded for 10s"), "{refused}");
     log.save_vote(&vote(1)).await.unwrap_err();
     run_while_disk_hangs(async move { log.close().await }).await;
     drop(hanging);
@@ -251,16 +251,16 @@ fn errors_name_damaged_misplaced_and_missing_entries() {
                 let other = entries.get(8).unwrap().unwrap().value().to_vec();
                 entries.insert(7, other.as_slice()).unwrap();
             },
-            "entry 7 is damaged",
+            "entry 7 is corrupt",
         ),
         (
             |entries| {
                 let torn = entries.get(9).unwrap().unwrap().value()[..10].to_vec();
                 entries.insert(9, torn.as_slice()).unwrap();
             },
-            "entry 9 is damaged",
+            "entry 9 is corrupt",
         ),
-        (|entries| drop(entries.insert(9, [].as_slice()).unwrap()), "entry 9 is damaged"),
+        (|entries| drop(entries.insert(9, [].as_slice()).unwrap()), "entry 9 is corrupt"),
     ];
     for (change, words) in changes {
         block_on(async {

@@ -78,7 +78,7 @@ impl Shared {
         let shared = self.clone();
         let run = move || match &*shared.open.read() {
             Some(open) => work(&open.file),
-            None => Err(StateError("the log has been closed".into())),
+            None => Err(StateError("the Raft log is closed".into())),
         };
         run_within(self.executor, DISK_DEADLINE, run).await.map_err(io::Error::other)
     }
@@ -113,7 +113,7 @@ pub(super) async fn write_batches(shared: Arc<Shared>, mut queue: mpsc::Receiver
             Ok(()) => log.on_synced(waiting.len() as u64),
             Err(error) => {
                 if log.failure.replace(error.clone()).is_none() {
-                    tracing::error!(%error, "writing the log failed, this member stops");
+                    tracing::error!(%error, "writing the Raft log failed, stopping this member");
                 }
             }
         }

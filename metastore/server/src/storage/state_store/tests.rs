@@ -110,7 +110,7 @@ async fn operations_fail_when_the_disk_does_not_answer() {
     let hanging = disk.hang_syncs(STATE);
     let syncing = store.clone();
     let refused = run_while_disk_hangs(async move { syncing.sync_and(|_| Ok(())).await }).await;
-    assert_eq!(refused, Err(StateError("the disk has not answered for 10s".into())));
+    assert_eq!(refused, Err(StateError("the disk has not responded for 10s".into())));
     run_while_disk_hangs(async move { store.close().await }).await;
     drop(hanging);
 
@@ -119,7 +119,7 @@ async fn operations_fail_when_the_disk_does_not_answer() {
     let hanging = disk.hang_syncs(STATE);
     let size = BatchSize { entries: 1, bytes: UNSYNCED_BYTES_MAX };
     let refused = run_while_disk_hangs(async move { store.apply(size, |_, _| Ok(())).await }).await;
-    assert_eq!(refused, Err(StateError("the disk has not answered for 10.02s".into())));
+    assert_eq!(refused, Err(StateError("the disk has not responded for 10.02s".into())));
     drop(hanging);
 }
 
