@@ -19,7 +19,7 @@ pub enum Error {
     },
     /// Another process has locked the directory.
     #[error(
-        "the directory {} is in use by another process: stop that process, or use another directory",
+        "the directory {} is in use by another process: stop it, or use another directory",
         path.display()
     )]
     InUse {

@@ -161,7 +161,7 @@ pub(crate) fn open_state(disk: &dyn Disk, recovered: &RecoveredLog) -> Result<Da
     };
     let log_id = |id: Option<LogId>| id.map_or_else(|| "nothing".into(), |id| id.to_string());
     Err(Error::not_a_metastore(format!(
-        "{STATE} is missing or outdated: it covers the Raft log up to {}, but {LOG} begins after {}",
+        "{STATE} is missing or outdated: it covers entries up to {}, but {LOG} begins after {}",
         log_id(applied),
         log_id(recovered.purged)
     )))

@@ -123,7 +123,7 @@ impl LogFile {
             let (index, sealed) = row.map_err(damaged)?;
             let entry = decode_entry(index.value(), sealed.value())?;
             if entry.log_id.index != next {
-                return Err(damaged(format!("expected entry {next}, found {}", index.value())));
+                return Err(damaged(format!("entry {next} is missing: found {}", index.value())));
             }
             if last.is_some_and(|last| entry.log_id.leader_id < last.leader_id) {
                 return Err(damaged(format!("entry {next} has a lower term than its predecessor")));

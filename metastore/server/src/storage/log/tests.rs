@@ -244,8 +244,8 @@ fn errors_name_damaged_misplaced_and_missing_entries() {
     const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("entries");
     type Change = fn(&mut redb::Table<'_, u64, &'static [u8]>);
     let changes: [(Change, &str); 5] = [
-        (|entries| drop(entries.remove(7).unwrap()), "no entry 7"),
-        (|entries| drop(entries.remove(0).unwrap()), "no entry 0"),
+        (|entries| drop(entries.remove(7).unwrap()), "entry 7 is missing"),
+        (|entries| drop(entries.remove(0).unwrap()), "entry 0 is missing"),
         (
             |entries| {
                 let other = entries.get(8).unwrap().unwrap().value().to_vec();
