@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use inkfast_wire::Endpoint;
+use inkfast_wire::{Backoff, Endpoint};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
@@ -51,9 +51,8 @@ const WAIT_MIN: Duration = Duration::from_secs(1);
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// A key that is read only to get an answer of the leader.
 const UNUSED_KEY: &str = "leader";
-/// The shortest pause before a retry; the longest is twice as long. The jitter spreads the retries
-/// of many requests.
-const PAUSE: Duration = Duration::from_millis(50);
+/// The backoff before a request is retried. It stays short, because a failover waits for it.
+const BACKOFF: Backoff = Backoff::from_millis(50, 100);
 /// How long all members may refuse our connections before requests fail. A short time is normal
 /// while certificates are replaced.
 const REFUSALS_MAX: Duration = Duration::from_secs(1);
@@ -316,7 +315,8 @@ impl Drop for AbortOnDrop {
     }
 }
 
-/// Returns a random duration between a pause and twice the pause.
-fn jittered(pause: Duration) -> Duration {
-    pause.mul_f64(1.0 + fastrand::f64())
+/// Returns a random duration between a polling interval and twice that, so that clients do not poll
+/// in step.
+fn jittered(interval: Duration) -> Duration {
+    interval.mul_f64(1.0 + fastrand::f64())
 }

@@ -8,8 +8,7 @@
 use std::time::Duration;
 
 use inkfast_metastore::{DEFAULT_TIMEOUT, Error as MetastoreError, Metastore, RemoteMetastore};
-use inkfast_wire::Endpoint;
-use tokio::time::sleep;
+use inkfast_wire::{Backoff, Endpoint};
 use uuid::Uuid;
 
 use crate::consensus::Consensus;
@@ -21,8 +20,8 @@ use crate::{Config, Error};
 pub(crate) mod generation;
 pub(crate) mod moved_members;
 
-/// The pause between two attempts to announce a new address.
-const ANNOUNCE_PAUSE: Duration = Duration::from_millis(500);
+/// The backoff between attempts to announce a new address.
+const ANNOUNCE_BACKOFF: Backoff = Backoff::from_millis(250, 500);
 /// How long one of these attempts may take.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -81,6 +80,7 @@ pub(crate) async fn announce(
     hints: Vec<String>,
 ) {
     let id = local.identity.id;
+    let mut backoff = ANNOUNCE_BACKOFF;
     loop {
         let (own, others): (Vec<_>, Vec<_>) =
             consensus.status().members.into_iter().partition(|member| member.id == id);
@@ -105,6 +105,6 @@ pub(crate) async fn announce(
             }
             Ok(()) => {}
         }
-        sleep(ANNOUNCE_PAUSE).await;
+        backoff.wait().await;
     }
 }

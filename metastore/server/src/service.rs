@@ -10,7 +10,7 @@ use inkfast_metastore::state::{
 };
 use inkfast_metastore::validation::{check_address, check_key, check_operation, check_scan};
 use inkfast_metastore::{Error, MemberStatus};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -188,11 +188,11 @@ impl MetastoreService {
     }
 
     async fn now_ms(&self, term: u64) -> Result<u64, Error> {
-        if self.clock().term != term {
+        if self.clock.lock().term != term {
             let started_ms = self.store.read(state::time_ms).await?;
-            *self.clock() = CommandClock { term, started_at: Instant::now(), started_ms };
+            *self.clock.lock() = CommandClock { term, started_at: Instant::now(), started_ms };
         }
-        let clock = self.clock();
+        let clock = self.clock.lock();
         let elapsed_ms = u64::try_from(clock.started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
         Ok(clock.started_ms.saturating_add(elapsed_ms))
     }
@@ -261,14 +261,6 @@ impl MetastoreService {
             ))),
             _ => Ok(found),
         }
-    }
-
-    fn leases(&self) -> MutexGuard<'_, LeaseDeadlines> {
-        self.leases.lock()
-    }
-
-    fn clock(&self) -> MutexGuard<'_, CommandClock> {
-        self.clock.lock()
     }
 }
 

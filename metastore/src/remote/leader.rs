@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use inkfast_wire::{Connection, Error as WireError};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -211,7 +211,7 @@ impl Leader {
 
     /// Searches for the leader, at least as long as the returned task is held.
     fn keep_searching(self: &Arc<Self>) -> Arc<AbortOnDrop> {
-        let mut search = self.lock();
+        let mut search = self.search.lock();
         if let Some(running) = search.running.upgrade()
             && !running.0.is_finished()
         {
@@ -239,7 +239,7 @@ impl Leader {
         } else if !self.choose_cluster().await {
             return;
         }
-        let mut next = self.lock().next;
+        let mut next = self.search.lock().next;
         let mut statuses = JoinSet::new();
         let mut unanswered = BTreeSet::new();
         let mut refusals = Refusals::default();
@@ -247,7 +247,7 @@ impl Leader {
             tokio::select! {
                 () = sleep_until(next) => {
                     next = Instant::now() + jittered(PROBE_INTERVAL);
-                    self.lock().next = next;
+                    self.search.lock().next = next;
                     for member in self.members.all() {
                         if unanswered.insert(member.address().to_owned()) {
                             statuses.spawn(async move {
@@ -312,10 +312,6 @@ impl Leader {
             }
             had_none
         });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Search> {
-        self.search.lock()
     }
 }
 

@@ -83,7 +83,7 @@ impl Members {
 
     /// Returns all members, the configured ones first.
     pub(super) fn all(&self) -> Vec<Arc<Member>> {
-        self.configured.iter().chain(self.learned().iter()).cloned().collect()
+        self.configured.iter().chain(self.learned.lock().iter()).cloned().collect()
     }
 
     /// Returns the member at an address, and remembers a new one. Returns none if the address is not
@@ -96,7 +96,7 @@ impl Members {
         if let Some(member) = self.configured.iter().find(|member| has_address(member)) {
             return Some(member.clone());
         }
-        let mut learned = self.learned();
+        let mut learned = self.learned.lock();
         let member = match learned.iter().position(has_address) {
             Some(known) => learned.remove(known),
             None => {
@@ -131,10 +131,6 @@ impl Members {
         let outcomes = outcomes.collect::<Vec<_>>().join("; ");
         if outcomes.is_empty() { "no address is configured".into() } else { outcomes }
     }
-
-    fn learned(&self) -> MutexGuard<'_, Vec<Arc<Member>>> {
-        self.learned.lock()
-    }
 }
 
 impl Member {
@@ -161,13 +157,13 @@ impl Member {
     /// Returns the connection, and connects if there is none.
     pub(super) async fn connection(&self) -> Result<Connection, WireError> {
         let connection = self.remote.connection().await?;
-        *self.last_connection() = Some(connection.clone());
+        *self.connection.lock() = Some(connection.clone());
         Ok(connection)
     }
 
     /// Returns whether the last connection is closed.
     pub(super) fn is_lost(&self) -> bool {
-        self.last_connection().as_ref().is_some_and(Connection::is_closed)
+        self.connection.lock().as_ref().is_some_and(Connection::is_closed)
     }
 
     /// Sends a request to this member, and returns its answer.
@@ -207,10 +203,6 @@ impl Member {
         let outcome = outcome.into();
         tracing::debug!(address = self.address, %outcome, "metastore member contacted");
         *self.last_outcome.lock() = outcome;
-    }
-
-    fn last_connection(&self) -> MutexGuard<'_, Option<Connection>> {
-        self.connection.lock()
     }
 
     fn last_outcome(&self) -> Cow<'static, str> {

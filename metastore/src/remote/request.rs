@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use inkfast_wire::{Connection, Error as WireError, Frame, Stream};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::leader::{Leader, is_refusal};
 use super::members::Member;
-use super::{PAUSE, REFUSALS_MAX, jittered};
+use super::{BACKOFF, REFUSALS_MAX};
 use crate::command::Answer;
 use crate::error::Error;
 use crate::messages::{Request, answer_from_frame, encode_request};
@@ -96,6 +96,7 @@ impl Leader {
         }
         let started = Instant::now();
         let mut deadline = ANY_MEMBER_DEADLINE;
+        let mut backoff = BACKOFF;
         loop {
             let mut only_refused = true;
             for member in self.preferred_first() {
@@ -121,7 +122,7 @@ impl Leader {
                 return None;
             }
             deadline *= 2;
-            sleep(jittered(PAUSE)).await;
+            backoff.wait().await;
         }
     }
 
@@ -162,6 +163,7 @@ impl PendingRequest {
     /// Sends the request to the known leader until there is an answer. Returns none if it is useless
     /// to wait for a leader.
     async fn retry(&mut self, leader: &Arc<Leader>) -> Option<(Arc<Member>, Reply)> {
+        let mut backoff = BACKOFF;
         for attempt in 1_u32.. {
             let member = leader.find().await?;
             match leader.unless_leader_moves(&member, self.exchange(&member)).await {
@@ -176,7 +178,7 @@ impl PendingRequest {
                 }
             }
             if attempt >= IMMEDIATE_ATTEMPTS_MAX {
-                sleep(jittered(PAUSE)).await;
+                backoff.wait().await;
             }
         }
         None

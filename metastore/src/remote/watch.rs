@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::leader::Leader;
 use super::request::OpenedStream;
-use super::{AbortOnDrop, PAUSE, UNUSED_KEY, jittered};
+use super::{AbortOnDrop, BACKOFF, UNUSED_KEY, jittered};
 use crate::command::{Answer, ChangeBatch};
 use crate::error::Error;
 use crate::keys::{Change, Version};
@@ -154,6 +154,7 @@ impl RemoteWatch {
 #[async_trait]
 impl ChangeSource for RemoteWatch {
     async fn next(&mut self) -> Result<Vec<Change>, Error> {
+        let mut backoff = BACKOFF;
         loop {
             let leader = self.context.leader.clone();
             let watch = self.opened().await?;
@@ -173,6 +174,7 @@ impl ChangeSource for RemoteWatch {
                     if !batch.changes.is_empty() {
                         return Ok(batch.changes);
                     }
+                    backoff.reset();
                     continue;
                 }
                 Ok(Err(Error::NotLeader { leader: named })) => {
@@ -187,7 +189,7 @@ impl ChangeSource for RemoteWatch {
                 Err(error) => leader.fail(&member, Some(&connection), &error),
             }
             self.state = State::Closed;
-            sleep(jittered(PAUSE)).await;
+            backoff.wait().await;
         }
     }
 }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::yield_now;
 
@@ -96,7 +96,7 @@ impl ChangeFeed {
     ///
     /// The changes must be durable, in the order of revisions, and later than all published before.
     pub fn publish(&self, changes: Vec<Change>, revision: Version) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         for change in changes {
             assert!(change.revision > state.latest, "changes are published out of order");
             state.wake(&change);
@@ -109,7 +109,7 @@ impl ChangeFeed {
     /// Removes all changes after the store was replaced by a snapshot of this revision. The changes
     /// between are unknown, so watchers that are behind the revision fail with [`Error::Compacted`].
     pub fn reset(&self, revision: Version) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let latest = state.latest;
         for watcher in state.watchers.values_mut() {
             let seen = watcher.after.max(latest);
@@ -138,7 +138,7 @@ impl ChangeFeed {
                  {revision}; was {after} read in another cluster?"
             )));
         }
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         if after < state.compacted {
             return Err(Error::Compacted);
         }
@@ -157,10 +157,6 @@ impl ChangeFeed {
         same_length.entry(prefix.clone()).or_default().insert(id);
         drop(state);
         Ok(Watcher { feed: self.clone(), id, prefix, wake })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock()
     }
 }
 
@@ -290,7 +286,7 @@ impl Watcher {
             // Listen before the search, so that a change right after it wakes this call.
             let woken = self.wake.notified();
             let (changes, seen, more) = {
-                let mut state = self.feed.lock();
+                let mut state = self.feed.0.lock();
                 let changes = state.take(self.id, &self.prefix)?;
                 (changes, state.seen(self.id), state.pending(self.id).is_some())
             };
@@ -308,13 +304,13 @@ impl Watcher {
 
     /// Returns the revision up to which every change of the prefix was returned.
     pub fn seen(&self) -> Version {
-        self.feed.lock().seen(self.id)
+        self.feed.0.lock().seen(self.id)
     }
 }
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        self.feed.lock().end(self.id, &self.prefix);
+        self.feed.0.lock().end(self.id, &self.prefix);
     }
 }
 

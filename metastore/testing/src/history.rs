@@ -41,7 +41,7 @@ use std::sync::Arc;
 
 use inkfast_metastore::state::Answer;
 use inkfast_metastore::{Error, KeyValue, Metastore, Page, Scan, Transaction, Version};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 mod check;
 mod client;
@@ -121,7 +121,7 @@ impl History {
         // The last keys are a part of the history: nothing may have been lost at its end.
         self.scan(store).await?;
         let applied = self.applied(store).await?;
-        check::check(&self.lock().operations, &applied)
+        check::check(&self.log.lock().operations, &applied)
     }
 
     /// Returns the prefix of all markers.
@@ -190,7 +190,7 @@ impl History {
 
     /// Records a call, and returns the index of the operation.
     fn called(&self, request: Request) -> usize {
-        let mut log = self.lock();
+        let mut log = self.log.lock();
         log.now += 1;
         let called = log.now;
         log.operations.push(Operation { called, request, answer: None });
@@ -204,7 +204,7 @@ impl History {
         answer: fn(T) -> Answer,
     ) -> Result<T, Error> {
         if !matches!(outcome, Err(Error::TimedOut { .. })) {
-            let mut log = self.lock();
+            let mut log = self.log.lock();
             log.now += 1;
             let now = log.now;
             log.operations[operation].answer = Some((now, outcome.clone().map(answer)));
@@ -218,9 +218,5 @@ impl History {
 
     fn marker(&self, operation: &str) -> String {
         format!("{}marker/{operation}", self.prefix)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Log> {
-        self.log.lock()
     }
 }

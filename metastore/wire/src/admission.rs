@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{PeerName, Role, frame_budget::FrameBudget};
@@ -79,7 +79,7 @@ pub(crate) struct Handshakes(Arc<Mutex<BTreeMap<Option<IpAddr>, usize>>>);
 impl Handshakes {
     /// Takes a handshake slot, if one is free. An unvalidated address is `None`.
     pub(crate) fn begin(&self, address: Option<IpAddr>) -> Option<Handshake> {
-        let mut counts = self.lock();
+        let mut counts = self.0.lock();
         let max =
             if address.is_some() { ADDRESS_HANDSHAKES_MAX } else { UNVALIDATED_HANDSHAKES_MAX };
         let count = counts.get(&address).copied().unwrap_or_default();
@@ -88,10 +88,6 @@ impl Handshakes {
         }
         counts.insert(address, count + 1);
         Some(Handshake { address, handshakes: self.clone() })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Option<IpAddr>, usize>> {
-        self.0.lock()
     }
 }
 
@@ -103,7 +99,7 @@ pub(crate) struct Handshake {
 
 impl Drop for Handshake {
     fn drop(&mut self) {
-        let mut counts = self.handshakes.lock();
+        let mut counts = self.handshakes.0.lock();
         if let Some(count) = counts.get_mut(&self.address) {
             *count -= 1;
             if *count == 0 {

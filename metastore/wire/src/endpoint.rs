@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use crate::{
-    Connection, Error, Identity, Net, PROTOCOL_VERSIONS, PeerName, Role,
+    Backoff, Connection, Error, Identity, Net, PROTOCOL_VERSIONS, PeerName, Role,
     cluster::{KnownCluster, Origin, OwnGeneration},
     error::CLOSE_DONE,
     handshake,
@@ -34,7 +34,7 @@ const CLOSE_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 /// exiting, or the port may have been assigned to a client socket.
 const BIND_DEADLINE: Duration = Duration::from_secs(10);
 
-const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+const BIND_BACKOFF: Backoff = Backoff::from_millis(10, 50);
 
 /// A UDP socket through which a process connects to others.
 ///
@@ -113,6 +113,7 @@ async fn bind(net: &Net, listen: &str) -> Result<Arc<dyn quinn::AsyncUdpSocket>,
     let address = net.resolve(listen).await?[0];
     let deadline = Instant::now() + BIND_DEADLINE;
     let mut is_waiting = false;
+    let mut backoff = BIND_BACKOFF;
     loop {
         match net.bind(address) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && Instant::now() < deadline => {
@@ -120,7 +121,7 @@ async fn bind(net: &Net, listen: &str) -> Result<Arc<dyn quinn::AsyncUdpSocket>,
                     tracing::info!(%address, "address in use, waiting");
                     is_waiting = true;
                 }
-                sleep(BIND_RETRY_INTERVAL).await;
+                backoff.wait().await;
             }
             bound => return bound.map_err(|error| bind_error(listen, &error)),
         }

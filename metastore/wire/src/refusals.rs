@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// A refusal for the same reason and from the same machine is logged at most this often.
-const PAUSE: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The most refusals that are logged in this time.
 const LOGGED_MAX: usize = 64;
@@ -41,7 +41,7 @@ impl RefusalLog {
 
     fn is_due(&self, client: IpAddr, why: &str) -> bool {
         let mut logged = self.logged.lock();
-        logged.retain(|_, at| at.elapsed() < PAUSE);
+        logged.retain(|_, at| at.elapsed() < LOG_INTERVAL);
         let refusal = (client, why.to_owned());
         let is_due = logged.len() < LOGGED_MAX && !logged.contains_key(&refusal);
         if is_due {
@@ -87,7 +87,7 @@ mod tests {
         assert!(!log.is_due(one, "wrong cluster"));
         assert!(log.is_due(one, "wrong role"));
         assert!(log.is_due(other, "wrong cluster"));
-        tokio::time::advance(PAUSE).await;
+        tokio::time::advance(LOG_INTERVAL).await;
         assert!(log.is_due(one, "wrong cluster"));
         for attempt in 1..LOGGED_MAX {
             assert!(log.is_due(one, &attempt.to_string()));

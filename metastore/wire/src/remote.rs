@@ -8,21 +8,22 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until, timeout},
 };
 use uuid::Uuid;
 
-use crate::{Connection, Endpoint, Error, Frame, Role, connect::connect, silence::SilenceDetector};
+use crate::{
+    Backoff, Connection, Endpoint, Error, Frame, Role, connect::connect, silence::SilenceDetector,
+};
 
 /// How often the connection is checked for silence.
 const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The pause after the first failed attempt. It doubles with each further failure.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The backoff between connection attempts.
+const BACKOFF: Backoff = Backoff::from_millis(50, 500);
 
 /// The process that a [`Remote`] connects to.
 #[derive(Clone, Debug)]
@@ -57,8 +58,8 @@ struct Shared {
 struct State {
     /// The latest attempt to connect; `None` inside while it is in progress.
     attempt: watch::Receiver<Option<Outcome>>,
-    /// How many attempts in a row have failed before their deadline.
-    failures: u32,
+    /// Grows with consecutive attempts that fail before their deadline.
+    backoff: Backoff,
     next_attempt_at: Instant,
 }
 
@@ -67,8 +68,11 @@ type Outcome = Result<Connection, Error>;
 impl Remote {
     /// Creates a remote without connecting yet.
     pub fn new(endpoint: &Endpoint, target: Target) -> Self {
-        let state =
-            State { attempt: watch::channel(None).1, failures: 0, next_attempt_at: Instant::now() };
+        let state = State {
+            attempt: watch::channel(None).1,
+            backoff: BACKOFF,
+            next_attempt_at: Instant::now(),
+        };
         Self(Arc::new(Shared {
             endpoint: endpoint.clone(),
             target,
@@ -103,13 +107,13 @@ impl Remote {
 
     /// Returns whether there is a connection. Its peer may be silent.
     pub fn is_connected(&self) -> bool {
-        let attempt = self.0.lock().attempt.borrow().clone();
+        let attempt = self.0.state.lock().attempt.borrow().clone();
         matches!(attempt, Some(Ok(connection)) if !connection.is_closed())
     }
 
     /// Closes the current connection, if there is one. Its streams and requests fail.
     pub fn close(&self, reason: &str) {
-        if let Some(Ok(connection)) = &*self.0.lock().attempt.borrow() {
+        if let Some(Ok(connection)) = &*self.0.state.lock().attempt.borrow() {
             connection.close(reason);
         }
     }
@@ -128,7 +132,7 @@ impl Remote {
     /// Returns the attempt that is in progress or has led to a live connection, or starts a new
     /// one.
     fn attempt(&self) -> watch::Receiver<Option<Outcome>> {
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         let is_usable = match &*state.attempt.borrow() {
             // The attempt is in progress, unless its task was dropped together with its runtime.
             None => state.attempt.has_changed().is_ok(),
@@ -146,10 +150,6 @@ impl Remote {
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     /// Closes the connection, and returns false, if its server has turned out to be of another cluster, or
     /// its data to be from before a restore of the metastore.
     fn still_accepts(&self, connection: &Connection) -> bool {
@@ -162,11 +162,17 @@ impl Shared {
 
     /// Schedules the next attempt after the outcome of this one.
     fn schedule_next_attempt(&self, outcome: &Outcome) {
-        let mut state = self.lock();
-        // An attempt that timed out has taken long enough: the next one follows at once.
-        let has_failed_early = !matches!(outcome, Ok(_) | Err(Error::TimedOut { .. }));
-        state.failures = if has_failed_early { state.failures.saturating_add(1) } else { 0 };
-        state.next_attempt_at = Instant::now() + pause(state.failures);
+        let mut state = self.state.lock();
+        let delay = if matches!(outcome, Ok(_) | Err(Error::TimedOut { .. })) {
+            // An attempt that timed out has waited long enough. The delay is never zero, so that a
+            // peer that accepts connections and then crashes is not called in a tight loop.
+            let mut shortest = BACKOFF;
+            state.backoff.reset();
+            shortest.next_delay()
+        } else {
+            state.backoff.next_delay()
+        };
+        state.next_attempt_at = Instant::now() + delay;
     }
 }
 
@@ -219,13 +225,4 @@ async fn replace_when_silent(shared: Weak<Shared>, current: watch::Sender<Option
             connection.close("unresponsive, replaced by a new connection");
         }
     }
-}
-
-/// Returns the pause before the next attempt. It is never zero: a peer that accepts connections
-/// and then crashes must not be called in a tight loop.
-fn pause(failures: u32) -> Duration {
-    let doublings = failures.saturating_sub(1).min(8);
-    let pause = PAUSE_MIN.saturating_mul(1 << doublings).min(PAUSE_MAX);
-    // Jitter keeps the clients of a restarted server from connecting all at once.
-    pause.mul_f64(0.5 + 0.5 * fastrand::f64())
 }

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
-use tokio::time::{Instant, sleep, timeout_at};
+use inkfast_wire::Backoff;
+use tokio::time::{Instant, timeout_at};
 
 use super::Consensus;
 use crate::proto::ReportRequest;
@@ -16,7 +17,7 @@ use crate::raft::types::NodeId;
 /// How long a member may take to respond, with a new connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The backoff after a failed request: the connection may be from before a restart of the member.
-const PROBE_BACKOFF: Duration = Duration::from_millis(100);
+const PROBE_BACKOFF: Backoff = Backoff::from_millis(50, 100);
 
 pub(super) type Members = BTreeSet<NodeId>;
 
@@ -66,10 +67,11 @@ impl Consensus {
     /// Waits until a member responds, and returns it.
     async fn probe(&self, id: NodeId) -> NodeId {
         let (network, request) = (&self.0.network, ReportRequest::default());
+        let mut backoff = PROBE_BACKOFF;
         while id.0 != self.0.id
             && network.report(id.0, &network.address(id), &request, PROBE_TIMEOUT).await.is_err()
         {
-            sleep(PROBE_BACKOFF).await;
+            backoff.wait().await;
         }
         id
     }

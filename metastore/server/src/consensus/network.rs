@@ -13,7 +13,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prost::Message;
 use uuid::Uuid;
 
@@ -65,25 +65,21 @@ impl Network {
 
     /// Sets the address of a member for all its clients.
     pub(crate) fn set_address(&self, member: NodeId, address: &Address) {
-        self.addresses().insert(member, address.clone());
+        self.addresses.lock().insert(member, address.clone());
     }
 
     /// Returns the address of a member. It is empty if the member was never known.
     pub(crate) fn address(&self, member: NodeId) -> String {
-        self.addresses().get(&member).map(|Address(address)| address.clone()).unwrap_or_default()
+        self.addresses
+            .lock()
+            .get(&member)
+            .map(|Address(address)| address.clone())
+            .unwrap_or_default()
     }
 
     /// Fails the next request with entries to a member, once.
     pub(crate) fn interrupt(&self, member: NodeId) {
-        self.interrupted().insert(member);
-    }
-
-    fn interrupted(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
-        self.interrupted.lock()
-    }
-
-    fn addresses(&self) -> MutexGuard<'_, BTreeMap<NodeId, Address>> {
-        self.addresses.lock()
+        self.interrupted.lock().insert(member);
     }
 }
 
@@ -174,7 +170,7 @@ impl RaftNetworkV2<Types> for PeerClient {
         let fitting = count_fitting(&rpc.entries);
         rpc.entries.truncate(fitting);
         let is_heartbeat = rpc.entries.is_empty();
-        if !is_heartbeat && self.network.interrupted().remove(&self.target) {
+        if !is_heartbeat && self.network.interrupted.lock().remove(&self.target) {
             return Err(
                 PeerError("the follower is too far behind, and needs a snapshot".into()).into()
             );

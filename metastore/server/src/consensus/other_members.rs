@@ -14,7 +14,7 @@ use inkfast_metastore::{Error, MemberInfo};
 use inkfast_wire::Frame;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout_at};
 use uuid::Uuid;
@@ -90,7 +90,7 @@ impl Consensus {
     /// Returns the warnings for the operator: this member's nearly full disk and, on the leader,
     /// high latency to other members.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let others = self.0.others.lock();
+        let others = self.0.others.0.lock();
         let far = others.iter().filter_map(|(id, other)| {
             let round_trip = other.round_trip().filter(|it| *it > other.limit)?;
             let OtherMember { address, limit, .. } = other;
@@ -107,7 +107,7 @@ impl Consensus {
     /// plenty: on this member, and on as many others as a majority needs.
     pub(crate) fn lack_of_space(&self) -> Option<(SpaceLevel, String)> {
         let own = self.own_space();
-        let others = self.0.others.lock();
+        let others = self.0.others.0.lock();
         let voters = self.status().members.into_iter().filter(|member| member.voter);
         let voters: Vec<_> = voters
             .map(|member| match others.get(&member.id) {
@@ -206,10 +206,6 @@ impl proto::Report {
 }
 
 impl OtherMembers {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Uuid, OtherMember>> {
-        self.0.lock()
-    }
-
     fn note(
         &self,
         id: Uuid,
@@ -218,7 +214,7 @@ impl OtherMembers {
         limit: Duration,
         space: FreeSpace,
     ) {
-        let mut others = self.lock();
+        let mut others = self.0.lock();
         let other = others.entry(id).or_default();
         let was_far = other.round_trip().is_some_and(|before| before > other.limit);
         address.clone_into(&mut other.address);
@@ -244,7 +240,7 @@ pub(super) async fn ask_other_members(raft: Raft, network: Network, known: Arc<O
     loop {
         sleep(INTERVAL).await;
         let others = others_if_leading(&raft);
-        known.lock().retain(|id, _| others.contains_key(id));
+        known.0.lock().retain(|id, _| others.contains_key(id));
         join_all(others.iter().map(async |(id, address)| {
             let started_at = Instant::now();
             let request = proto::ReportRequest::default();
@@ -253,7 +249,7 @@ pub(super) async fn ask_other_members(raft: Raft, network: Network, known: Arc<O
                     let limit = network.timing.round_trip().min(report.round_trip_max());
                     known.note(*id, address, started_at.elapsed(), limit, report.space());
                 }
-                Err(_) => known.lock().entry(*id).or_default().answers = false,
+                Err(_) => known.0.lock().entry(*id).or_default().answers = false,
             }
         }))
         .await;

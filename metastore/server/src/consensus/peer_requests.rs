@@ -9,7 +9,7 @@ use inkfast_wire::Frame;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::{Instant, sleep};
 
@@ -60,7 +60,7 @@ impl SnapshotReceiver {
             sleep(IDLE_INTERVAL).await;
             let is_idle =
                 |transfer: &mut Transfer| transfer.last_chunk_at.elapsed() >= IDLE_DEADLINE;
-            if self.lock().take_if(is_idle).is_some() {
+            if self.current.lock().take_if(is_idle).is_some() {
                 tracing::warn!("incomplete snapshot dropped: the sender timed out");
             }
         }
@@ -82,7 +82,7 @@ impl SnapshotReceiver {
         transfer.incoming.add(chunk.data).await.map_err(|error| error.to_string())?;
         transfer.next_chunk += 1;
         transfer.last_chunk_at = Instant::now();
-        *self.lock() = Some(transfer);
+        *self.current.lock() = Some(transfer);
         Ok(())
     }
 
@@ -90,7 +90,7 @@ impl SnapshotReceiver {
     fn check_vote(&self, chunk: &SnapshotChunk) -> Result<Vote, String> {
         let vote = Vote::from_message(chunk.vote.clone().unwrap_or_default());
         let vote = vote.map_err(|error| error.to_string())?;
-        match &*self.lock() {
+        match &*self.current.lock() {
             Some(transfer) if vote < transfer.vote => {
                 Err("a newer leader is sending a snapshot".into())
             }
@@ -108,11 +108,7 @@ impl SnapshotReceiver {
     }
 
     fn take(&self) -> Option<Transfer> {
-        self.lock().take()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Transfer>> {
-        self.current.lock()
+        self.current.lock().take()
     }
 }
 

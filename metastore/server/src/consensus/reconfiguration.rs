@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use inkfast_metastore::Error;
+use inkfast_wire::Backoff;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{ChangeMembers, RaftMetrics, ServerState, async_runtime::watch::WatchReceiver};
 use tokio::sync::{Mutex, MutexGuard};
@@ -22,15 +23,15 @@ use crate::raft::types::{Address, LogId, Membership, NodeId, Types};
 /// How long a change may take, the new member's catching up included.
 const CHANGE_DEADLINE: Duration = Duration::from_secs(50);
 /// How long the caller of a change has for its second step before the leader makes that step itself.
-const JOINT_PAUSE: Duration = Duration::from_millis(500);
+const JOINT_DELAY: Duration = Duration::from_millis(500);
 /// How long the leader tries the second step before it allows other changes again.
 const JOINT_DEADLINE: Duration = Duration::from_secs(5);
 /// How long a transfer of leadership may take.
 const TRANSFER_DEADLINE: Duration = Duration::from_secs(5);
 /// How long a leader that stops waits for its successor.
 const HAND_OVER_DEADLINE: Duration = Duration::from_secs(1);
-/// The pause before a retry while another change is in progress.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The backoff while another change is in progress.
+const BACKOFF: Backoff = Backoff::from_millis(50, 100);
 /// The most members. Each one costs the leader network bandwidth.
 const MEMBERS_MAX: usize = 9;
 /// How many entries a member may lack and count as caught up: about as many as are written during one
@@ -97,7 +98,7 @@ impl Consensus {
             self.change(MembershipChange::RemoveNodes(&learners & &replaced), deadline).await?;
         }
         for old in replaced {
-            tracing::warn!(%old, new = %node, "unresponsive member replaced by a new one at its address");
+            tracing::warn!(%old, new = %node, "unresponsive member replaced at its address");
         }
         Ok(())
     }
@@ -283,6 +284,7 @@ impl Consensus {
     /// Commits a change after those in progress, and returns when [`Consensus::membership`] shows it.
     /// If an earlier change stopped between its two steps, this one completes it.
     async fn change(&self, change: MembershipChange, deadline: Instant) -> Result<(), Error> {
+        let mut backoff = BACKOFF;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             let raft = self.0.raft.clone();
@@ -299,7 +301,7 @@ impl Consensus {
                 }
                 Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(refusal))) => {
                     match refusal {
-                        ChangeMembershipError::InProgress(_) => sleep(RETRY_PAUSE).await,
+                        ChangeMembershipError::InProgress(_) => backoff.wait().await,
                         ChangeMembershipError::EmptyMembership(_) => return Err(only_voter()),
                         ChangeMembershipError::LearnerNotFound(missing) => {
                             return Err(removed_meanwhile(missing.node_id));
@@ -337,7 +339,7 @@ pub(super) async fn finish_joint_changes(raft: Raft, reconfiguring: Arc<Mutex<()
             }
             continue;
         }
-        sleep(JOINT_PAUSE).await;
+        sleep(JOINT_DELAY).await;
         let _guard = reconfiguring.lock().await;
         if !is_due(&metrics.borrow_watched()) {
             continue;

@@ -16,7 +16,7 @@ use crate::storage::identity::LocalMember;
 use crate::storage::state_store::StateStore;
 
 /// How often a new member checks whether it has received its cluster's state.
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Tells the clients of a member the generation of its state.
 pub(crate) struct GenerationPublisher {
@@ -46,7 +46,7 @@ impl GenerationPublisher {
     /// restore makes new members.
     pub(crate) async fn run(mut self) {
         while !self.has_state {
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
             let members = self.consensus.status().members;
             self.has_state = members.iter().any(|member| member.id == self.local.identity.id);
             if let Err(error) = self.publish().await {

@@ -5,16 +5,15 @@
 //! started with (`--join`).
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::time::sleep;
+use inkfast_wire::Backoff;
 
 use crate::consensus::Consensus;
 use crate::consensus::transport::{PeerTransport, WireTransport};
 
 /// The backoff between two rounds of probes.
-const PAUSE: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff::from_millis(500, 1000);
 
 /// Looks for the other members at these addresses, until each has answered, or a leader reaches this member.
 pub(crate) async fn find(
@@ -23,6 +22,7 @@ pub(crate) async fn find(
     consensus: Consensus,
 ) {
     let log = consensus.status().log;
+    let mut backoff = BACKOFF;
     loop {
         let members = consensus.status().members;
         let found = join_all(addresses.iter().map(|address| transport.identify(address))).await;
@@ -38,6 +38,6 @@ pub(crate) async fn find(
         if found.iter().all(Result::is_ok) || consensus.status().log > log {
             return;
         }
-        sleep(PAUSE).await;
+        backoff.wait().await;
     }
 }

@@ -34,7 +34,7 @@ const OWNED_LEASES_VERSION: u32 = 2;
 /// How often it is checked whether a connected process was blocked.
 const BLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long to wait before asking the members again after one did not support that version.
-const VERSION_PAUSE: Duration = Duration::from_secs(10);
+const VERSION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The process that has sent a request.
 #[derive(Clone, Debug)]
@@ -265,7 +265,7 @@ impl MetastoreService {
             self.note_known_by_all(OWNED_LEASES_VERSION);
             return Ok(true);
         }
-        if failed_at.is_some_and(|at: Instant| at.elapsed() < VERSION_PAUSE) {
+        if failed_at.is_some_and(|at: Instant| at.elapsed() < VERSION_CHECK_INTERVAL) {
             return Ok(false);
         }
         let is_known = self.check_known_by_all(OWNED_LEASES_VERSION).await.is_ok();

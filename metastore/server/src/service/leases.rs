@@ -36,9 +36,9 @@ impl MetastoreService {
             let term = self.consensus.leading_term();
             let was_suspended = now - last_tick > SUSPENDED;
             if term.is_some() && (term != last_term || was_suspended) {
-                self.leases().restart(now);
+                self.leases.lock().restart(now);
             } else if term.is_some() {
-                for lease in self.leases().take_expired(now) {
+                for lease in self.leases.lock().take_expired(now) {
                     ending.spawn(self.clone().expire(lease));
                 }
             }
@@ -56,7 +56,7 @@ impl MetastoreService {
         let request = Uuid::from_u64_pair(0, lease.get());
         let ended = self.change(request, Operation::EndLease(lease)).await;
         let Err(error) = ended else { return };
-        tracing::info!(%lease, %error, "revoking an expired lease failed, renewing it if it still exists");
+        tracing::info!(%lease, %error, "revoking a lease failed, renewing it if it still exists");
         let leases = self.leases.clone();
         let now = Instant::now();
         let update = move |rows: &_| leases.lock().update(rows, lease, now);
@@ -70,12 +70,12 @@ impl MetastoreService {
         self.check_lease(caller, lease).await?;
         // Before leadership is confirmed, so that the lease cannot expire here during the round. If
         // another member leads after that, it has given the lease its whole TTL anyway.
-        self.leases().keep_alive(lease, Instant::now());
+        self.leases.lock().keep_alive(lease, Instant::now());
         self.consensus.confirm().await?;
         self.check_lease(caller, lease).await?;
         // Again, because the lease may have ended meanwhile, or may have been unknown here before:
         // an earlier leader granted it, and the confirmation has waited until that was applied.
-        if self.leases().keep_alive(lease, Instant::now()) {
+        if self.leases.lock().keep_alive(lease, Instant::now()) {
             return Ok(Answer::Done);
         }
         match self.store.read(move |rows| state::lease_ttl(rows, lease)).await? {

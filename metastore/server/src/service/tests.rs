@@ -167,7 +167,7 @@ async fn keep_alive_fails_if_the_lease_ends_meanwhile() {
 
     // An expired lease may still be live again, so the client has to retry.
     let lease = store.grant_lease(DEADLINE).await.unwrap();
-    assert_eq!(service.leases().take_expired(Instant::now() + DEADLINE), [lease]);
+    assert_eq!(service.leases.lock().take_expired(Instant::now() + DEADLINE), [lease]);
     let kept = service.keep_alive(&caller, lease).await;
     assert!(matches!(kept, Err(Error::Unavailable { .. })), "{kept:?}");
 }
@@ -249,7 +249,7 @@ async fn new_leader_gives_each_lease_its_whole_time() {
     let ttl = Duration::from_secs(10);
     let lease = store.grant_lease(ttl).await.unwrap();
     // As if it had been kept alive at another leader since then.
-    assert!(service.leases().keep_alive(lease, Instant::now() - 2 * ttl));
+    assert!(service.leases.lock().keep_alive(lease, Instant::now() - 2 * ttl));
     // It looks for expired leases several times.
     let _ = timeout(Duration::from_millis(500), service.clone().expire_leases()).await;
     store.keep_alive(lease).await.unwrap();

@@ -5,7 +5,7 @@
 //! anything.
 
 use inkfast_disk::{MinFree, Space, SpaceLevel, Watermarks};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// The reserve, unless it is configured.
 const DEFAULT_MIN_FREE: MinFree = MinFree::Percent(5);
@@ -34,17 +34,17 @@ struct Measurement {
 impl SpaceGauge {
     /// Sets the size of the reserve.
     pub(crate) fn set_min_free(&self, min_free: Option<MinFree>) {
-        self.last().min_free = min_free;
+        self.0.lock().min_free = min_free;
     }
 
     /// Counts a change until the next measurement, so that fast writers cannot use up the reserve before.
     pub(crate) fn count(&self, bytes: usize) {
-        self.last().admitted_bytes += bytes;
+        self.0.lock().admitted_bytes += bytes;
     }
 
     /// Returns the level, and the free bytes. Plenty is free before the first measurement.
     pub(crate) fn level(&self) -> (SpaceLevel, u64) {
-        let last = *self.last();
+        let last = *self.0.lock();
         if last.space == Space::default() {
             return (SpaceLevel::Plenty, u64::MAX);
         }
@@ -59,19 +59,19 @@ impl SpaceGauge {
 
     /// Returns whether this would not be plenty.
     pub(crate) fn is_low_at(&self, space: Space) -> bool {
-        let watermarks = Measurement { space, ..*self.last() }.watermarks();
+        let watermarks = Measurement { space, ..*self.0.lock() }.watermarks();
         space.free_bytes <= watermarks.plenty_above
     }
 
     /// Returns whether free pages in the file of the state count as free space: if the rest is low. If it is
     /// nearly gone, they do not, because the log cannot use them.
     pub(crate) fn counts_free_pages(&self, space: Space) -> bool {
-        let watermarks = Measurement { space, ..*self.last() }.watermarks();
+        let watermarks = Measurement { space, ..*self.0.lock() }.watermarks();
         (watermarks.full_below..=watermarks.plenty_above).contains(&space.free_bytes)
     }
 
     pub(crate) fn set(&self, space: Space) {
-        let mut last = self.last();
+        let mut last = self.0.lock();
         let before = last.level;
         last.space = space;
         last.admitted_before_bytes = std::mem::take(&mut last.admitted_bytes);
@@ -86,10 +86,6 @@ impl SpaceGauge {
             };
             tracing::warn!(free_bytes, ?watermarks, "{event}");
         }
-    }
-
-    fn last(&self) -> MutexGuard<'_, Measurement> {
-        self.0.lock()
     }
 }
 

@@ -70,14 +70,14 @@ fn change_wakes_the_watchers_of_its_key() {
         assert_eq!(poll(watcher), Poll::Pending);
     }
     feed.publish(vec![change(1, "a/1")], version(1));
-    let woken = |id: WatcherId| feed.lock().pending(id).is_some();
+    let woken = |id: WatcherId| feed.0.lock().pending(id).is_some();
     let woken = watchers.iter().map(|watcher| woken(watcher.id)).collect::<Vec<_>>();
     assert_eq!(woken, [true, true, true, true, false, false, false]);
     // The first byte of both letters is the same, but no prefix ends within a letter.
     feed.publish(vec![change(2, "\u{e8}")], version(2));
-    assert!(feed.lock().pending(watchers[6].id).is_none());
+    assert!(feed.0.lock().pending(watchers[6].id).is_none());
     drop(watchers);
-    let state = feed.lock();
+    let state = feed.0.lock();
     assert!(state.watchers.is_empty() && state.by_prefix.is_empty(), "{state:?}");
 }
 
@@ -114,7 +114,7 @@ fn recent_changes_and_batches_are_bounded_in_bytes() {
     for number in 11..=10 + 2 * many {
         feed.publish(vec![large(number)], version(number));
     }
-    let state = feed.lock();
+    let state = feed.0.lock();
     assert!(state.recent_bytes <= RECENT_BYTES_MAX, "{}", state.recent_bytes);
     let bytes = state.recent.iter().flat_map(|revision| &revision.changes).map(change_bytes);
     assert_eq!(bytes.sum::<usize>(), state.recent_bytes);

@@ -10,7 +10,7 @@ use super::{commit, fresh_prefix};
 
 /// How long a stale read may return an old state.
 const DEADLINE: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Checks that a scan returns the keys of its prefix in byte order, and no others.
 pub async fn scan_returns_its_prefix_only(store: &dyn Metastore) {
@@ -106,7 +106,7 @@ pub async fn stale_reads_catch_up(store: &dyn Metastore) {
     let late = Instant::now() + DEADLINE;
     while store.get_stale(&keys[1]).await.expect("a stale read").is_none() {
         assert!(Instant::now() < late, "no stale read returned the write within {DEADLINE:?}");
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
     loop {
         let page = store.scan_stale(Scan::new(&prefix)).await.expect("a stale page");
@@ -118,6 +118,6 @@ pub async fn stale_reads_catch_up(store: &dyn Metastore) {
         }
         assert!(page.entries.is_empty(), "the page has a later change than its revision");
         assert!(Instant::now() < late, "the page was stale for {DEADLINE:?}");
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

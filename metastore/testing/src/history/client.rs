@@ -14,7 +14,7 @@ const KEYS: usize = 5;
 const SEQUENCES: usize = 2;
 const SEQUENCE_BLOCK_MAX: u64 = 10;
 /// The delay after a request that found no leader.
-const PAUSE: Duration = Duration::from_millis(20);
+const UNAVAILABLE_DELAY: Duration = Duration::from_millis(20);
 
 impl History {
     /// Performs random operations, one after the other, until `stop` returns true. It is called
@@ -32,7 +32,7 @@ impl History {
         let mut client = Client { history: self, store, random, versions: BTreeMap::new() };
         while !stop() {
             if let Err(Error::Unavailable { .. }) = client.act().await {
-                sleep(PAUSE).await;
+                sleep(UNAVAILABLE_DELAY).await;
             }
         }
     }
