@@ -163,7 +163,7 @@ async fn run(bug: Option<Bug>, seed: u64, operations: usize) -> Result<Summary, 
         let faulty = faulty.clone();
         let history = history.clone();
         clients.spawn(async move {
-            let is_done = || history.lock().operations.len() >= operations;
+            let is_done = || history.log.lock().operations.len() >= operations;
             history.run_client(&*faulty, seed ^ client << 32, is_done).await;
         });
     }
