@@ -238,7 +238,7 @@ impl Consensus {
         let mut metrics = self.0.raft.metrics();
         loop {
             if let Err(error) = &metrics.borrow_watched().running_state {
-                return format!("Raft stopped: {error}");
+                return format!("Raft exited: {error}");
             }
             if metrics.changed().await.is_err() {
                 return "Raft panicked".to_owned();
