@@ -1,4 +1,4 @@
-//! Counters that outlive every machine: a replicated service on a log.
+//! Durable counters: a replicated service on a log.
 #![expect(clippy::print_stdout, reason = "an example prints its steps")]
 
 use std::collections::BTreeMap;
@@ -8,35 +8,35 @@ use inkfast::{BatchWriter, Error, Log, LogOptions};
 use inkfast_testing::Cluster;
 use tokio::sync::Mutex;
 
-/// What the service knows: the result of all changes in the log.
+/// The service's state: the result of all changes in the log.
 type Counters = BTreeMap<String, i64>;
 
-/// How many counters a snapshot writes before it lets other changes pass.
+/// How many counters a snapshot writes before it releases the lock.
 const SNAPSHOT_CHUNK: usize = 100;
 
-/// The instance that answers clients. All of its functions may be called at the same time.
+/// The instance that serves clients. Its methods can be called concurrently.
 struct Leader {
     log: Log,
     writer: BatchWriter,
-    /// With the changes that are not confirmed yet.
+    /// Includes changes that are not confirmed yet.
     counters: Mutex<Counters>,
 }
 
 impl Leader {
-    /// Takes over from the leader with this epoch, which may be alive: it is fenced.
+    /// Takes over from the leader with this epoch, and fences it in case it is still alive.
     async fn take_over(log: &Log, after: Option<u64>, address: &str) -> Result<Self, Error> {
         let writer = log.take_over().after(after).announce(address.to_owned()).await?;
-        // No other instance writes now, so this is everything.
+        // No other instance can write now, so this is the end of the log.
         let end = writer.ensure_linearizable().await?;
         let counters = Mutex::new(replay(log, end).await?);
         Ok(Self { log: log.clone(), writer: BatchWriter::new(writer), counters })
     }
 
-    /// Adds to a counter, and returns its new value once that is safe.
+    /// Adds to a counter, and returns the new value once it is durable.
     async fn add(&self, name: &str, amount: i64) -> Result<i64, Error> {
         let mut counters = self.counters.lock().await;
         let value = counters.get(name).unwrap_or(&0) + amount;
-        // The log gets the result, in the order in which the results were computed.
+        // Log the result, in execution order.
         let append = self.writer.append(change(name, value)).await?;
         counters.insert(name.to_owned(), value);
         drop(counters);
@@ -44,21 +44,21 @@ impl Leader {
         Ok(value)
     }
 
-    /// Returns the newest value of a counter.
+    /// Returns the current value of a counter, as a linearizable read.
     async fn get(&self, name: &str) -> Result<Option<i64>, Error> {
         let value = self.counters.lock().await.get(name).copied();
         self.writer.ensure_linearizable().await?;
         Ok(value)
     }
 
-    /// Writes all counters again, while others change them, and deletes everything before.
+    /// Appends all counters again without blocking updates for long, and trims the earlier records.
     async fn snapshot(&self) -> Result<(), Error> {
         let begin = self.writer.writer().ensure_linearizable().await?;
         let names: Vec<_> = self.counters.lock().await.keys().cloned().collect();
         for names in names.chunks(SNAPSHOT_CHUNK) {
             let counters = self.counters.lock().await;
             for name in names {
-                // It is not awaited: the last call waits for all.
+                // Not awaited: `ensure_linearizable` below waits for all appends.
                 drop(self.writer.append(change(name, counters[name])).await?);
             }
         }
@@ -76,7 +76,7 @@ async fn replay(log: &Log, end: u64) -> Result<Counters, Error> {
         while let Some(record) = records.next().await {
             match record {
                 Ok(record) => counters.extend(record.commands()?.iter().filter_map(|it| parse(it))),
-                // The leader before has trimmed the log meanwhile. What is left has everything.
+                // The previous leader trimmed the log concurrently. The remaining records hold the full state.
                 Err(Error::Trimmed { .. }) => continue 'again,
                 Err(error) => return Err(error),
             }
@@ -108,15 +108,15 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("the first leader has counted {:?} visits", first.get("visits").await?);
     assert!(log.info().await?.first > 0, "the snapshots have replaced the first records");
 
-    // A standby follows the leaders, and takes over when there is none, or when an operator wants it.
+    // A standby watches the leaders, and takes over when there is none or on an operator's request.
     let standby = cluster.client().await?.log("counters");
-    let leader = standby.leaders().next().await.ok_or("the stream does not end")??;
+    let leader = standby.leaders().next().await.ok_or("the stream of leaders closed")??;
     println!("the leader is at {:?}", leader.announcement);
     let second = Leader::take_over(&standby, leader.epoch, "10.0.0.2:8080").await?;
     assert_eq!(second.get("visits").await?, Some(2000));
     assert_eq!(second.add("visits", 1).await?, 2001);
 
-    // The first leader is alive, and can neither change nor answer anything.
+    // The first leader is still alive, but can serve neither writes nor reads.
     for late in [first.add("visits", 1).await.err(), first.get("visits").await.err()] {
         assert!(late.is_some_and(|error| error.is_fenced()));
     }

@@ -1,4 +1,4 @@
-//! Asks bookies whether they have every confirmed entry of their [replicas](inkfast_protocol::replica).
+//! Checks whether bookies have every confirmed entry of their [replicas](inkfast_protocol::replica).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,8 @@ use futures::stream::{self, StreamExt};
 use inkfast_protocol::messages::{CheckReplicas, ReplicaProgress, ReplicaSpans};
 use inkfast_protocol::replica::Progress;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, Refusal};
-use tokio::time::{Duration, Instant, sleep};
+use inkfast_wire::Backoff;
+use tokio::time::{Duration, Instant};
 
 use crate::bookies::Connections;
 use crate::catalog::replication_status::ReplicationStatus;
@@ -21,9 +22,8 @@ const OLDER_REQUESTS_MAX: usize = 64;
 const LAG_MAX: Duration = Duration::from_millis(1500);
 /// How long bookies may take to compare large replicas.
 const COMPARISON_TIME_MAX: Duration = Duration::from_secs(10);
-/// The delay before lagging replicas are checked again. It doubles each time.
-const BACKOFF_MIN: Duration = Duration::from_millis(20);
-const BACKOFF_MAX: Duration = Duration::from_millis(400);
+/// The backoff before lagging replicas are checked again.
+const RECHECK_BACKOFF: Backoff = Backoff::from_millis(20, 400);
 
 /// The check of some replicas.
 struct Audit<'a> {
@@ -104,7 +104,7 @@ impl<'a> Audit<'a> {
             (metadata.ledger, AuditedLedger { metadata, end: EntryId::MAX, progress, pending })
         });
         let mut audit = Self { connections, ledgers: ledgers.collect(), bookies: BTreeMap::new() };
-        let (began, mut backoff) = (Instant::now(), BACKOFF_MIN);
+        let (began, mut backoff) = (Instant::now(), RECHECK_BACKOFF);
         let mut asked = bookies.clone();
         loop {
             audit.ask(&asked).await;
@@ -113,8 +113,7 @@ impl<'a> Audit<'a> {
             if asked.is_empty() || began.elapsed() >= patience {
                 return audit;
             }
-            sleep(backoff).await;
-            backoff = BACKOFF_MAX.min(2 * backoff);
+            backoff.wait().await;
         }
     }
 

@@ -1,4 +1,4 @@
-//! The same logs for programs without `async`. Each call returns when it is done.
+//! A synchronous API for logs. Each call blocks until it completes.
 //!
 //! ```
 //! # let runtime = tokio::runtime::Runtime::new()?;
@@ -7,7 +7,7 @@
 //!
 //! let client = Client::connect(cluster.config())?; // or `Client::from_env()?`
 //! let log = client.log("orders");
-//! let writer = log.writer()?;
+//! let writer = log.take_over()?;
 //! writer.append("first")?;
 //! writer.append_all(["second", "third"])?; // faster than one by one
 //! for record in log.read(1..) {
@@ -16,8 +16,7 @@
 //! # Ok::<_, Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! The types of the crate's root do everything else. A [`Client`] can lend them its runtime:
-//! [`Client::block_on`].
+//! For other operations, use the async types at the crate root with [`Client::block_on`].
 
 use std::fmt;
 use std::ops::RangeBounds;
@@ -28,8 +27,8 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::{Config, Error, LogInfo, LogOptions, Record, Records};
 
-/// A client of one cluster, with the threads that do its work. Calls panic in `async` functions, which must not
-/// wait. It may be dropped there.
+/// A blocking client of one cluster, with its own runtime. Its blocking calls panic in an async context, but it
+/// is safe to drop there.
 #[derive(Clone)]
 pub struct Client {
     client: crate::Client,
@@ -60,56 +59,58 @@ pub struct Log {
     runtime: Arc<Threads>,
 }
 
-/// The only writer of a log. May be used by several threads at once.
+/// The only writer of a log. Several threads can use it concurrently.
 pub struct LogWriter {
     writer: crate::LogWriter,
     runtime: Arc<Threads>,
 }
 
-/// The records of a log, as an iterator. After an error there are no more.
+/// An iterator over the records of a log. It yields nothing after an error.
 pub struct RecordIter {
     records: Records,
     runtime: Arc<Threads>,
 }
 
 impl Client {
-    /// Connects to a cluster. Returns once its metastore has answered.
+    /// Connects to a cluster. Returns once the metastore has responded.
     pub fn connect(config: Config) -> Result<Self, Error> {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
-        let runtime = runtime.map_err(|error| Error::Invalid(format!("no threads: {error}")))?;
+        let runtime = runtime.map_err(|error| {
+            Error::Invalid(format!("cannot start the client's runtime: {error}"))
+        })?;
         let client = runtime.block_on(crate::Client::connect(config))?;
         Ok(Self { client, runtime: Arc::new(Threads(Some(runtime))) })
     }
 
-    /// Connects to the cluster whose `client.toml` the environment variable `INKFAST_CONFIG` names.
+    /// Connects using the `client.toml` named by the `INKFAST_CONFIG` environment variable.
     pub fn from_env() -> Result<Self, Error> {
         Self::connect(Config::from_env()?)
     }
 
-    /// Returns the log of this name, which need not exist yet.
+    /// Returns a handle to the named log, which need not exist yet.
     pub fn log(&self, name: &str) -> Log {
         Log { log: self.client.log(name), runtime: Arc::clone(&self.runtime) }
     }
 
-    /// Returns the client for `async` functions, to be used in [`block_on`](Self::block_on).
+    /// Returns the async client, for use with [`block_on`](Self::block_on).
     pub const fn client(&self) -> &crate::Client {
         &self.client
     }
 
-    /// Runs a future to its end.
+    /// Runs a future to completion on the client's runtime.
     pub fn block_on<F: Future>(&self, future: F) -> F::Output {
         self.runtime.block_on(future)
     }
 }
 
 impl Log {
-    /// Sets the options of the writers that this handle returns.
+    /// Sets the options for writers created from this handle.
     #[must_use]
     pub fn with_options(self, options: LogOptions) -> Self {
         Self { log: self.log.with_options(options), ..self }
     }
 
-    /// [Takes the log over](crate::Log::take_over), and creates it if there is none.
+    /// [Takes over](crate::Log::take_over) the log, creating it if it does not exist.
     pub fn take_over(&self) -> Result<LogWriter, Error> {
         let writer = self.runtime.block_on(self.log.take_over())?;
         Ok(LogWriter { writer, runtime: Arc::clone(&self.runtime) })
@@ -121,17 +122,17 @@ impl Log {
         self.take_over()
     }
 
-    /// [Reads](crate::Log::read) what is confirmed.
+    /// [Reads](crate::Log::read) the confirmed records in a range.
     pub fn read(&self, positions: impl RangeBounds<u64>) -> RecordIter {
         RecordIter { records: self.log.read(positions), runtime: Arc::clone(&self.runtime) }
     }
 
-    /// [Follows](crate::Log::tail) the log for ever. The iterator waits for each record.
+    /// [Tails](crate::Log::tail) the log. The iterator blocks until the next record is confirmed.
     pub fn tail(&self, from: u64) -> RecordIter {
         RecordIter { records: self.log.tail(from), runtime: Arc::clone(&self.runtime) }
     }
 
-    /// [Deletes](crate::Log::trim) the records before a position.
+    /// [Trims](crate::Log::trim) the whole segments before a position. Returns the first remaining position.
     pub fn trim(&self, before: u64) -> Result<u64, Error> {
         self.runtime.block_on(self.log.trim(before))
     }
@@ -171,7 +172,8 @@ impl LogWriter {
         })
     }
 
-    /// Makes sure that an answer is right which was [computed before](crate::LogWriter::ensure_linearizable).
+    /// [Verifies](crate::LogWriter::ensure_linearizable) that all appended records are confirmed and that this
+    /// is still the log's writer.
     pub fn ensure_linearizable(&self) -> Result<u64, Error> {
         self.runtime.block_on(self.writer.ensure_linearizable())
     }
@@ -182,7 +184,7 @@ impl LogWriter {
         self.ensure_linearizable()
     }
 
-    /// [Closes](crate::LogWriter::close) the log's ledger. May be called again.
+    /// [Closes](crate::LogWriter::close) the writer and its ledger. Idempotent.
     pub fn close(&self) -> Result<u64, Error> {
         self.runtime.block_on(self.writer.close())
     }

@@ -1,12 +1,12 @@
-//! The bookies as the client reaches them.
+//! The client's communication with bookies.
 //!
-//! [`Connections`] finds a bookie by its id and shares one connection for adds and one for reads.
-//! On them there are three kinds of streams:
+//! [`Connections`] resolves a bookie by its id, and shares one connection for adds and one for reads. They
+//! carry three kinds of streams:
 //! - an [`add_stream`] carries the entries of many ledgers, each in an [`AddSession`];
 //! - a [`read_stream`] reads entries of one ledger;
-//! - a [`push_stream`] follows one stripe of a ledger that is still written.
+//! - a [`push_stream`] tails one stripe of an open ledger.
 //!
-//! The [`registry`] knows which bookies run, and which have failed lately.
+//! The [`registry`] tracks which bookies are running and which have failed recently.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use inkfast_protocol::messages::OpenSession;
 use inkfast_protocol::{BookieId, LedgerId};
 use inkfast_wire::Endpoint;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::catalog::Catalog;
@@ -98,7 +98,7 @@ impl Bookies {
 
     /// Begins to add the entries of a queue to a bookie.
     pub(crate) fn open_session(&self, bookie: BookieId, session: AddSession<'_>) {
-        let mut streams = self.add_streams();
+        let mut streams = self.0.add_streams.lock();
         let streams = streams.entry(bookie).or_default();
         streams.retain(|stream| !stream.has_ended());
         let index = streams.iter().position(AddStream::has_capacity).unwrap_or_else(|| {
@@ -130,7 +130,7 @@ impl Bookies {
         if self.0.backlog_bytes.load(Ordering::Relaxed) <= self.0.budgets.backlog_bytes {
             return;
         }
-        let streams = self.add_streams();
+        let streams = self.0.add_streams.lock();
         // The entries that wait for such a bookie are about to be dropped, which may be enough.
         let is_ending = |stream: &AddStream| stream.is_given_up() && stream.backlog_bytes() > 0;
         if streams.values().flatten().any(is_ending) {
@@ -142,9 +142,5 @@ impl Bookies {
             tracing::warn!(%bookie, backlog_bytes, "bookie too slow, dropped from its ledgers");
             slowest.give_up();
         }
-    }
-
-    fn add_streams(&self) -> MutexGuard<'_, BTreeMap<BookieId, Vec<AddStream>>> {
-        self.0.add_streams.lock()
     }
 }

@@ -1,25 +1,25 @@
-//! Ledgers and bookies as typed keys of the metastore.
+//! The catalog: the metadata of logs, ledgers and bookies, as typed keys in the metastore.
 //!
 //! | key | value |
 //! |---|---|
 //! | `ledgers/<id>` | the ledger's metadata |
 //! | `namespaces/<namespace>/<id>` | empty: lists the ledgers of a namespace |
 //! | `holdings/<bookie>/<id>` | lists the ledgers that a bookie holds entries of: empty, or [what is missing](incomplete::MissingEntries) |
-//! | `logs/<name>:` | the metadata of a log, whose ledgers come and go with it |
-//! | `leaders/<name>:` | what the writer of a log has announced, under its lease |
+//! | `logs/<name>:` | the metadata of a log, whose ledgers are created and deleted with it |
+//! | `leaders/<name>:` | the announcement of a log's writer, under its lease |
 //! | `cursors/<log id>/<name>` | the position of a consumer of a log |
 //! | `retention/<log id>` | the retention policy of a log |
 //! | `requests/<request>` | the id of the ledger that this request created |
 //! | `deleted/<id>` | the metadata of a deleted ledger, whose entries the bookies may delete |
 //! | `collected/<bookie>` | up to which version of deletion records the bookie has deleted the entries |
-//! | `bookies/<bookie>` | the [`Cookie`] of every bookie there ever was |
+//! | `bookies/<bookie>` | the [`Cookie`] of each known bookie, running or not |
 //! | `directories/<bookie>/<log>` | the newest known [state](directories::DirectoryState) of a bookie's data directory |
-//! | `registrations/<bookie>` | the [`Registration`] of a bookie that runs, under its lease |
-//! | `places/<bookie>` | the last [`Registration`] of a bookie, which stays when the bookie ends |
+//! | `registrations/<bookie>` | the [`Registration`] of a running bookie, under its lease |
+//! | `places/<bookie>` | the last [`Registration`] of a bookie, kept after the bookie exits |
 //! | `drains/<bookie>` | empty: lists the bookies whose ledgers are moved to others |
 //! | `read-only/<bookie>` | empty: lists the bookies that an operator has made read-only |
-//! | `access/<name>` | what the clients with this name [may do](access::ClientAccess) |
-//! | `settings/repair` | after which time the ledgers of a lost bookie are repaired |
+//! | `access/<name>` | the [ACL](access::ClientAccess) of the clients with this name |
+//! | `settings/repair` | the delay before the ledgers of a lost bookie are re-replicated |
 //! | `restored/first-ledger` | the first id of a ledger created after the metastore was restored from a backup; bookies refuse the writers of all lower ones |
 //!
 //! Ids have 16 digits, so that keys sort as numbers do. All keys of a ledger change in one
@@ -28,7 +28,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use inkfast_metastore::{
     Condition, Error as StoreError, KeyValue, LeaseId, Metastore, Scan, Transaction, Version,
@@ -36,6 +35,7 @@ use inkfast_metastore::{
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, MetadataVersion};
+use inkfast_wire::Backoff;
 use prost::Message;
 use uuid::Uuid;
 
@@ -68,8 +68,8 @@ pub mod subscription;
 pub(crate) mod test_ledger;
 pub mod watch;
 
-/// The pause before a request is repeated that the metastore did not answer, or a watch that has failed.
-pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The backoff for requests to an unavailable metastore. Failover waits for these, so it stays short.
+pub(crate) const METASTORE_BACKOFF: Backoff = Backoff::from_millis(100, 200);
 /// The sequence of the ledgers' ids.
 const LEDGER_IDS: &str = "ledgers";
 const LEDGERS: &str = "ledgers/";
@@ -96,7 +96,7 @@ impl Registration {
     pub(super) fn from_stored(found: &KeyValue) -> Result<Self, Error> {
         let stored = Self::decode(found.value.clone()).map_err(|it| damaged(&found.key, &it))?;
         let Self { is_read_only, read_only, .. } = stored;
-        let reason = || "it does not say why".to_owned();
+        let reason = || "no reason given".to_owned();
         let read_only = read_only.or_else(|| is_read_only.then(reason));
         Ok(Self { is_read_only: false, read_only, ..stored })
     }
@@ -113,7 +113,7 @@ impl Catalog {
     pub async fn next_ledger_id(&self) -> Result<LedgerId, Error> {
         let block = self.store.next_sequence(LEDGER_IDS, 1).await?;
         LedgerId::new(block.start)
-            .ok_or_else(|| Error::Invalid("the cluster has no more ledger ids".to_owned()))
+            .ok_or_else(|| Error::Invalid("the cluster has run out of ledger ids".to_owned()))
     }
 
     /// Creates a ledger. Returns none, and creates nothing, if its request id has created one
@@ -125,7 +125,7 @@ impl Catalog {
         self.create_without(&[], metadata).await
     }
 
-    /// Creates a ledger as [`create`](Self::create) does, although some of its bookies are away.
+    /// Creates a ledger as [`create`](Self::create) does, although some of its bookies are down or read-only.
     ///
     /// Fails with [`Error::NotEnoughBookies`] if one of these is being drained or was removed.
     pub(crate) async fn create_without(
@@ -155,7 +155,7 @@ impl Catalog {
         let id = found.value.as_ref().try_into().ok().map(u64::from_le_bytes);
         id.and_then(LedgerId::new)
             .map(Some)
-            .ok_or_else(|| Error::Invalid(format!("the key {} is damaged", found.key)))
+            .ok_or_else(|| Error::Invalid(format!("metastore key {} is corrupt", found.key)))
     }
 
     /// Returns a ledger's metadata.
@@ -179,7 +179,7 @@ impl Catalog {
     /// Replacements at the same moment share transactions, so thousands of ledgers may change at
     /// once. An error means that this replacement can never succeed.
     ///
-    /// The copies of the `incomplete` bookies are marked in the same transaction.
+    /// The replicas on the `incomplete` bookies are marked in the same transaction.
     pub(crate) async fn replace_and_mark(
         &self,
         known: &mut VersionedLedger,
@@ -447,12 +447,12 @@ fn registration_key(bookie: BookieId) -> String {
 
 fn bookie_in(key: &str) -> Result<BookieId, Error> {
     let id = key.rsplit('/').next().and_then(|id| Uuid::parse_str(id).ok());
-    id.map(BookieId).ok_or_else(|| Error::Invalid(format!("the key {key} is damaged")))
+    id.map(BookieId).ok_or_else(|| Error::Invalid(format!("metastore key {key} is corrupt")))
 }
 
 fn id_in(key: &str) -> Result<LedgerId, Error> {
     let id = key.rsplit('/').next().and_then(|id| id.parse().ok());
-    id.ok_or_else(|| Error::Invalid(format!("the key {key} is damaged")))
+    id.ok_or_else(|| Error::Invalid(format!("metastore key {key} is corrupt")))
 }
 
 fn encode_id(id: LedgerId) -> Vec<u8> {
@@ -469,7 +469,7 @@ const fn metadata_version(version: Version) -> MetadataVersion {
 }
 
 fn damaged(key: &str, error: &prost::DecodeError) -> Error {
-    Error::Invalid(format!("the key {key} is damaged: {error}"))
+    Error::Invalid(format!("metastore key {key} is corrupt: {error}"))
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::Load;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, Refusal, Replication, WriterId};
 use inkfast_wire::Endpoint;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use uuid::Uuid;
 
 use crate::bookies::Bookies;
@@ -27,16 +27,16 @@ use crate::{
     recover,
 };
 
-/// How many request ids a client remembers that have not returned a writer yet.
+/// The maximum number of remembered request ids that have not returned a writer yet.
 const PENDING_REQUESTS_MAX: usize = 1024;
-/// How many bookies of each kind an error names.
+/// The maximum number of read-only bookies, and of bookies that are down, named in an error.
 const SHORTAGE_BOOKIES_MAX: usize = 5;
 
 /// A client of one cluster. Clones share its connections.
 ///
-/// It belongs to the tokio runtime in which it was connected. Any thread may call it, also from another runtime
-/// or from none. When its runtime ends, the client ends: then all calls, writers and readers fail with
-/// [`Error::RuntimeEnded`]. So tests that have a runtime each need a client each.
+/// A client is bound to the tokio runtime in which it was connected, but can be called from any thread, inside
+/// another runtime or outside any. When its runtime shuts down, all calls, writers and readers fail with
+/// [`Error::RuntimeEnded`]. Tests that each have their own runtime therefore each need their own client.
 #[derive(Clone)]
 pub struct Client {
     bookies: Bookies,
@@ -47,7 +47,7 @@ pub struct Client {
     pending_requests: Arc<Mutex<BTreeMap<Uuid, WriterId>>>,
 }
 
-/// The properties of a new ledger. Later versions may add some, so a program names those that it sets:
+/// Options for a new ledger. Later versions may add fields, so set only those that you need:
 ///
 /// ```
 /// use inkfast::CreateOptions;
@@ -56,25 +56,24 @@ pub struct Client {
 /// ```
 #[derive(Clone, Debug)]
 pub struct CreateOptions {
-    /// How many bookies and copies it has. By default an ensemble and a write quorum of three, and
-    /// an ack quorum of two.
+    /// The ensemble size, write quorum and ack quorum. Default: 3, 3 and 2.
     pub replication: Replication,
-    /// Whether the creation fails if the copies of some entry would stand in one rack. By default
-    /// copies in two racks are only preferred.
+    /// Whether creation fails if all replicas of some entry would be in one rack. By default, spreading them
+    /// over two racks is best effort.
     pub strict_racks: bool,
-    /// The namespace that lists it: `default` unless another is given.
+    /// The namespace under which the ledger is listed. Default: `default`.
     pub namespace: String,
-    /// Data of the user, which is stored with the ledger's metadata: at most 64 KiB, keys included.
+    /// Application data stored with the ledger's metadata: at most 64 KiB, including the keys.
     pub custom_metadata: BTreeMap<String, Bytes>,
-    /// Makes the creation idempotent: if a call fails, the same client may repeat it with the same
-    /// id, and there will be one ledger.
+    /// An idempotency key: if a call fails, the same client can retry it with the same id without creating a
+    /// second ledger.
     pub request: Option<Uuid>,
 }
 
 /// A ledger that does not exist yet.
 pub(crate) struct PreparedLedger {
     pub(crate) metadata: LedgerMetadata,
-    /// The bookies of its ensemble that take no entries at present.
+    /// The bookies of its ensemble that are down or read-only.
     pub(crate) away: Vec<AwayBookie>,
 }
 
@@ -91,31 +90,31 @@ impl Default for CreateOptions {
 }
 
 impl CreateOptions {
-    /// Sets how many bookies and copies the ledger has.
+    /// Sets the ensemble size, write quorum and ack quorum.
     #[must_use]
     pub fn with_replication(self, replication: Replication) -> Self {
         Self { replication, ..self }
     }
 
-    /// Sets whether the creation fails if the copies of some entry would stand in one rack.
+    /// Sets whether creation fails if all replicas of some entry would be in one rack.
     #[must_use]
     pub fn with_strict_racks(self, strict_racks: bool) -> Self {
         Self { strict_racks, ..self }
     }
 
-    /// Sets the namespace that lists the ledger.
+    /// Sets the namespace under which the ledger is listed.
     #[must_use]
     pub fn with_namespace(self, namespace: impl Into<String>) -> Self {
         Self { namespace: namespace.into(), ..self }
     }
 
-    /// Makes the creation idempotent.
+    /// Sets the request id, which makes creation idempotent.
     #[must_use]
     pub fn with_request(self, request: Uuid) -> Self {
         Self { request: Some(request), ..self }
     }
 
-    /// Sets data that is stored with the ledger's metadata.
+    /// Sets application data to store with the ledger's metadata.
     #[must_use]
     pub fn with_custom_metadata(self, custom_metadata: BTreeMap<String, Bytes>) -> Self {
         Self { custom_metadata, ..self }
@@ -123,16 +122,16 @@ impl CreateOptions {
 }
 
 impl Client {
-    /// Connects to the cluster whose `client.toml` the environment variable `INKFAST_CONFIG` names.
+    /// Connects using the `client.toml` named by the `INKFAST_CONFIG` environment variable.
     pub async fn from_env() -> Result<Self, Error> {
         Self::connect(Config::from_env()?).await
     }
 
-    /// Connects to a cluster. Returns once its metastore has answered.
+    /// Connects to a cluster. Returns once the metastore has responded.
     ///
-    /// If no server answers in time, the error [is retryable](Error::is_retryable): the servers may start
-    /// later. It is not if every address is wrong, or belongs to a server that does not accept the
-    /// certificates.
+    /// If no server responds in time, the error [is retryable](Error::is_retryable), because the servers may
+    /// still be starting. It is not retryable if every address is invalid or belongs to a server that rejects
+    /// the certificates.
     pub async fn connect(config: Config) -> Result<Self, Error> {
         if config.metastore.is_empty() {
             return Err(Error::Invalid("no metastore address is configured".to_owned()));
@@ -146,8 +145,7 @@ impl Client {
         Ok(Self::new(endpoint, catalog, name, config.deadlines, config.budgets))
     }
 
-    /// Makes a client of a process that has a catalog and an endpoint already. `name` is the name in
-    /// its certificate.
+    /// Creates a client from an existing catalog and endpoint. `name` is the name in the process's certificate.
     #[doc(hidden)]
     pub fn new(
         endpoint: Endpoint,
@@ -160,12 +158,12 @@ impl Client {
         Self { bookies, catalog, name, pending_requests: Arc::default() }
     }
 
-    /// Returns the log of this name, which need not exist yet. Makes no request.
+    /// Returns a handle to the named log, which need not exist yet. Sends no request.
     pub fn log(&self, name: &str) -> Log {
         Log::new(self.clone(), name)
     }
 
-    /// Returns the names of all logs, in their order.
+    /// Returns the names of all logs, sorted.
     pub async fn list_logs(&self) -> Result<Vec<String>, Error> {
         let list = async {
             let mut names: Vec<String> = Vec::new();
@@ -182,13 +180,13 @@ impl Client {
 
     /// Creates a ledger and returns its writer.
     ///
-    /// If fewer bookies run than the ensemble has places, others that are away get the rest, as long as
-    /// the ledger can be written and recovered without them: with the default replication, one of three.
-    /// Otherwise the call fails with [`Error::NotEnoughBookies`]. It also does if racks are strict and
-    /// there are too few.
+    /// If there are fewer writable bookies than the ensemble size, bookies that are down or read-only fill the
+    /// ensemble, provided that the ledger can be written and recovered without them: one of three with the
+    /// default replication. Otherwise, or if `strict_racks` is set and there are too few racks, the call fails
+    /// with [`Error::NotEnoughBookies`].
     ///
-    /// After an error the ledger may exist all the same. Repeat the call with the same
-    /// [request id](CreateOptions::request) to get its writer.
+    /// The ledger may exist even if the call fails. Retry with the same [request id](CreateOptions::request) to
+    /// get its writer.
     ///
     /// ```
     /// use inkfast::{CreateOptions, Replication};
@@ -198,7 +196,7 @@ impl Client {
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let cluster = Cluster::start(5).await?;
     /// # let client = cluster.client().await?;
-    /// // Five bookies share the entries; each entry is on three, and two must acknowledge it.
+    /// // Stripe over five bookies, with three replicas of each entry and an ack quorum of two.
     /// let replication = Replication::new(5, 3, 2)?;
     /// let options = CreateOptions::default().with_replication(replication);
     /// let writer = client.create_ledger(options).await?;
@@ -227,7 +225,7 @@ impl Client {
             (None, None) => return Err(Error::Invalid("a ledger id was used twice".to_owned())),
         };
         if let Some(request) = request
-            && self.pending_requests().remove(&request) != Some(writer)
+            && self.pending_requests.lock().remove(&request) != Some(writer)
         {
             // A concurrent call with this request id has returned the writer already.
             return Err(Error::AlreadyCreated { request, ledger: created.value.ledger });
@@ -236,7 +234,7 @@ impl Client {
         Ok(LedgerWriter::start(&self.bookies, catalog, created, away, options.strict_racks))
     }
 
-    /// Takes the next ledger id, and chooses bookies for a ledger that does not exist yet.
+    /// Allocates a ledger id, and chooses bookies for a ledger that does not exist yet.
     pub(crate) async fn prepare_ledger(
         &self,
         writer: WriterId,
@@ -253,8 +251,8 @@ impl Client {
         Ok(PreparedLedger { metadata, away })
     }
 
-    /// Chooses the bookies of a new ledger. Returns also those of them that are away, which get a place
-    /// only if there are too few others.
+    /// Chooses the ensemble of a new ledger. Also returns its bookies that are down or read-only, which are
+    /// included only if there are too few others.
     async fn choose_ensemble(
         &self,
         replication: Replication,
@@ -280,7 +278,7 @@ impl Client {
         Err(Error::NotEnoughBookies(self.explain_shortage(why, &registered).await))
     }
 
-    /// Opens a ledger for reading, also while it is written. Does not disturb its writer.
+    /// Opens a ledger for reading, even while it is being written. Does not fence its writer.
     ///
     /// ```
     /// use inkfast::CreateOptions;
@@ -303,16 +301,16 @@ impl Client {
         Ok(self.reader(self.runtime().run(self.catalog.ledger(ledger)).await?))
     }
 
-    /// Closes the ledger of a writer that has died, and opens it for reading. A writer that is
-    /// alive after all is fenced. A closed ledger is only opened.
+    /// Recovers and closes the ledger of a crashed writer, and opens it for reading. If the writer is still
+    /// alive, it is fenced. A ledger that is already closed is just opened.
     ///
-    /// Every entry that was confirmed to the writer is in the ledger then. For any other entry it
-    /// is decided once and for all whether it is. Several clients may recover a ledger at once, and
-    /// all get the same end.
+    /// The recovered ledger contains every entry that was confirmed to the writer. Each other entry is
+    /// permanently either included or excluded. Several clients can recover a ledger concurrently, and all get
+    /// the same last entry.
     ///
-    /// Bookies that do not answer are asked again. If too few have answered after 60 s
-    /// ([`Deadlines::recovery`](crate::Deadlines::recovery)), the call fails with
-    /// [`Error::NotRecovered`], which names the missing bookies, and may be repeated.
+    /// Requests to unresponsive bookies are retried. If too few have responded within
+    /// [`Deadlines::recovery`](crate::Deadlines::recovery) (60 s by default), the call fails with
+    /// [`Error::NotRecovered`], which names the missing bookies. It is safe to retry.
     ///
     /// ```
     /// use inkfast::{CreateOptions, Error, LedgerState};
@@ -342,26 +340,25 @@ impl Client {
         Ok(self.reader(self.runtime().run(recovery).await?))
     }
 
-    /// Determines what is left of a ledger whose recovery has failed, and cannot succeed because copies
-    /// are lost for good. The writer is fenced on all bookies that answer.
+    /// Determines what is left of a ledger whose recovery fails because replicas are permanently lost. Fences
+    /// the writer on all bookies that respond.
     pub async fn examine_remains(&self, ledger: LedgerId) -> Result<Remains, Error> {
         let examination = forced_end::examine(self.bookies.connections(), &self.catalog, ledger);
         self.runtime().run(examination).await
     }
 
-    /// Closes a ledger without a recovery, after the last entry that can be read. **Confirmed entries
-    /// may be lost.** Use it only if the missing bookies never come back. Only a client with the certificate of an
-    /// admin may do it.
+    /// Force-closes a ledger at its last readable entry, without recovery. **Confirmed entries may be lost.**
+    /// Use it only if the missing bookies will never return. Requires an admin certificate.
     ///
-    /// `doubt` says why, and what may be missing. It is kept in the metadata
-    /// ([`LedgerMetadata::forced_end`]), with the time and the name of this client.
+    /// `doubt` describes the reason and what may be missing. It is stored in the metadata
+    /// ([`LedgerMetadata::forced_end`]) with the time and this client's name.
     pub async fn force_end(&self, remains: &Remains, doubt: String) -> Result<LedgerReader, Error> {
         let close = forced_end::close(&self.catalog, remains, &self.name, doubt);
         Ok(self.reader(self.runtime().run(close).await?))
     }
 
-    /// Lists the ledgers of one namespace, or of all, by ascending id. The stream reads one page
-    /// after another from the metastore.
+    /// Lists the ledgers of one namespace, or of all namespaces, in ascending id order. The stream fetches them
+    /// from the metastore page by page.
     pub fn list_ledgers(&self, namespace: Option<&str>) -> Items<LedgerMetadata> {
         let client = self.clone();
         let namespace = namespace.map(str::to_owned);
@@ -385,24 +382,24 @@ impl Client {
         Ok(self.runtime().run(self.catalog.ledger(ledger)).await?.value)
     }
 
-    /// Deletes a ledger in any state. Its id is never used again.
+    /// Deletes a ledger in any state. Its id is never reused.
     pub async fn delete_ledger(&self, ledger: LedgerId) -> Result<(), Error> {
         self.runtime().run(self.catalog.delete(ledger)).await
     }
 
-    /// Returns what a bookie has done since its start.
+    /// Returns a bookie's load counters since it started.
     #[doc(hidden)]
     pub async fn bookie_load(&self, bookie: BookieId) -> Result<Load, Refusal> {
         self.bookies.connections().load(bookie).await
     }
 
-    /// Returns a repairer of ledgers whose bookies were lost. Bookies use it by themselves.
+    /// Returns a repairer, with which bookies re-replicate the ledgers of lost bookies.
     #[doc(hidden)]
     pub fn repairer(&self) -> Repairer {
         Repairer::new(self.bookies.clone(), self.catalog.clone())
     }
 
-    /// Returns the ledgers and bookies as the metastore has them.
+    /// Returns the catalog: typed access to the metadata in the metastore.
     #[doc(hidden)]
     pub const fn catalog(&self) -> &Catalog {
         &self.catalog
@@ -416,7 +413,7 @@ impl Client {
         &self.bookies
     }
 
-    /// Adds to an error which bookies take no new entries, and why.
+    /// Adds to an error message which bookies are not writable, and why.
     async fn explain_shortage(
         &self,
         mut why: String,
@@ -433,7 +430,7 @@ impl Client {
         let away = self.catalog.bookies().await.unwrap_or_default().into_iter();
         let away = away.filter(|bookie| registered.iter().all(|(other, _)| other != bookie));
         why.extend(
-            away.take(SHORTAGE_BOOKIES_MAX).map(|bookie| format!("; bookie {bookie} does not run")),
+            away.take(SHORTAGE_BOOKIES_MAX).map(|bookie| format!("; bookie {bookie} is down")),
         );
         why
     }
@@ -450,29 +447,25 @@ impl Client {
         writer: WriterId,
     ) -> Result<VersionedLedger, Error> {
         let Some(ledger) = self.catalog.created_by(request).await? else {
-            let why = format!("the ledger of request {request} was deleted meanwhile");
+            let why = format!("the ledger of request {request} has since been deleted");
             return Err(Error::Invalid(why));
         };
         let created = self.catalog.ledger(ledger).await?;
         if created.value.writer == writer {
             return Ok(created);
         }
-        self.pending_requests().remove(&request);
+        self.pending_requests.lock().remove(&request);
         Err(Error::AlreadyCreated { request, ledger })
     }
 
     /// Returns the writer id for a request. All calls get the same one until one of them returns
     /// the writer, so that a repeated call recognises its ledger.
     fn writer_id_for(&self, request: Uuid) -> WriterId {
-        let mut pending = self.pending_requests();
+        let mut pending = self.pending_requests.lock();
         if pending.len() >= PENDING_REQUESTS_MAX {
             pending.pop_first();
         }
         *pending.entry(request).or_insert_with(new_writer_id)
-    }
-
-    fn pending_requests(&self) -> MutexGuard<'_, BTreeMap<Uuid, WriterId>> {
-        self.pending_requests.lock()
     }
 }
 

@@ -118,13 +118,13 @@ async fn tick(state: Weak<Mutex<State>>) {
     }
 }
 
-/// Returns the wall clock in milliseconds since 1970. It informs people and decides nothing.
+/// Returns the wall clock in milliseconds of Unix time. It informs people and decides nothing.
 pub(crate) fn unix_time_ms() -> u64 {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Returns the time of a wall clock's milliseconds since 1970.
+/// Converts milliseconds of Unix time to a `SystemTime`.
 pub(crate) fn system_time(unix_time_ms: u64) -> SystemTime {
     let since_epoch = Duration::from_millis(unix_time_ms);
     UNIX_EPOCH.checked_add(since_epoch).unwrap_or(UNIX_EPOCH)

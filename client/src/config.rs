@@ -1,4 +1,4 @@
-//! The configuration of a client: its cluster, its deadlines and its budgets.
+//! Client configuration: metastore addresses, TLS identity, timeouts and memory limits.
 
 use std::fmt;
 use std::path::Path;
@@ -14,8 +14,7 @@ pub use units::{parse_duration, read_duration};
 mod file;
 mod units;
 
-/// The configuration of a [`Client`](crate::Client). Later versions may add fields, so a program names those
-/// that it sets:
+/// The configuration of a [`Client`](crate::Client). Later versions may add fields, so set only those that you need:
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -31,21 +30,20 @@ mod units;
 pub struct Config {
     /// The addresses of the metastore's members, each `host:port`.
     pub metastore: Vec<String>,
-    /// The client's certificate. It also names the cluster.
+    /// The client's TLS identity. Its certificate also identifies the cluster.
     pub identity: Identity,
-    /// Where sockets come from: the operating system, unless a test simulates a network.
+    /// The source of sockets: the operating system, or a simulated network in tests.
     #[doc(hidden)]
     pub net: Net,
-    /// How long the client waits.
+    /// Timeouts.
     pub deadlines: Deadlines,
-    /// How much memory entries may take.
+    /// Memory limits for entries.
     pub budgets: Budgets,
 }
 
 impl Config {
-    /// Makes a configuration from the addresses of the metastore's members, and the directory with the
-    /// certificates `ca.pem` and `client.pem` and the key `client.key`. The client reads the files again when
-    /// they change.
+    /// Creates a configuration from the addresses of the metastore's members and a directory that contains
+    /// `ca.pem`, `client.pem` and `client.key`. The client reloads these files when they change.
     ///
     /// ```no_run
     /// use inkfast::{Client, Config};
@@ -62,20 +60,20 @@ impl Config {
     ) -> Result<Self, Error> {
         let metastore: Vec<_> = metastore.into_iter().map(Into::into).collect();
         if metastore.is_empty() {
-            return Err(Error::Invalid("the metastore has no address".to_owned()));
+            return Err(Error::Invalid("no metastore address is configured".to_owned()));
         }
         Ok(Self::new(metastore, identity(certs.as_ref(), None)?))
     }
 
-    /// Makes a configuration with another identity than that of [`from_certs`](Self::from_certs), with the
-    /// operating system's sockets and the default limits.
+    /// Creates a configuration with the default timeouts and memory limits. Unlike
+    /// [`from_certs`](Self::from_certs), it accepts any identity, such as one held in memory.
     ///
     /// ```no_run
     /// use inkfast::{Client, Config, Identity};
     ///
     /// # async fn connect(secrets: [Vec<u8>; 3]) -> Result<(), Box<dyn std::error::Error>> {
-    /// let [authority, certificate, key] = &secrets; // PEM or DER
-    /// let identity = Identity::from_bytes(authority, certificate, key)?;
+    /// let [ca, certificate, key] = &secrets; // PEM or DER
+    /// let identity = Identity::from_bytes(ca, certificate, key)?;
     /// let client = Client::connect(Config::new(vec!["meta1:7000".into()], identity)).await?;
     /// # Ok(())
     /// # }
@@ -111,40 +109,38 @@ fn admin_identity(certs: &Path, name: Option<&str>) -> Result<Identity, Error> {
     let name = name.filter(|name| path(Some(name)).exists() || !path(None).exists());
     if !path(name).exists() {
         return Err(Error::Invalid(format!(
-            "only an admin may do this, and {} is missing: copy it and its .key from the directory in which \
-             `inkfast certs create` has made them",
+            "this requires an admin certificate, but {} is missing: copy it and its .key from the directory \
+             where `inkfast certs create` wrote them",
             path(name).display()
         )));
     }
     Identity::load(certs, Role::Admin, name).map_err(|error| Error::Invalid(error.to_string()))
 }
 
-/// How many bytes of entries a client holds, over all of its ledgers. QUIC holds up to 16 MiB more
-/// for each bookie.
+/// Limits on the entry bytes that a client buffers across all of its ledgers. QUIC buffers up to 16 MiB more
+/// per bookie.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Budgets {
-    /// For entries that are not confirmed. Appends wait while they fill it. 32 MiB by default, and
-    /// at least 2 MiB.
+    /// The limit for unconfirmed entries. Appends wait while it is reached. Default: 32 MiB; minimum: 2 MiB.
     ///
-    /// One log or ledger takes at most half of it. So it bounds the throughput of a log over a long
-    /// link: to half of it in each round trip. A record that is larger than that is sent when all others
-    /// are confirmed.
+    /// One log or ledger can use at most half of it, so on a high-latency link a log's throughput is limited to
+    /// half of this budget per round trip. A record larger than that half is sent once all others are
+    /// confirmed.
     pub unconfirmed_bytes: usize,
-    /// For entries that are confirmed, and that slower bookies have not taken yet. When they fill
-    /// it, the bookie that is furthest behind is dropped from its ledgers, as if it had failed. 64
-    /// MiB by default.
+    /// The limit for confirmed entries that are still queued for slower bookies. When it is reached, the bookie
+    /// that is furthest behind is dropped from its ledgers as if it had failed. Default: 64 MiB.
     pub backlog_bytes: usize,
 }
 
 impl Budgets {
-    /// Sets how many bytes of appends may be unconfirmed.
+    /// Sets the limit for unconfirmed entries, in bytes.
     #[must_use]
     pub const fn with_unconfirmed_bytes(self, unconfirmed_bytes: usize) -> Self {
         Self { unconfirmed_bytes, ..self }
     }
 
-    /// Sets how many bytes of confirmed entries may wait for slow bookies.
+    /// Sets the limit for confirmed entries queued for slow bookies, in bytes.
     #[must_use]
     pub const fn with_backlog_bytes(self, backlog_bytes: usize) -> Self {
         Self { backlog_bytes, ..self }
@@ -157,64 +153,64 @@ impl Default for Budgets {
     }
 }
 
-/// The longest time that a client waits for each operation.
+/// The client's timeouts.
 ///
-/// Time in which the process was suspended, for a second or more, does not count where the client
-/// waits for bookies.
+/// If the process is suspended for a second or more, that time does not count towards timeouts on bookies.
 #[derive(Clone, Copy, Debug)]
 pub struct Deadlines {
-    /// For a bookie to acknowledge an entry, or to fence a ledger. Then it counts as failed. 3 s by
-    /// default.
+    /// The timeout for a bookie to acknowledge an entry or fence a ledger, after which the bookie is considered
+    /// failed. Default: 3 s.
     pub add: Duration,
-    /// For a bookie to answer a read. If another one has a copy, that is read much earlier. 1 s by default.
+    /// The timeout for a bookie to respond to a read. If there is another replica, the client tries it much
+    /// sooner. Default: 1 s.
     pub read: Duration,
-    /// For a request to the metastore, retries on all of its members included. 10 s by default.
+    /// The timeout for a metastore request, including retries on all members. Default: 10 s.
     pub metastore: Duration,
-    /// For a writer's appends while no entry is confirmed. 30 s by default.
+    /// How long appends wait while no entry is confirmed. Default: 30 s.
     ///
-    /// Appends to a ledger fail 3 s later: in that time the writer asks the metastore whether it was fenced.
-    /// Appends to a log fail at most 6 s later. That includes the try of another ledger, and the search for
-    /// the outcome of the records. Reads are retried for as long as this deadline.
+    /// Appends to a ledger fail 3 s later: in that time, the writer asks the metastore whether it was fenced.
+    /// Appends to a log fail at most 6 s later, which includes trying a new ledger and determining the outcome
+    /// of the records. Reads are retried for the same duration.
     pub quorum: Duration,
-    /// For the writer to close a ledger. 60 s by default.
+    /// The timeout for a writer to close a ledger. Default: 60 s.
     pub close: Duration,
-    /// For a recovery, which may then be called again. Bookies that do not answer are asked again
-    /// until then, each time with more patience than `add` and `read` allow. 60 s by default.
+    /// The timeout for a recovery, after which the call can be retried. Until then, requests to unresponsive
+    /// bookies are retried with growing multiples of the `add` and `read` timeouts. Default: 60 s.
     pub recovery: Duration,
 }
 
 impl Deadlines {
-    /// Sets how long a client waits for a bookie to acknowledge an entry, or to fence a ledger.
+    /// Sets the timeout for a bookie to acknowledge an entry or fence a ledger.
     #[must_use]
     pub const fn with_add(self, add: Duration) -> Self {
         Self { add, ..self }
     }
 
-    /// Sets how long a client waits for a bookie to answer a read.
+    /// Sets the timeout for a bookie to respond to a read.
     #[must_use]
     pub const fn with_read(self, read: Duration) -> Self {
         Self { read, ..self }
     }
 
-    /// Sets how long a client waits for a request to the metastore.
+    /// Sets the timeout for a metastore request.
     #[must_use]
     pub const fn with_metastore(self, metastore: Duration) -> Self {
         Self { metastore, ..self }
     }
 
-    /// Sets how long a client waits for appends while no entry is confirmed.
+    /// Sets how long appends wait while no entry is confirmed.
     #[must_use]
     pub const fn with_quorum(self, quorum: Duration) -> Self {
         Self { quorum, ..self }
     }
 
-    /// Sets how long a client waits for the writer to close a ledger.
+    /// Sets the timeout for a writer to close a ledger.
     #[must_use]
     pub const fn with_close(self, close: Duration) -> Self {
         Self { close, ..self }
     }
 
-    /// Sets how long a client waits for a recovery.
+    /// Sets the timeout for a recovery.
     #[must_use]
     pub const fn with_recovery(self, recovery: Duration) -> Self {
         Self { recovery, ..self }

@@ -1,4 +1,4 @@
-//! Errors, by what the caller should do.
+//! The error type, and its classification by what the caller should do.
 
 use inkfast_protocol::reader::UnreadableEntry;
 use inkfast_protocol::recovery::RecoveryError;
@@ -6,22 +6,22 @@ use inkfast_protocol::writer::WriteError;
 use inkfast_protocol::{EntryId, LedgerId, MetadataError, PAYLOAD_BYTES_MAX};
 use uuid::Uuid;
 
-/// Why a call failed. Each variant says what to do next.
+/// The error of a failed call. The documentation of each variant says what to do next.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// Another client has taken the log or ledger over, or has deleted it. Stop writing to it.
+    /// Another client has taken over or deleted the log or ledger. Stop writing to it.
     ///
-    /// If an append to a log ends with it, the record is not in the log and never will be. Unconfirmed
-    /// appends to a ledger may or may not be in it: read it to find out.
+    /// If an append to a log fails with this error, the record is not in the log and never will be. Unconfirmed
+    /// appends to a ledger may or may not be in the ledger: read it to find out.
     #[error("fenced: another client has taken {0} over or deleted it; stop writing to it")]
     Fenced(String),
-    /// Whether the record is in the log is not known. Read `position`: the record there is yours if it
-    /// has this `epoch`, and otherwise yours is not in the log. If the position was trimmed or the log was
-    /// deleted, it can no longer be determined.
+    /// The outcome of an append is unknown. Read `position`: if the record there has this `epoch`, it is yours;
+    /// otherwise yours is not in the log. The outcome can no longer be determined once the position is trimmed
+    /// or the log is deleted.
     ///
-    /// The writer has ended. [`LogWriter::closed`](crate::LogWriter::closed) tells why, and which bookies did
-    /// not answer.
+    /// The writer has terminated. [`LogWriter::closed`](crate::LogWriter::closed) returns the reason, including
+    /// the bookies that did not respond.
     #[error("the record may or may not be at position {position} of the log, with epoch {epoch}")]
     Unknown {
         /// The epoch of the writer.
@@ -29,17 +29,17 @@ pub enum Error {
         /// The only position that the record can have.
         position: u64,
     },
-    /// The records before position `first` were trimmed. Read from there on.
-    #[error("the records of log {log} before position {first} were trimmed; read from there on")]
+    /// The records before position `first` were trimmed. Resume reading at `first`.
+    #[error("the records of log {log} before position {first} were trimmed; resume at {first}")]
     Trimmed {
         /// The name of the log.
         log: String,
-        /// The first position that is left.
+        /// The first remaining position.
         first: u64,
     },
-    /// Records may have been lost, because an operator has closed the log's ledger by force or has
-    /// restored the metastore. Read from `to` on if you can do without them.
-    #[error("log {log} may have lost records from position {from} on; it continues at {to}")]
+    /// Records may have been lost, for example because an operator force-closed a ledger of the log or restored
+    /// the metastore. Resume reading at `to` if you can skip them.
+    #[error("log {log} may have lost records starting at position {from}; it continues at {to}")]
     Lost {
         /// The name of the log.
         log: String,
@@ -48,53 +48,52 @@ pub enum Error {
         /// The next position with a record.
         to: u64,
     },
-    /// There is no log of this name. Its first writer creates it.
-    #[error("there is no log {0}; its first writer creates it")]
+    /// The log does not exist. The first takeover creates it.
+    #[error("log {0} does not exist; the first writer creates it")]
     LogNotFound(String),
-    /// The log was deleted. A later one of this name is another log.
+    /// The log was deleted. A log created later with the same name is a different log.
     #[error("log {0} was deleted")]
     LogDeleted(String),
-    /// The log has as many segments as it can have. Trim it.
+    /// The log has reached the maximum number of segments. Trim it.
     #[error("log {0} has too many segments: trim it")]
     LogFull(String),
     /// Another consumer has moved the cursor. Read it again.
     #[error("another consumer has moved the cursor {0}; read it again")]
     CursorMoved(String),
-    /// Too few bookies answer, or take entries. The text says why. Try again when more of them do.
-    #[error("{0}; try again when that is mended")]
+    /// Too few bookies are reachable or writable. The message gives the cause; retry when it is resolved.
+    #[error("{0}; retry when this is resolved")]
     NotEnoughBookies(String),
     /// The ledger was never created, or was deleted more than an hour ago. Check the id.
-    #[error("there is no ledger {0}")]
+    #[error("ledger {0} does not exist")]
     LedgerNotFound(LedgerId),
     /// The ledger was deleted.
     #[error("ledger {0} was deleted")]
     LedgerDeleted(LedgerId),
-    /// The request id was used by another client, or by an earlier call that returned a writer. Use
-    /// a new one.
+    /// The request id was already used by another client, or by an earlier call that returned a writer. Use a new id.
     #[error(
-        "request {request} has already created ledger {ledger}, which has its writer; use a new request id"
+        "request {request} already created ledger {ledger}, which has a writer; use a new request id"
     )]
     AlreadyCreated {
         /// The request id.
         request: Uuid,
-        /// The ledger that it has created.
+        /// The ledger that the request created.
         ledger: LedgerId,
     },
-    /// The entry was not appended. Split it: the writer can continue.
-    #[error("the entry has {0} bytes, and the limit is {PAYLOAD_BYTES_MAX}; split it")]
+    /// The entry exceeds the size limit and was not appended. Split it; the writer remains usable.
+    #[error("entry of {0} bytes exceeds the limit of {PAYLOAD_BYTES_MAX}; split it")]
     EntryTooLarge(usize),
-    /// The range goes beyond the end of a closed ledger. Read up to `last`.
+    /// The range extends past the end of a closed ledger. Read up to `last`.
     #[error("entry {entry} is beyond the end of ledger {ledger}, which {}", end(*.last))]
     BeyondEnd {
         /// The ledger.
         ledger: LedgerId,
         /// The last entry of the range.
         entry: EntryId,
-        /// The ledger's last entry; none if it is empty.
+        /// The ledger's last entry, or `None` if the ledger is empty.
         last: Option<EntryId>,
     },
-    /// The range goes beyond what is confirmed in a ledger that is still written. Try again later,
-    /// or follow the ledger with [`LedgerReader::tail`](crate::LedgerReader::tail).
+    /// The range extends past the last confirmed entry of a ledger that is not closed. Retry later, or follow
+    /// the ledger with [`LedgerReader::tail`](crate::LedgerReader::tail).
     #[error("entry {entry} is not confirmed yet in ledger {ledger}, which so far {}", end(*.last))]
     NotConfirmed {
         /// The ledger.
@@ -104,26 +103,26 @@ pub enum Error {
         /// The highest entry that is known to be confirmed.
         last: Option<EntryId>,
     },
-    /// No bookie of its write set has returned the entry. Try again if some were unreachable.
+    /// No bookie in the entry's write set returned it. Retry if some of them were unreachable.
     #[error("ledger {ledger}: {lost}")]
     Unreadable {
         /// The ledger.
         ledger: LedgerId,
-        /// The entry, and the answer of each bookie.
+        /// The entry, and each bookie's response.
         lost: UnreadableEntry,
     },
-    /// The recovery has not finished, and the ledger stays in recovery. Try again when the bookies
-    /// that the error names can be reached.
-    #[error("ledger {ledger} could not be recovered: {why}; it stays in recovery, try again")]
+    /// Recovery did not complete, and the ledger remains in recovery. Retry when the bookies named in the error
+    /// are reachable.
+    #[error("ledger {ledger} could not be recovered: {why}; it remains in recovery, try again")]
     NotRecovered {
         /// The ledger.
         ledger: LedgerId,
-        /// The answers that were missing.
+        /// The cause, including the missing responses.
         why: RecoveryError,
     },
-    /// The writer has given up, because too few bookies or no metastore answered for too long. Make a new
-    /// one: for a log, take it over again.
-    #[error("the writer of {writer} has given up, and a new one is needed: {why}")]
+    /// The writer has failed permanently, because too many bookies or the metastore were unavailable for too
+    /// long. Create a new writer: for a log, take it over again.
+    #[error("the writer of {writer} has failed, and a new one is needed: {why}")]
     WriterEnded {
         /// The log or ledger.
         writer: String,
@@ -133,63 +132,61 @@ pub enum Error {
     /// The writer was closed or dropped.
     #[error("the writer of {0} is closed")]
     Closed(String),
-    /// The tokio runtime in which the client was connected has ended, and the client with it. Connect another
-    /// one.
-    #[error("the runtime in which the client was connected has ended; connect another client")]
+    /// The client's tokio runtime has shut down. Connect a new client.
+    #[error("the client's tokio runtime has shut down; connect a new client")]
     RuntimeEnded {
-        /// Whether the call had begun. It may have had its effect then.
+        /// Whether the call had started, in which case it may have taken effect.
         begun: bool,
     },
-    /// The call took too long. It may have had its effect, or may still have it.
+    /// The call timed out. It may have taken effect, or may still do so.
     #[error("timed out: {what}")]
     TimedOut {
         /// The operation.
         what: String,
     },
-    /// The request or stored data is invalid. The text says why, and what to do.
+    /// The request or the stored data is invalid. The message gives the details.
     #[error("{0}")]
     Invalid(String),
-    /// The metastore refused the request or cannot be reached. Try again if it
-    /// [is unavailable](Self::is_metastore_unavailable).
+    /// The metastore refused the request or is unreachable. Retry if it [is
+    /// unavailable](Self::is_metastore_unavailable).
     #[error("metastore: {0}")]
     Metastore(MetastoreError),
-    /// This version of the program cannot use the ledger's metadata. Upgrade it.
+    /// This version of the library cannot use the stored metadata. Upgrade the program.
     #[error("{0}")]
     Metadata(String),
-    /// The network or a certificate failed. Check the addresses and the certificates.
+    /// A network or TLS error. Check the addresses and the certificates.
     #[error(transparent)]
     Network(NetworkError),
-    /// The unconfirmed appends fill their [budget](crate::Budgets::unconfirmed_bytes), or other appends
-    /// wait for it. Await a confirmation, or use a call that waits.
-    #[error("the unconfirmed appends fill their budget; wait for a confirmation")]
+    /// The [budget](crate::Budgets::unconfirmed_bytes) for unconfirmed appends is full, or other appends are
+    /// waiting for it. Await a confirmation, or use a call that waits.
+    #[error("the budget for unconfirmed appends is full; wait for a confirmation")]
     BudgetFull,
 }
 
-/// What a program can do about an [`Error`].
+/// The category of an [`Error`], by what the caller can do about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// Something cannot be reached, or is busy, for the moment. Repeat the call.
+    /// A server or resource is temporarily unreachable or busy. Retry the call.
     Unavailable,
-    /// This writer or reader has ended. Make a new one; a reader may begin where the error says.
+    /// The writer or reader has terminated. Create a new one; a reader can resume at the position in the error.
     Ended,
     /// Another client has taken over the log, the ledger or the cursor.
     Fenced,
-    /// It is not known whether the record is in the log. Its position tells.
+    /// The outcome of an append is unknown. Read its position to find out.
     Unknown,
-    /// The log, the ledger or the entry does not exist, or not any more.
+    /// The log, ledger or entry does not exist, or no longer exists.
     NotFound,
-    /// The same call can never succeed. Tell a person, who changes the program, its configuration or the
-    /// cluster.
+    /// Retrying cannot succeed until the program, its configuration or the cluster is changed.
     Invalid,
 }
 
-/// An error of the metastore. Its text says what was wrong.
+/// A metastore error. The message gives the details.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(transparent)]
 pub struct MetastoreError(#[doc(hidden)] pub inkfast_metastore::Error);
 
-/// An error of the network or of a certificate. Its text says what was wrong.
+/// A network or TLS error. The message gives the details.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(transparent)]
 pub struct NetworkError(#[doc(hidden)] pub inkfast_wire::Error);
@@ -213,7 +210,7 @@ impl From<MetadataError> for Error {
 }
 
 impl Error {
-    /// Returns what a program can do about the error.
+    /// Returns the category of the error.
     pub const fn kind(&self) -> ErrorKind {
         use inkfast_wire::Error as WireError;
         match self {
@@ -252,27 +249,26 @@ impl Error {
         }
     }
 
-    /// Returns whether the same call may succeed when it is repeated, without a change of the program or
-    /// the cluster's configuration.
+    /// Returns whether a retry may succeed without a change to the program or the cluster's configuration.
     pub const fn is_retryable(&self) -> bool {
         matches!(self.kind(), ErrorKind::Unavailable)
     }
 
-    /// Returns whether this writer or reader has ended, and a new one may succeed.
+    /// Returns whether the writer or reader has terminated, and a new one may succeed.
     pub const fn has_ended(&self) -> bool {
         matches!(self.kind(), ErrorKind::Ended)
     }
 
-    /// Returns whether another client has taken the log or ledger over, or has deleted it.
+    /// Returns whether another client has taken over or deleted the log or ledger.
     pub const fn is_fenced(&self) -> bool {
         matches!(self, Self::Fenced(_))
     }
 
-    /// Returns whether the call may have had its effect, or may still have it: a record may be in the log,
-    /// or a log may be deleted.
+    /// Returns whether the call may have taken effect, or may still do so: for example, the record may be in
+    /// the log, or the log may be deleted.
     ///
-    /// This is true of calls on logs. An unconfirmed append to a single ledger may be in it after any error
-    /// but [`EntryTooLarge`](Self::EntryTooLarge).
+    /// This applies to calls on logs. An unconfirmed append to a standalone ledger may be in the ledger after
+    /// any error except [`EntryTooLarge`](Self::EntryTooLarge).
     pub const fn may_have_happened(&self) -> bool {
         let is_unknown = matches!(
             self,
@@ -281,7 +277,7 @@ impl Error {
         is_unknown || self.is_metastore_unavailable()
     }
 
-    /// Returns whether the metastore could not be reached, or has not answered in time.
+    /// Returns whether the metastore was unreachable or timed out.
     pub const fn is_metastore_unavailable(&self) -> bool {
         use inkfast_metastore::Error as StoreError;
         matches!(
@@ -292,7 +288,7 @@ impl Error {
         )
     }
 
-    /// Returns whether a read may succeed when it is tried again soon.
+    /// Returns whether a read may succeed if it is retried soon.
     pub(crate) fn is_temporary(&self) -> bool {
         match self {
             Self::NotEnoughBookies(_) => true,
@@ -303,12 +299,12 @@ impl Error {
         }
     }
 
-    /// Returns whether a lease has ended that was to be used.
+    /// Returns whether the request used a lease that has expired or was revoked.
     pub(crate) const fn is_lease_ended(&self) -> bool {
         matches!(self, Self::Metastore(MetastoreError(inkfast_metastore::Error::LeaseNotFound)))
     }
 
-    /// Makes the error of a writer to `target`, a ledger or a log.
+    /// Converts the error of a writer to `target`, a ledger or a log.
     pub(crate) fn of_writer(target: String, error: WriteError) -> Self {
         match error {
             WriteError::Fenced => Self::Fenced(target),
@@ -317,7 +313,9 @@ impl Error {
             }
             WriteError::InvalidMetadata(why) => Self::Invalid(why),
             WriteError::CloseUnknown => Self::TimedOut {
-                what: format!("closing {target}; the next writer or a recovery settles its end"),
+                what: format!(
+                    "closing {target}; the next writer or a recovery will determine its last entry"
+                ),
             },
             WriteError::Closed => Self::Closed(target),
             WriteError::TooLarge(bytes) => Self::EntryTooLarge(bytes),

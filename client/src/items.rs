@@ -1,4 +1,4 @@
-//! The streams of this crate.
+//! The stream type of this crate.
 
 use std::fmt;
 use std::pin::Pin;
@@ -8,7 +8,7 @@ use futures::stream::{BoxStream, Stream, StreamExt};
 
 use crate::Error;
 
-/// Items that are read one after another, as a stream. After an error there are no more.
+/// An asynchronous stream of results. It yields nothing after an error.
 pub struct Items<T>(BoxStream<'static, Result<T, Error>>);
 
 impl<T> Items<T> {
@@ -16,7 +16,7 @@ impl<T> Items<T> {
         Self(items.fuse().boxed())
     }
 
-    /// Returns the next item, or none at the end. Dropping the future loses no item.
+    /// Returns the next item, or `None` at the end. Cancel-safe: dropping the future loses no item.
     pub async fn next(&mut self) -> Option<Result<T, Error>> {
         self.0.next().await
     }

@@ -1,8 +1,8 @@
-//! The client library of Inkfast: replicated logs that outlive the machine.
+//! The client library of Inkfast, a replicated log store.
 //!
-//! A *log* is a sequence of records with a name and one writer at a time. Each record has copies on several
-//! servers, the *bookies*. Programs write what they must not lose to a log: a write-ahead log, a journal, the
-//! commands of a replicated service.
+//! A *log* is a named sequence of records with one writer at a time. Each record is replicated on several
+//! storage servers, the *bookies*. Use a log for data that must survive the loss of a machine, such as a
+//! write-ahead log or the commands of a replicated state machine.
 //!
 //! ```
 //! # use inkfast_testing::Cluster;
@@ -10,100 +10,101 @@
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let cluster = Cluster::start(3).await?;
 //! # let client = cluster.client().await?;
-//! // let client = inkfast::Client::from_env().await?; // of the `client.toml` in INKFAST_CONFIG
+//! // let client = inkfast::Client::from_env().await?; // reads the file named by INKFAST_CONFIG
 //! let log = client.log("orders");
-//! let writer = log.take_over().await?; // the writer before is fenced
-//! let position = writer.append("first").await?.await?; // on the disks of an ack quorum
+//! let writer = log.take_over().await?; // fences the previous writer
+//! let position = writer.append("first").await?.await?; // durable on an ack quorum
 //!
 //! let mut records = log.read(position..);
 //! while let Some(record) = records.next().await {
 //!     println!("{:?}", record?.bytes);
 //! }
-//! log.trim(position).await?; // everything before it may go
+//! log.trim(position).await?; // earlier records may be deleted
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! # Write
-//! [`Log::take_over`] returns the only [`LogWriter`]. Its [`append`](LogWriter::append) gives a record its
-//! position and sends it. The [`Append`] that it returns is a future that ends when the record is confirmed.
-//! For throughput, keep many appends in flight. If each record must be safe before the next is written, await
-//! each.
+//! # Writing
+//! [`Log::take_over`] returns the log's only [`LogWriter`]. Its [`append`](LogWriter::append) method assigns a
+//! position to a record, sends it, and returns an [`Append`]: a future that resolves when the record is
+//! confirmed. For throughput, keep many appends in flight, and batch small commands with a [`BatchWriter`]. If
+//! a record must be durable before the next is written, await each append.
 //!
-//! # Read
-//! [`Log::read`] returns what is confirmed, [`Log::tail`] also what comes, from writer to writer. A
-//! [`Cursor`] remembers how far a consumer has got.
+//! # Reading
+//! [`Log::read`] returns the confirmed records. [`Log::tail`] also waits for new ones, across takeovers. A
+//! [`Cursor`] stores a consumer's position.
 //!
-//! # Take over
-//! When a writer has died, or seems to, another client calls [`Log::take_over`]. No lock and no clock is
-//! involved: the old writer is fenced on the bookies, so none of its appends is confirmed any more, even if it
-//! was only slow. The module [`replicated_service`] shows what a service does with this.
+//! # Failover
+//! When a writer has crashed, or appears to have, another client calls [`Log::take_over`]. Safety does not
+//! depend on locks or clocks: the previous writer is fenced on the bookies, so it cannot add records even if it
+//! was only slow. The [`replicated_service`] module shows how to build a service on this.
 //!
-//! # What is promised
-//! - A confirmed record is on the disks of an ack quorum of bookies, and so is every earlier one.
-//! - All readers see the same records at the same positions, and none before it is confirmed.
-//! - A confirmed record is there after any takeover, until it is trimmed.
-//! - A log never has two writers that get confirmations.
-//! - An append that fails tells the outcome of the record: it is not in the log and never will be
-//!   ([`Error::Fenced`]), or that is unknown and can be looked up ([`Error::Unknown`]).
+//! # Guarantees
+//! - A confirmed record is durable on an ack quorum of bookies, and so is every earlier record.
+//! - All readers see the same records at the same positions, and only confirmed records.
+//! - A confirmed record survives any takeover, until it is trimmed.
+//! - At most one writer at a time can add records to a log.
+//! - A failed append reports the outcome of its record: either the record is not in the log and never will be
+//!   ([`Error::Fenced`]), or the outcome is unknown and can be looked up ([`Error::Unknown`]).
 //!
-//! # When servers fail
-//! A writer replaces a bookie that fails, hangs, refuses writes or is too slow, or takes it back when it
-//! answers again. Meanwhile it continues with an ack quorum. Readers find the new copies by themselves. An
-//! unavailable metastore stops only the operations that need it: to take over, trim or delete a log, to begin
-//! a segment, and to replace a bookie. [`Deadlines`] and [`Budgets`] bound how long calls take, and how much
-//! memory.
+//! # Server failures
+//! A writer replaces a bookie that crashes, hangs, refuses writes or is too slow, or resumes using it when it
+//! responds again. Meanwhile the writer continues with an ack quorum. Readers find the new replicas
+//! automatically. A metastore outage blocks only the operations that need the metastore, such as opening,
+//! taking over, trimming or deleting a log, starting a segment, and replacing a bookie. [`Deadlines`] sets the
+//! timeouts, and [`Budgets`] the memory limits.
 //!
-//! # Metrics and traces
-//! A client counts and measures through the crate [`metrics`](https://docs.rs/metrics): install a recorder before
-//! you connect. `inkfast_client_append_seconds` is the time until records are confirmed,
-//! `inkfast_client_add_seconds` the time that each bookie takes.
+//! # Metrics and tracing
+//! The client reports metrics through the [`metrics`](https://docs.rs/metrics) crate: install a recorder before
+//! you connect. `inkfast_client_append_seconds` is the latency from append to confirmation, and
+//! `inkfast_client_add_seconds` is the write latency of each bookie.
 //!
-//! For each append there is a span of the crate [`tracing`](https://docs.rs/tracing), within the caller's own:
-//! `append`, with the target `inkfast::append` and the level `TRACE`. Its events show when the record was sent, and
-//! when each bookie had it on disk. It ends with the confirmation. While no subscriber wants it, it costs nothing.
+//! Each append has a [`tracing`](https://docs.rs/tracing) span, a child of the caller's span, with the name
+//! `append`, the target `inkfast::append` and the level `TRACE`. Its events show when the record was sent and
+//! when each bookie acknowledged it. The span closes on confirmation. It is not created unless a subscriber
+//! enables it.
 //!
-//! # Cancelling
-//! A call that is dropped before it returns may have had its effect, unless its documentation says more. An
-//! [`Append`] that is dropped does not undo the append.
+//! # Cancellation
+//! A call that is dropped before it returns may still take effect, unless its documentation says otherwise.
+//! Dropping an [`Append`] does not cancel the append.
 //!
 //! # Errors
-//! Repeat the call if the error [is retryable](Error::is_retryable). Make a new writer or reader if the old one
-//! [has ended](Error::has_ended). Otherwise stop, unless the [kind](Error::kind) says more.
-//! [`may_have_happened`](Error::may_have_happened) tells whether the call may have had its effect all the same.
+//! Retry the call if the error [is retryable](Error::is_retryable). Create a new writer or reader if the old
+//! one [has terminated](Error::has_ended). Otherwise stop, or handle the error by its [kind](Error::kind).
+//! [`may_have_happened`](Error::may_have_happened) tells whether a failed call may still have taken effect.
 //!
-//! | error | what to do |
+//! | Error | What to do |
 //! |---|---|
 //! | [`Fenced`](Error::Fenced) | Stop: another client has taken over. |
-//! | [`Unknown`](Error::Unknown), [`TimedOut`](Error::TimedOut) | The call may have had its effect: look before you repeat it. |
-//! | [`NotEnoughBookies`](Error::NotEnoughBookies), [`NotRecovered`](Error::NotRecovered), [`Unreadable`](Error::Unreadable) | Try again when the bookies that the error names can be reached. |
-//! | [`Metastore`](Error::Metastore), [`Network`](Error::Network) | Try again if it [is retryable](Error::is_retryable), or check addresses and certificates. |
+//! | [`Unknown`](Error::Unknown), [`TimedOut`](Error::TimedOut) | The call may have taken effect: check before you retry. |
+//! | [`NotEnoughBookies`](Error::NotEnoughBookies), [`NotRecovered`](Error::NotRecovered), [`Unreadable`](Error::Unreadable) | Retry when the bookies named in the error are reachable. |
+//! | [`Metastore`](Error::Metastore), [`Network`](Error::Network) | Retry if the error [is retryable](Error::is_retryable); otherwise check addresses and certificates. |
 //! | [`WriterEnded`](Error::WriterEnded) | Take the log over again. |
-//! | [`RuntimeEnded`](Error::RuntimeEnded) | Connect another client. |
-//! | [`Trimmed`](Error::Trimmed), [`Lost`](Error::Lost) | Read from the position that it names, if you can do without the records before. |
-//! | [`LogNotFound`](Error::LogNotFound), [`LogDeleted`](Error::LogDeleted), [`LogFull`](Error::LogFull), [`CursorMoved`](Error::CursorMoved), [`BudgetFull`](Error::BudgetFull), [`Invalid`](Error::Invalid) | Do what the text says. |
-//! | [`EntryTooLarge`](Error::EntryTooLarge), [`Closed`](Error::Closed) | Change the program. |
+//! | [`RuntimeEnded`](Error::RuntimeEnded) | Connect a new client. |
+//! | [`Trimmed`](Error::Trimmed), [`Lost`](Error::Lost) | Resume at the position given in the error, if you can skip the missing records. |
+//! | [`LogNotFound`](Error::LogNotFound), [`LogDeleted`](Error::LogDeleted), [`LogFull`](Error::LogFull), [`CursorMoved`](Error::CursorMoved), [`BudgetFull`](Error::BudgetFull), [`Invalid`](Error::Invalid) | Follow the error message. |
+//! | [`EntryTooLarge`](Error::EntryTooLarge), [`Closed`](Error::Closed) | Fix the calling code. |
 //! | [`Metadata`](Error::Metadata) | Upgrade the program. |
 //!
 //! # Ledgers
-//! A log is a chain of *ledgers*, each written by one writer to one list of bookies, and closed for good.
-//! Programs that want to keep the chain themselves use the module [`ledger`]: [`Client::create_ledger`] returns a
-//! [`LedgerWriter`], [`Client::open_ledger`] a [`LedgerReader`], and [`Client::recover_ledger`] closes the
-//! ledger of a writer that has died. After an append to a ledger has failed, its writer can only close; whether
-//! the entry is in the ledger is known after a recovery.
+//! A log is a chain of *ledgers*. A ledger has a single writer, is stored on an ensemble of bookies, and is
+//! immutable once closed. To manage ledgers yourself, use the [`ledger`] module: [`Client::create_ledger`]
+//! returns a [`LedgerWriter`], [`Client::open_ledger`] returns a [`LedgerReader`], and
+//! [`Client::recover_ledger`] closes the ledger of a crashed writer. After a failed append, a ledger's writer
+//! can only be closed; recovery determines whether the entry is in the ledger.
 //!
-//! # The code
-//! The rules are the state machines of [`inkfast_protocol`], which do no I/O. This crate drives them: `log`
-//! joins ledgers, `write` appends (its first page follows one append through the code), `read` reads ranges
-//! and tails, `recover` closes a ledger in one loop, `repair` copies what lost bookies had. All use the
-//! streams of `bookies`. `placement` chooses bookies, and `catalog` stores logs, ledgers and bookies in the
-//! metastore.
+//! # Code layout
+//! The protocol is implemented by the state machines of [`inkfast_protocol`], which do no I/O. This crate
+//! drives them: `log` chains ledgers, `write` appends (its module documentation traces one append through the
+//! code), `read` reads ranges and tails, `recover` recovers ledgers, and `repair` re-replicates the entries of
+//! lost bookies. All of them use the streams in `bookies`. `placement` chooses bookies, and `catalog` stores
+//! the metadata of logs, ledgers and bookies in the metastore.
 //!
 //! # Features
-//! `blocking`: the module [`blocking`], for programs without `async`.
+//! `blocking` enables the [`blocking`] module, a synchronous API.
 //!
-//! # Not here
-//! No transactions, and no order across logs.
+//! # Limitations
+//! There are no transactions, and there is no ordering across logs.
 
 pub use bytes::Bytes;
 pub use client::Client;
@@ -118,7 +119,7 @@ pub use log::{
 };
 pub use write::WriterStatus;
 
-/// Ledgers, which logs are made of, for programs that keep their own chain of them.
+/// The low-level API: ledgers, for programs that manage their own chain of them.
 ///
 /// [`Client::create_ledger`](crate::Client::create_ledger) returns a [`LedgerWriter`], and
 /// [`Client::open_ledger`](crate::Client::open_ledger) a [`LedgerReader`].
@@ -135,10 +136,10 @@ pub mod ledger {
     pub use crate::write::{EntryAppend, LedgerWriter};
 }
 
-/// What operators need when bookies are lost for good.
+/// Disaster recovery after the permanent loss of bookies.
 ///
-/// [`Client::examine_remains`](crate::Client::examine_remains) tells what is left of a ledger that cannot be
-/// recovered, and [`Client::force_end`](crate::Client::force_end) closes it there.
+/// [`Client::examine_remains`](crate::Client::examine_remains) reports what is left of an unrecoverable ledger,
+/// and [`Client::force_end`](crate::Client::force_end) closes the ledger at that point.
 pub mod admin {
     pub use inkfast_protocol::ForcedEnd;
     pub use inkfast_protocol::repair::Impact;
@@ -146,7 +147,7 @@ pub mod admin {
     pub use crate::recover::forced_end::Remains;
 }
 
-// Older programs have these names from here.
+// Earlier releases exported these names at the crate root.
 #[doc(hidden)]
 pub use admin::{ForcedEnd, Impact, Remains};
 #[doc(hidden)]

@@ -1,8 +1,8 @@
-//! Named logs: what most programs hold.
+//! Named logs, the main API.
 //!
-//! A log is a chain of ledgers, its segments. The rules are the operations of
-//! [`inkfast_protocol::log`], which [`operations`] carries out. A [`writer`] appends to the last ledger;
-//! its [`task`] adds the next one. [`records`] reads from ledger to ledger.
+//! A log is a chain of ledgers, its segments. [`inkfast_protocol::log`] defines the operations on a log, and
+//! [`operations`] executes them. A [`writer`] appends to the last ledger, and its [`task`] adds the next one.
+//! [`records`] reads across ledgers.
 
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
@@ -37,13 +37,13 @@ mod task;
 mod times;
 mod writer;
 
-/// How often a read begins again because the log was trimmed under it.
+/// The maximum number of attempts of a read that races with trimming.
 const READ_TRIES_MAX: usize = 10;
 
 /// A named log: a sequence of records with one writer at a time.
 ///
-/// A record has a *position*, counted from 0, that never changes. Each [writer](Self::take_over) has an
-/// *epoch*, which is higher than that of every writer before.
+/// Each record has a *position*, counted from 0, that never changes. Each [writer](Self::take_over) has an
+/// *epoch*, which is higher than that of every earlier writer.
 ///
 /// ```
 /// use inkfast_testing::Cluster;
@@ -53,8 +53,8 @@ const READ_TRIES_MAX: usize = 10;
 /// # let cluster = Cluster::start(3).await?;
 /// # let client = cluster.client().await?;
 /// let log = client.log("orders");
-/// let writer = log.take_over().await?; // the writer before is fenced
-/// let position = writer.append("first").await?.await?; // on the disks of an ack quorum
+/// let writer = log.take_over().await?; // fences the previous writer
+/// let position = writer.append("first").await?.await?; // durable on an ack quorum
 ///
 /// let mut records = log.read(position..);
 /// while let Some(record) = records.next().await {
@@ -70,19 +70,18 @@ pub struct Log {
     options: LogOptions,
 }
 
-/// How a writer stores its records. Each writer of a log may have other options.
+/// Options for how a writer stores records. Successive writers of a log can use different options.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct LogOptions {
-    /// How many bookies and copies a record has. By default an ensemble and a write quorum of three, and
-    /// an ack quorum of two.
+    /// The ensemble size, write quorum and ack quorum. Default: 3, 3 and 2.
     pub replication: Replication,
-    /// Whether it is an error if the copies of some record would stand in one rack. By default copies in
-    /// two racks are only preferred.
+    /// Whether it is an error if all replicas of some record would be in one rack. By default, spreading them
+    /// over two racks is best effort.
     pub strict_racks: bool,
-    /// How many bytes a segment gets. Trimming removes whole segments. 1 GiB by default.
+    /// The size at which the writer starts a new segment. Trimming deletes whole segments. Default: 1 GiB.
     pub segment_bytes: u64,
-    /// After which time a segment is ended that has records. 1 hour by default.
+    /// The age at which the writer starts a new segment, unless the current one is empty. Default: 1 hour.
     pub segment_age: Duration,
 }
 
@@ -98,25 +97,25 @@ impl Default for LogOptions {
 }
 
 impl LogOptions {
-    /// Sets how many bookies and copies a record has.
+    /// Sets the ensemble size, write quorum and ack quorum.
     #[must_use]
     pub const fn with_replication(self, replication: Replication) -> Self {
         Self { replication, ..self }
     }
 
-    /// Sets whether it is an error if the copies of some record would stand in one rack.
+    /// Sets whether it is an error if all replicas of some record would be in one rack.
     #[must_use]
     pub const fn with_strict_racks(self, strict_racks: bool) -> Self {
         Self { strict_racks, ..self }
     }
 
-    /// Sets how many bytes a segment gets.
+    /// Sets the size at which the writer starts a new segment.
     #[must_use]
     pub const fn with_segment_bytes(self, segment_bytes: u64) -> Self {
         Self { segment_bytes, ..self }
     }
 
-    /// Sets after which time a segment is ended.
+    /// Sets the age at which the writer starts a new segment.
     #[must_use]
     pub const fn with_segment_age(self, segment_age: Duration) -> Self {
         Self { segment_age, ..self }
@@ -128,7 +127,7 @@ impl Log {
         Self { client, name: name.into(), options: LogOptions::default() }
     }
 
-    /// Sets the options of the writers that this handle returns.
+    /// Sets the options for writers created from this handle.
     #[must_use]
     pub fn with_options(self, options: LogOptions) -> Self {
         Self { options, ..self }
@@ -139,14 +138,13 @@ impl Log {
         &self.name
     }
 
-    /// Takes the log over, and creates it if there is none. Await it to get the only writer.
+    /// Takes over the log, creating it if it does not exist. Await the result to get the log's only writer.
     ///
-    /// The writer before is fenced: whatever was confirmed to it is in the log, and nothing more will be.
-    /// Of several clients that call this at once, one gets the log; the others fail with
-    /// [`Error::Fenced`], and take it from that one if they call again. After any other error the call may
-    /// be repeated, too.
+    /// The previous writer is fenced: every record confirmed to it is in the log, and it cannot add more. If
+    /// several clients race, one wins and the others fail with [`Error::Fenced`]; if they call again, they take
+    /// the log from the winner. The call is also safe to retry after any other error.
     ///
-    /// A [`TakeOver`] can have a condition, and can tell others where the writer is.
+    /// Use the methods of [`TakeOver`] to make the takeover conditional or to announce the writer's address.
     pub fn take_over(&self) -> TakeOver {
         TakeOver::new(self.clone())
     }
@@ -157,59 +155,58 @@ impl Log {
         self.take_over().await
     }
 
-    /// Returns the writer of the log, and then each change: a takeover, the beginning or end of an
-    /// announcement, and the deletion of the log. Of changes in quick succession, only the last may be returned.
+    /// Watches the log's writer. The stream yields the current state and then each change: a takeover, the
+    /// start or end of an announcement, or the deletion of the log. Rapid changes may be coalesced into the
+    /// last one.
     ///
-    /// The stream continues while there is no log, and across outages, restarts and restores of the metastore.
-    /// After a restore, the epoch is that in the backup until the next takeover.
+    /// The stream continues while the log does not exist, and across metastore outages, restarts and restores.
+    /// After a restore, it reports the epoch from the backup until the next takeover.
     ///
-    /// This is how clients of a service find its leader, and how a standby learns that it is needed:
-    /// [`TakeOver`] has an example.
+    /// Clients of a service use this for leader discovery, and standbys to detect that the leader has failed.
+    /// See [`TakeOver`] for an example.
     pub fn leaders(&self) -> Items<Leader> {
         leader::follow(self.clone())
     }
 
-    /// Reads records in order: of a range, or with `..` all that are left.
+    /// Reads a range of records in order. `..` reads all records that have not been trimmed.
     ///
-    /// The stream ends with the range, or with the last record that was confirmed when the stream got
-    /// there. It never skips a record silently: [`Error::Trimmed`], [`Error::Lost`] and
-    /// [`Error::LogDeleted`] end it.
+    /// The stream stops at the end of the range, or after the last record that is confirmed when the stream
+    /// reaches it. It never skips records silently: it fails with [`Error::Trimmed`], [`Error::Lost`] or
+    /// [`Error::LogDeleted`] instead.
     ///
-    /// Of a writer that has died, the last records may be missing until the next writer has taken over.
+    /// The last records of a crashed writer may not be visible until the next takeover.
     pub fn read(&self, positions: impl RangeBounds<u64>) -> Records {
         records::read(self.clone(), positions)
     }
 
-    /// Reads records from a position on, which need not exist yet, and waits for further ones, from writer
-    /// to writer.
+    /// Reads records starting at a position, which need not exist yet, and waits for new ones, across takeovers.
     ///
-    /// The stream ends only with an error, as that of [`read`](Self::read) does.
+    /// The stream stops only after an error, such as those of [`read`](Self::read).
     pub fn tail(&self, from: u64) -> Records {
         records::tail(self.clone(), from)
     }
 
-    /// Reads only the records that are written from the first call on, as [`tail`](Self::tail) does. Waits for
-    /// a log that is not there yet.
+    /// Like [`tail`](Self::tail), but starts at the end of the log as of the stream's first poll. If the log
+    /// does not exist, waits for it to be created.
     pub fn tail_new(&self) -> Records {
         records::tail_new(self.clone())
     }
 
-    /// Waits until the log is there, for example before a [`tail`](Self::tail) that begins with its first
-    /// record.
+    /// Waits until the log exists, for example before a [`tail`](Self::tail) from its first record.
     pub async fn created(&self) -> Result<(), Error> {
         self.client.runtime().run(records::created(self)).await
     }
 
     /// Returns the position of the next record: every confirmed record is before it.
     ///
-    /// Of a writer that has died, the last records may be left out until the next writer has taken over.
+    /// The last records of a crashed writer may not be counted until the next takeover.
     pub async fn end(&self) -> Result<u64, Error> {
         let end = async || records::end(self, &self.metadata().await?).await;
         self.client.runtime().run(repeat_if_trimmed(end)).await
     }
 
-    /// Returns the position of the first record whose [time](Record::time) is at or after this one; that of the
-    /// next record if there is none.
+    /// Returns the position of the first record whose [time](Record::time) is at or after `time`, or the
+    /// position of the next record if there is none.
     pub async fn position_at(&self, time: SystemTime) -> Result<u64, Error> {
         let time_ms = time.duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis());
         let time_ms = u64::try_from(time_ms).unwrap_or(u64::MAX);
@@ -217,17 +214,17 @@ impl Log {
         self.client.runtime().run(position).await
     }
 
-    /// Deletes the records before a position, in whole segments. Returns the first position that is
-    /// left, which may be lower.
+    /// Deletes the records before a position, in whole segments. Returns the first remaining position, which
+    /// may be lower than `before`.
     pub async fn trim(&self, before: u64) -> Result<u64, Error> {
         run(self, Trim::new(before)).await?.map_err(|error| self.error(error))
     }
 
-    /// Deletes the log with all records and cursors, and fences its writer. A log that is made later under
-    /// this name is another one.
+    /// Deletes the log with all its records and cursors, and fences its writer. A log created later with the
+    /// same name is a different log.
     ///
-    /// The writer's unconfirmed appends end with [`Error::Unknown`]: readers may have seen the records before.
-    /// Its later appends fail with [`Error::Fenced`].
+    /// The writer's unconfirmed appends fail with [`Error::Unknown`], because readers may already have seen
+    /// those records. Later appends fail with [`Error::Fenced`].
     pub async fn delete(&self) -> Result<(), Error> {
         run(self, Deletion::new()).await?.map_err(|error| self.error(error))
     }
@@ -237,13 +234,13 @@ impl Log {
         self.client.runtime().run(repeat_if_trimmed(|| info::read(self))).await
     }
 
-    /// Returns the cursor of a consumer, which need not exist yet. Makes no request.
+    /// Returns a handle to the named cursor, which need not exist yet. Sends no request.
     pub fn cursor(&self, name: &str) -> Cursor {
         Cursor::new(self.clone(), name)
     }
 
-    /// Returns the positions of all cursors that were ever set, by their names. No consumer needs the records
-    /// before the lowest one.
+    /// Returns the positions of the log's cursors, by name. These consumers no longer need the records before
+    /// the lowest position.
     pub async fn cursors(&self) -> Result<BTreeMap<String, u64>, Error> {
         let cursors =
             async { self.client.catalog().cursors(self.metadata().await?.value.id).await };
@@ -268,7 +265,7 @@ impl Log {
     }
 }
 
-/// Repeats a read that has met a ledger which was trimmed or replaced meanwhile.
+/// Retries a read whose ledger was concurrently trimmed or replaced.
 async fn repeat_if_trimmed<T, F: Future<Output = Result<T, Error>>>(
     read: impl Fn() -> F,
 ) -> Result<T, Error> {

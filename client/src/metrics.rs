@@ -1,6 +1,6 @@
-//! What a client counts and measures.
+//! Client metrics.
 //!
-//! The crate `metrics` passes the numbers on to the recorder of the program, if it has one.
+//! The `metrics` crate forwards them to the program's recorder, if one is installed.
 
 use inkfast_protocol::BookieId;
 use metrics::{
@@ -52,33 +52,26 @@ impl BookieMetrics {
 }
 
 fn describe() {
-    describe_counter!("inkfast_client_appended_records_total", "Records that were appended");
-    describe_counter!(
-        "inkfast_client_appended_bytes_total",
-        Unit::Bytes,
-        "Bytes that were appended"
-    );
+    describe_counter!("inkfast_client_appended_records_total", "Records appended");
+    describe_counter!("inkfast_client_appended_bytes_total", Unit::Bytes, "Payload bytes appended");
     describe_histogram!(
         "inkfast_client_append_seconds",
         Unit::Seconds,
-        "From an append until its confirmation; one for all that are confirmed together"
+        "Latency from append to confirmation; one sample per group of records confirmed together"
     );
-    describe_counter!(
-        "inkfast_client_fenced_writers_total",
-        "Writers whose log or ledger another client has taken over"
-    );
+    describe_counter!("inkfast_client_fenced_writers_total", "Writers fenced by another client");
     describe_histogram!(
         "inkfast_client_add_seconds",
         Unit::Seconds,
-        "Until a bookie has acknowledged an entry; one for all that it acknowledges together"
+        "Write latency of a bookie; one sample per group of entries acknowledged together"
     );
     describe_gauge!(
         "inkfast_client_backlog_bytes",
         Unit::Bytes,
-        "Confirmed entries that a bookie has not taken yet, because it is slower than the others"
+        "Bytes of confirmed entries still queued for a bookie that lags behind the others"
     );
     describe_counter!(
         "inkfast_client_bookie_failures_total",
-        "How often a bookie has stopped to take entries"
+        "Times a bookie stopped accepting writes"
     );
 }

@@ -1,22 +1,21 @@
-//! Placement: which bookies make an ensemble.
+//! Placement: choosing the bookies of an ensemble.
 //!
-//! No bookie has two places in an ensemble. Beyond that, the choice follows these rules, the most
-//! important first:
-//! 1. Every place gets a bookie.
-//! 2. A bookie that failed lately is chosen only if no other is left.
-//! 3. The bookies of every write set stand in at least two racks.
-//! 4. Chance decides. A bookie with twice the free space is chosen twice as often.
+//! No bookie appears twice in an ensemble. Beyond that, these rules apply, in order of priority:
+//! 1. Every place in the ensemble gets a bookie.
+//! 2. A bookie that failed recently is chosen only if no other is left.
+//! 3. Every write set spans at least two racks.
+//! 4. The choice is random, weighted by free space.
 //!
 //! With strict racks, a place stays empty rather than break the third rule.
 //!
-//! If fewer bookies take writes than a new ledger has places, the [ensemble](incomplete_ensemble) begins
-//! with bookies that are away, as long as neither its writer nor a recovery needs them.
+//! If there are fewer writable bookies than the ensemble size, the [ensemble](incomplete_ensemble) starts with
+//! bookies that are down or read-only, provided that neither the writer nor a recovery needs them.
 //!
-//! The choice is greedy, so it may miss an ensemble that needs the few bookies of a rack at exact
-//! places. Ensembles of up to four places are spread as well as possible.
+//! The algorithm is greedy, so it may miss an ensemble that needs the few bookies of a rack at exact places.
+//! Ensembles of up to four bookies are spread optimally.
 //!
-//! Bookies without a rack label count as standing in one more rack, all together. With a write
-//! quorum of one there is nothing to spread.
+//! All bookies without a rack label count as one additional rack. With a write quorum of one, there is nothing
+//! to spread.
 
 use std::collections::BTreeMap;
 
@@ -72,12 +71,12 @@ pub(crate) fn ensemble(
     if candidates.len() < size {
         let least = incomplete::live_min(replication);
         let enough = if least < size {
-            format!(" ({least} are enough while the others are only away)")
+            format!(" ({least} are enough if the others are only temporarily down)")
         } else {
             String::new()
         };
         return Err(Error::NotEnoughBookies(format!(
-            "not enough bookies: the ensemble needs {size}, and {} are running and writable{enough}",
+            "not enough bookies: the ensemble needs {size}, but {} are running and writable{enough}",
             candidates.len()
         )));
     }
@@ -257,9 +256,9 @@ fn not_enough_racks(candidates: &[Candidate], replication: Replication) -> Error
             None => format!("{bookies} without a label"),
         });
         let racks: Vec<_> = racks.collect();
-        format!("the bookies that run and are writable are {}", racks.join(", "))
+        format!("the writable bookies are: {}", racks.join(", "))
     };
     Error::NotEnoughBookies(format!(
-        "not enough racks: every write set of {replication} must stand in two, and {found}"
+        "not enough racks: every write set of {replication} must span two racks, but {found}"
     ))
 }

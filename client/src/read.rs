@@ -1,8 +1,8 @@
 //! Reading a ledger.
 //!
-//! A [`LedgerReader`] knows the ledger's metadata and how far it is confirmed. There are two ways
-//! to get the entries: a [`range`] is requested entry by entry from the bookies that have copies; a
-//! [`tail`] has the bookies push entries as they are written.
+//! A [`LedgerReader`] tracks the ledger's metadata and its last add confirmed. There are two ways to get
+//! entries: a [`range`] read requests each entry from a bookie that has a replica, and a [`tail`] has the
+//! bookies push entries as they are written.
 
 pub use reader::LedgerReader;
 

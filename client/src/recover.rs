@@ -1,4 +1,4 @@
-//! Recovering a ledger: drives the protocol's recovery over the network.
+//! Ledger recovery: drives the protocol's recovery over the network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -9,13 +9,14 @@ use inkfast_protocol::recovery::{Recovery, RecoveryAction, Round};
 use inkfast_protocol::{
     BookieId, Entry, EntryId, LedgerId, LedgerMetadata, LedgerState, Refusal, Tenure,
 };
+use inkfast_wire::Backoff;
 use tokio::sync::mpsc;
-use tokio::time::{Duration, Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use crate::Error;
 use crate::bookies::read_stream::{self, ReadAnswer, ReadStream};
 use crate::bookies::{AddEvent, Bookies, Connections, SendQueue};
-use crate::catalog::{Catalog, RETRY_PAUSE};
+use crate::catalog::{Catalog, METASTORE_BACKOFF};
 use crate::placement::{self, Vacancies};
 
 pub(crate) mod forced_end;
@@ -23,14 +24,11 @@ pub(crate) mod forced_end;
 /// How many requests may wait for one bookie, and how many events for the driver. The protocol
 /// reads or writes back at most 1024 entries at once, each at 64 bookies or fewer.
 const QUEUE_MAX: usize = 128 << 10;
-/// The first pause before bookies without a definite answer are asked again. Each further one is
-/// twice as long.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// The longest pause.
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The backoff before requests to bookies that gave no definite response are retried.
+const BOOKIE_BACKOFF: Backoff = Backoff::from_millis(100, 1600);
 
-/// Closes a ledger, unless it is closed, and returns its metadata with the version. Bookies and a
-/// metastore that do not answer are asked again until the recovery deadline.
+/// Closes a ledger unless it is already closed, and returns its versioned metadata. Requests to unresponsive
+/// bookies and to the metastore are retried until the recovery deadline.
 pub(crate) async fn recover(
     bookies: &Bookies,
     catalog: &Catalog,
@@ -42,7 +40,8 @@ pub(crate) async fn recover(
     let mut recovery = Recovery::new(known.version, known.value.clone());
     let (sender, mut events) = mpsc::channel(QUEUE_MAX);
     let streams = Streams::new(bookies.clone(), ledger, sender);
-    let mut driver = RecoveryDriver { metadata, known, streams, retry_at: None };
+    let mut driver =
+        RecoveryDriver { metadata, known, streams, retry_at: None, backoff: BOOKIE_BACKOFF };
     loop {
         while let Some(action) = recovery.next_action() {
             tracing::trace!(%ledger, ?action);
@@ -72,8 +71,9 @@ struct RecoveryDriver<'a> {
     /// The newest metadata that was read or written.
     known: VersionedLedger,
     streams: Streams,
-    /// When bookies that gave no definite answer are asked again, if there are any.
+    /// When to retry the bookies that gave no definite response, if there are any.
     retry_at: Option<Instant>,
+    backoff: Backoff,
 }
 
 impl RecoveryDriver<'_> {
@@ -95,7 +95,9 @@ impl RecoveryDriver<'_> {
             RecoveryAction::WriteBack { round, place, tenure, bookie, entry } => {
                 self.streams.write(WriteTarget { round, place, tenure }, bookie, &entry);
             }
-            RecoveryAction::Backoff => self.retry_at = Some(Instant::now() + self.streams.pause()),
+            RecoveryAction::Backoff => {
+                self.retry_at = Some(Instant::now() + self.backoff.next_delay())
+            }
             RecoveryAction::ChooseBookies { round } => {
                 let chosen = choose_bookies(&self.streams.bookies, recovery);
                 recovery.on_chosen(round, &chosen);
@@ -126,9 +128,9 @@ impl RecoveryDriver<'_> {
         Ok(None)
     }
 
-    /// Returns the bookies that may lack entries of a ledger which is to be closed with this metadata. The
+    /// Returns the bookies that may miss entries of a ledger which is to be closed with this metadata. The
     /// dead writer may have gone on without any of its last ones, and a recovery does not read what was
-    /// confirmed before. So each of them compares its copy.
+    /// confirmed before. So each of them compares its replica.
     fn incomplete_bookies(
         &self,
         recovery: &Recovery,
@@ -142,7 +144,7 @@ impl RecoveryDriver<'_> {
     }
 }
 
-/// An answer of a bookie, or the end of its stream.
+/// A bookie's response, or the end of its stream.
 enum Event {
     Fenced { round: Round, place: usize, answer: Result<Option<EntryId>, Refusal> },
     Read { round: Round, place: usize, answer: ReadAnswer },
@@ -179,7 +181,7 @@ fn on_event(recovery: &mut Recovery, event: Event) {
     }
 }
 
-/// Chooses bookies for the vacant places: others, or their own if these answer again.
+/// Chooses bookies for the vacant places: others, or their own if these respond again.
 fn choose_bookies(bookies: &Bookies, recovery: &Recovery) -> BTreeMap<usize, BookieId> {
     let registry = bookies.connections().registry();
     let excluded = recovery.excluded_bookies();
@@ -201,14 +203,14 @@ struct StoredMetadata<'a> {
 }
 
 impl StoredMetadata<'_> {
-    /// Reads the metadata. Tries again while the metastore is unavailable, until the recovery
-    /// deadline.
+    /// Reads the metadata. Retries while the metastore is unavailable, until the recovery deadline.
     async fn read(&self) -> Result<VersionedLedger, Error> {
+        let mut backoff = METASTORE_BACKOFF;
         loop {
             match self.catalog.ledger(self.ledger).await {
                 Err(error) if error.is_metastore_unavailable() && self.check_deadline().is_ok() => {
-                    tracing::warn!(ledger = %self.ledger, %error, "metadata not read, retrying");
-                    sleep(RETRY_PAUSE).await;
+                    tracing::warn!(ledger = %self.ledger, %error, "failed to read metadata, retrying");
+                    backoff.wait().await;
                 }
                 read => return read,
             }
@@ -249,11 +251,6 @@ impl Streams {
     fn new(bookies: Bookies, ledger: LedgerId, events: mpsc::Sender<Event>) -> Self {
         let (reads, to_read, writes) = Default::default();
         Self { bookies, ledger, events, reads, to_read, writes, retries: 0 }
-    }
-
-    /// Returns how long to wait before bookies are asked again.
-    fn pause(&self) -> Duration {
-        PAUSE_MIN.saturating_mul(self.patience()).min(PAUSE_MAX)
     }
 
     /// Returns the factor by which bookies get more time than at first. A bookie that is too slow

@@ -1,4 +1,4 @@
-//! The runtime in which a client was connected. Its tasks and timers run there, from wherever the client is called.
+//! The runtime in which a client was connected. Its tasks and timers run there, whichever thread calls the client.
 
 use std::future::poll_fn;
 use std::pin::pin;

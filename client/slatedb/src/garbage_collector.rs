@@ -1,4 +1,4 @@
-//! Trims the log when SlateDB has stored its rows elsewhere.
+//! Trims the log once SlateDB has flushed its rows to the object store.
 
 use std::ops::Bound;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

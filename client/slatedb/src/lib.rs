@@ -1,8 +1,7 @@
-//! Keeps the write-ahead log of [SlateDB](slatedb) on Inkfast.
+//! Stores the write-ahead log (WAL) of [SlateDB](slatedb) on Inkfast.
 //!
-//! SlateDB stores a database as objects. By default its write-ahead log consists of objects, too, so a
-//! durable write takes as long as an object store needs for a request: tens of milliseconds. On an Inkfast
-//! log it takes a few milliseconds.
+//! SlateDB stores a database in an object store. By default its WAL is there too, so a durable write has the
+//! latency of an object store request: tens of milliseconds. On an Inkfast log it takes a few milliseconds.
 //!
 //! ```
 //! use std::sync::Arc;
@@ -15,7 +14,7 @@
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let cluster = inkfast_testing::Cluster::start(3).await?;
 //! # let client = cluster.client().await?;
-//! let wal = InkfastWal::new(client); // of `inkfast::Client::from_env()`
+//! let wal = InkfastWal::new(client); // from `inkfast::Client::from_env()`
 //! let store = Arc::new(InMemory::new());
 //! let db = Db::builder("accounts", store).with_wal_writer(wal.writer("accounts")).build().await?;
 //! db.put(b"alice", b"10").await?;
@@ -25,19 +24,19 @@
 //! # }
 //! ```
 //!
-//! # What is promised
-//! - A write that was flushed is in the database after any crash, also of bookies.
+//! # Guarantees
+//! - A flushed write survives any crash, including crashes of bookies.
 //! - When a second instance opens the database, the first is fenced: its next flush fails with
-//!   `Closed(Fenced)`. Of several instances that open at once, the newest one gets the database.
-//! - All rows of a write batch are in the database, or none.
+//!   `Closed(Fenced)`. If several instances open it concurrently, the newest wins.
+//! - A write batch is atomic: either all of its rows are in the database, or none.
 //!
 //! # How it works
-//! The log has the name of the database's path. A write batch is one record, which is sent at once and not
-//! only at the next flush. A batch over 16 MiB is split over several records. SlateDB numbers the files of a
-//! write-ahead log from 1; here the file with the number n + 1 is the record at position n.
+//! The log is named after the database's path. Each write batch is one record, which is sent immediately rather
+//! than at the next flush. A batch over 16 MiB is split into several records. SlateDB numbers WAL files from 1,
+//! so file n + 1 is the record at position n.
 //!
-//! SlateDB replays the log when it opens a database. Give [`garbage_collector`](InkfastWal::garbage_collector)
-//! to its garbage collector to have the log trimmed.
+//! SlateDB replays the log when it opens a database. To have the log trimmed, pass
+//! [`garbage_collector`](InkfastWal::garbage_collector) to SlateDB's garbage collector.
 
 use std::sync::Arc;
 
@@ -62,22 +61,22 @@ pub struct InkfastWal {
 }
 
 impl InkfastWal {
-    /// Keeps write-ahead logs on the client's cluster.
+    /// Stores write-ahead logs on the client's cluster.
     pub const fn new(client: Client) -> Self {
         Self { client }
     }
 
-    /// Returns the argument of `DbBuilder::with_wal_writer`. `path` is that of the database.
+    /// Returns the argument for `DbBuilder::with_wal_writer`. `path` is the database's path.
     pub fn writer(&self, path: impl Into<Path>) -> Box<dyn WriterInit> {
         Box::new(Opener { log: self.log(&path.into()) })
     }
 
-    /// Returns the argument of `DbReaderBuilder::with_wal_reader`.
+    /// Returns the argument for `DbReaderBuilder::with_wal_reader`.
     pub fn reader(&self, path: impl Into<Path>) -> Arc<dyn WalReader> {
         Arc::new(LogReader { log: self.log(&path.into()) })
     }
 
-    /// Returns the argument of `GarbageCollectorBuilder::with_wal_gc`.
+    /// Returns the argument for `GarbageCollectorBuilder::with_wal_gc`.
     pub fn garbage_collector(&self, path: impl Into<Path>) -> Arc<dyn WalGc> {
         Arc::new(Trimmer { log: self.log(&path.into()) })
     }
@@ -111,7 +110,7 @@ impl WalAdmin for InkfastWal {
         }
     }
 
-    /// Copies the records that the manifest needs. A copy that was interrupted is continued.
+    /// Copies the records that the manifest needs. Resumes an interrupted copy.
     async fn clone_wal(
         &self,
         from_path: &Path,

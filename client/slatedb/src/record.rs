@@ -107,7 +107,7 @@ impl Decoder {
         }
         if number != self.next {
             return Err(format!(
-                "it has part {number} of a write batch instead of part {}",
+                "found part {number} of a write batch, but expected part {}",
                 self.next
             ));
         }
@@ -124,7 +124,7 @@ impl Decoder {
 fn decode_batch(mut record: Bytes) -> Result<Vec<RowEntry>, String> {
     let version = record.try_get_u8().map_err(too_short)?;
     if version != VERSION {
-        return Err(format!("the record has version {version}: upgrade inkfast-slatedb"));
+        return Err(format!("unsupported record version {version}: upgrade inkfast-slatedb"));
     }
     let seq = record.try_get_u64_le().map_err(too_short)?;
     let mut rows = Vec::new();
@@ -153,7 +153,7 @@ fn decode_row(record: &mut Bytes, seq: u64) -> Result<RowEntry, String> {
         0 => ValueDeletable::Value(value),
         1 => ValueDeletable::Merge(value),
         2 => ValueDeletable::Tombstone,
-        kind => return Err(format!("a row has the unknown kind {kind}")),
+        kind => return Err(format!("unknown row kind {kind}")),
     };
     Ok(RowEntry { key, value, seq, create_ts, expire_ts })
 }

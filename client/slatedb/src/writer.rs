@@ -38,8 +38,8 @@ impl WriterInit for Opener {
         let replayed = manifest.replay_after_wal_id();
         if replayed > end {
             return Err(wal_error(Error::Invalid(format!(
-                "the database has replayed {replayed} files of its write-ahead log, and log {} has {end} \
-                 records: it was written with another write-ahead log, or the log was deleted",
+                "the database has replayed {replayed} files of its write-ahead log, but log {} has {end} \
+                 records: the database was written with another write-ahead log, or the log was deleted",
                 self.log.name()
             ))));
         }

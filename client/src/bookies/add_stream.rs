@@ -16,7 +16,7 @@ use inkfast_protocol::messages::{Added, OpenSession, SessionRefused, kind};
 use inkfast_protocol::prefetch::{Footprint, LOOKAHEAD};
 use inkfast_protocol::{BookieId, EntryId, Refusal};
 use inkfast_wire::{Frame, FrameReceiver, FrameSender, Stream};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Duration, Instant, sleep_until};
 
@@ -30,7 +30,7 @@ use sessions::{ActiveSession, Sessions};
 
 mod sessions;
 
-/// Bookies that speak this version of the protocol take entries of any size.
+/// Bookies that speak this version of the protocol accept entries of any size.
 const ANY_SIZE_VERSION: u32 = 2;
 /// More than the bytes of an entry that every bookie takes.
 const SMALL_ENTRY_BYTES_MAX: usize = (1 << 20) + (64 << 10);
@@ -115,18 +115,18 @@ impl AddStream {
     }
 
     pub(super) fn has_ended(&self) -> bool {
-        self.0.lock().ended.is_some()
+        self.0.state.lock().ended.is_some()
     }
 
     /// Returns whether the stream may have another session.
     pub(super) fn has_capacity(&self) -> bool {
-        self.0.lock().sessions.has_capacity()
+        self.0.state.lock().sessions.has_capacity()
     }
 
     /// Opens a session. The caller may hold the lock of the writer: no event comes from within this
     /// call.
     pub(super) fn open(&self, session: AddSession<'_>) {
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         if let Some(refusal) = state.ended.clone() {
             // In a task, because the event locks the writer.
             let event = async move { (session.on_event)(AddEvent::Ended(refusal)) };
@@ -153,7 +153,7 @@ impl AddStream {
 
 impl Drop for AddStream {
     fn drop(&mut self) {
-        self.0.lock().is_dropped = true;
+        self.0.state.lock().is_dropped = true;
         self.0.ready.wake();
     }
 }
@@ -165,12 +165,12 @@ async fn run(shared: Arc<Shared>) {
         refusal = shared.open_and_serve() => (shared.explain(refusal), true),
         // The sender is there as long as this task is.
         _ = given_up.wait_for(|given_up| *given_up) => {
-            let why = "is slower than the others, and too far behind";
+            let why = "too far behind the other bookies";
             (Refusal::Unknown(why.to_owned()), false)
         }
     };
     let sessions = {
-        let mut state = shared.lock();
+        let mut state = shared.state.lock();
         state.ended = Some(refusal.clone());
         state.sessions.take_all()
     };
@@ -182,14 +182,14 @@ impl Shared {
     async fn open_and_serve(&self) -> Refusal {
         let opening = async {
             let connection = self.connections.connection(self.bookie, Traffic::Adds).await?;
-            self.lock().is_older = connection.peer().version < ANY_SIZE_VERSION;
+            self.state.lock().is_older = connection.peer().version < ANY_SIZE_VERSION;
             connection.open_stream().await.map_err(unreachable)
         };
         let ended = match self.connections.within(self.deadline(), opening).await {
             Ok(stream) => self.serve(stream).await,
             Err(refusal) => Err(refusal),
         };
-        ended.err().unwrap_or_else(|| Refusal::Unknown("the client stops".to_owned()))
+        ended.err().unwrap_or_else(|| Refusal::Unknown("the client is shutting down".to_owned()))
     }
 
     /// Sends and receives until the stream is dropped and everything is sent, or until it fails.
@@ -212,15 +212,15 @@ impl Shared {
 
     async fn send(&self, sender: &mut FrameSender) -> Result<(), Refusal> {
         loop {
-            let mut frames = self.lock().sessions.next_frames(&self.ready);
+            let mut frames = self.state.lock().sessions.next_frames(&self.ready);
             if !frames.is_empty() {
                 if frames.iter().any(|chunk| chunk.len() > SMALL_ENTRY_BYTES_MAX) {
-                    self.lock().has_sent_large = true;
+                    self.state.lock().has_sent_large = true;
                 }
                 let sending = sender.send_encoded(&mut frames);
                 let sent = self.connections.clock().timeout(self.deadline(), sending).await;
                 sent.ok_or_else(|| late(self.deadline()))?.map_err(unreachable)?;
-            } else if self.lock().is_dropped {
+            } else if self.state.lock().is_dropped {
                 return Ok(());
             } else {
                 self.ready.woken().await;
@@ -240,7 +240,7 @@ impl Shared {
                     continue;
                 }
             };
-            let ended = || Refusal::Unknown("the bookie ended the stream of adds".to_owned());
+            let ended = || Refusal::Unknown("the bookie closed the add stream".to_owned());
             frames.push_back(frame.ok_or_else(ended)?);
             let now = Instant::now();
             while let Some(frame) = frames.pop_front() {
@@ -258,7 +258,7 @@ impl Shared {
 
     fn prefetch_owner(&self, frame: &Frame) {
         if let (kind::ADDED, Some(added)) = (frame.kind, Added::decode(&frame.body)) {
-            self.lock().sessions.prefetch_owner(added.session);
+            self.state.lock().sessions.prefetch_owner(added.session);
         }
     }
 
@@ -269,7 +269,7 @@ impl Shared {
                     Added::decode(&frame.body).ok_or_else(|| {
                         Refusal::Unknown("the acknowledgement is too short".to_owned())
                     })?;
-                let acknowledged = self.lock().sessions.acknowledge(session, first, last);
+                let acknowledged = self.state.lock().sessions.acknowledge(session, first, last);
                 if let Some((on_event, sent_at)) = acknowledged {
                     self.metrics.add_seconds.record(now.saturating_duration_since(sent_at));
                     let is_followed = Added::is_followed(&frame.body);
@@ -283,7 +283,7 @@ impl Shared {
             // The bookie refuses the stream, which decides nothing about any ledger.
             _ => {
                 let why = refusal(frame);
-                return Err(Refusal::Unknown(format!("the stream of adds was refused: {why}")));
+                return Err(Refusal::Unknown(format!("the add stream was refused: {why}")));
             }
         }
         Ok(())
@@ -292,12 +292,12 @@ impl Shared {
     /// Adds to a refusal that the cause may be a large entry, which the first release does not take.
     fn explain(&self, refusal: Refusal) -> Refusal {
         let is_probable = {
-            let state = self.lock();
+            let state = self.state.lock();
             state.is_older && state.has_sent_large
         };
         let explained = |why| {
             format!(
-                "{why}; the bookie is of an earlier release, which may not take records above 1 MiB: \
+                "{why}; the bookie runs an earlier release, which may not accept records above 1 MiB: \
                  upgrade it"
             )
         };
@@ -314,7 +314,7 @@ impl Shared {
         let mut overdue = Vec::new();
         // An entry that is sent from now on is not due before that.
         let mut check_at = now + self.deadline();
-        for (session, sent_at) in self.lock().sessions.waiting() {
+        for (session, sent_at) in self.state.lock().sessions.waiting() {
             let due_at = self.connections.clock().end(sent_at, self.deadline());
             if due_at <= now {
                 overdue.push(session);
@@ -329,7 +329,7 @@ impl Shared {
     }
 
     fn end_session(&self, number: u32, refusal: &Refusal) {
-        let session = self.lock().sessions.end(number);
+        let session = self.state.lock().sessions.end(number);
         // The bookie is informed with the next frames.
         self.ready.wake();
         self.end(session.into_iter().collect(), refusal, false);
@@ -355,12 +355,8 @@ impl Shared {
     fn deadline(&self) -> Duration {
         self.connections.deadlines().add
     }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
 }
 
 fn late(deadline: Duration) -> Refusal {
-    Refusal::Unknown(format!("an add was not answered within {deadline:?}"))
+    Refusal::Unknown(format!("an add was not acknowledged within {deadline:?}"))
 }

@@ -1,4 +1,4 @@
-//! Confirmed entries that a slow bookie has not taken yet.
+//! Confirmed entries that are still queued for a slow bookie.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

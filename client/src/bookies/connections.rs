@@ -1,4 +1,4 @@
-//! The client's connections to the bookies: to each, one for adds and one for reads.
+//! The client's connections: two per bookie, one for adds and one for reads.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -8,8 +8,8 @@ use inkfast_protocol::messages::{
     CheckReplicas, Fence, FenceStatus, GetLoad, Load, Refused, ReplicasProgress, kind,
 };
 use inkfast_protocol::{BookieId, EntryId, LedgerId, Refusal};
-use inkfast_wire::{Connection, Endpoint, Frame, Remote, Role, Stream, Target};
-use parking_lot::{Mutex, MutexGuard};
+use inkfast_wire::{Backoff, Connection, Endpoint, Frame, Remote, Role, Stream, Target};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Duration, sleep, sleep_until};
 
@@ -20,8 +20,10 @@ use crate::clock::Clock;
 use crate::metrics::WriterMetrics;
 use crate::runtime::ClientRuntime;
 
-/// The pause after a bookie that has failed did not answer a probe.
-const PROBE_PAUSE: Duration = Duration::from_millis(100);
+/// The delay before the first probe of a bookie that was reachable but refused an add.
+const FIRST_PROBE_DELAY: Duration = Duration::from_millis(100);
+/// The backoff between probes of a failed bookie. Writers may be waiting for the bookie, so it does not grow.
+const PROBE_BACKOFF: Backoff = Backoff::from_millis(100, 100);
 
 /// Reaches bookies by their id, wherever they run. Clones share the connections.
 #[derive(Clone)]
@@ -147,7 +149,9 @@ impl Connections {
         }
         let status: FenceStatus = answer.decode().map_err(unreachable)?;
         if fence && !status.fenced {
-            return Err(Refusal::Unknown("answered a fence without fencing".to_owned()));
+            return Err(Refusal::Unknown(
+                "responded to a fence request without fencing".to_owned(),
+            ));
         }
         Ok(status)
     }
@@ -176,7 +180,7 @@ impl Connections {
         }
     }
 
-    /// Sends a request on a stream of its own, and returns the answer.
+    /// Sends a request on a stream of its own, and returns the response.
     async fn request(
         &self,
         bookie: BookieId,
@@ -191,41 +195,41 @@ impl Connections {
         answer.await
     }
 
-    /// Bounds the time that a bookie has to answer. No answer decides nothing about a ledger.
+    /// Bounds the time that a bookie has to respond. A timeout proves nothing about a ledger.
     pub(super) async fn within<T>(
         &self,
         deadline: Duration,
         work: impl Future<Output = Result<T, Refusal>>,
     ) -> Result<T, Refusal> {
-        let late = || Err(Refusal::Unknown(format!("no answer within {deadline:?}")));
+        let late = || Err(Refusal::Unknown(format!("no response within {deadline:?}")));
         self.0.clock.timeout(deadline, work).await.unwrap_or_else(late)
     }
 
-    /// Notes that a bookie takes no more adds of a ledger. If the cause may concern all ledgers, no
-    /// writer chooses the bookie until it answers a probe, and for a while longer if it could be
+    /// Notes that a bookie stopped accepting adds to a ledger. If the cause may concern all ledgers, no
+    /// writer chooses the bookie until it responds to a probe, and for a while longer if it could be
     /// reached all the time. `is_lost` means that the connection was lost.
     pub(super) fn on_failure(&self, bookie: BookieId, refusal: &Refusal, is_lost: bool) {
         if !refusal.is_temporary() {
             return;
         }
-        let remote = self.remotes().get(&(bookie, Traffic::Adds)).cloned();
+        let remote = self.0.remotes.lock().get(&(bookie, Traffic::Adds)).cloned();
         let is_silent = remote.is_none_or(|found| found.remote.is_silent());
         let is_unreachable = is_lost || is_silent;
         if self.registry().on_failure(bookie, is_unreachable) {
-            // A bookie that answers and refuses would be chosen and refuse again at once.
-            let pause = if is_unreachable { Duration::ZERO } else { PROBE_PAUSE };
+            // A bookie that responds but refuses would be chosen and refuse again at once.
+            let delay = if is_unreachable { Duration::ZERO } else { FIRST_PROBE_DELAY };
             let connections = Arc::downgrade(&self.0);
             tokio::spawn(async move {
-                sleep(pause).await;
+                sleep(delay).await;
                 probe(connections, bookie).await;
             });
         }
     }
 
-    /// Notes that a bookie has not answered a read in time. If it cannot be reached at all, reads and writers
-    /// avoid it until it answers a probe.
+    /// Notes that a bookie has not responded to a read in time. If it cannot be reached at all, reads and writers
+    /// avoid it until it responds to a probe.
     pub(crate) fn on_late_read(&self, bookie: BookieId, refusal: &Refusal) {
-        let remote = self.remotes().get(&(bookie, Traffic::Reads)).cloned();
+        let remote = self.0.remotes.lock().get(&(bookie, Traffic::Reads)).cloned();
         if remote.is_none_or(|it| !it.remote.is_connected() || it.remote.is_silent()) {
             self.on_failure(bookie, refusal, true);
         }
@@ -238,7 +242,7 @@ impl Connections {
         bookie: BookieId,
         traffic: Traffic,
     ) -> Result<Connection, Refusal> {
-        let known = self.remotes().get(&(bookie, traffic)).cloned();
+        let known = self.0.remotes.lock().get(&(bookie, traffic)).cloned();
         let found = match known {
             Some(known) => tokio::select! {
                 biased;
@@ -257,7 +261,7 @@ impl Connections {
         traffic: Traffic,
         found: RegisteredBookie,
     ) -> RegisteredBookie {
-        let mut remotes = self.remotes();
+        let mut remotes = self.0.remotes.lock();
         let shared = remotes.entry((bookie, traffic)).or_insert_with(|| found.clone());
         if !shared.is_at(&found.remote.target().addresses, found.certificate.as_ref()) {
             *shared = found;
@@ -287,10 +291,10 @@ impl Connections {
         // A bookie that has just started may not be in the registry yet.
         match self.0.catalog.registration(bookie).await {
             Ok(Some(found)) => Ok(self.remote(bookie, found)),
-            Ok(None) => {
-                Err(Refusal::Unknown("it is not registered, so it does not run".to_owned()))
+            Ok(None) => Err(Refusal::Unknown("the bookie is down (not registered)".to_owned())),
+            Err(error) => {
+                Err(Refusal::Unknown(format!("cannot look up the bookie's address: {error}")))
             }
-            Err(error) => Err(Refusal::Unknown(format!("its address cannot be read: {error}"))),
         }
     }
 
@@ -305,14 +309,10 @@ impl Connections {
         let moved = |(bookie, _): &(BookieId, Traffic), known: &mut RegisteredBookie| {
             self.registry().registration(*bookie).is_some_and(|found| !known.is(&found))
         };
-        let closed: Vec<_> = self.remotes().extract_if(.., moved).collect();
+        let closed: Vec<_> = self.0.remotes.lock().extract_if(.., moved).collect();
         for (_, known) in closed {
             known.remote.close("the bookie is registered at another address");
         }
-    }
-
-    fn remotes(&self) -> MutexGuard<'_, BTreeMap<(BookieId, Traffic), RegisteredBookie>> {
-        self.0.remotes.lock()
     }
 }
 
@@ -324,7 +324,7 @@ impl RegisteredBookie {
         let name = &connection.peer().name.name;
         match &self.certificate {
             Some(registered) if registered != name => Err(Refusal::Unknown(format!(
-                "the process at {} has the certificate '{name}', and the bookie has registered with \
+                "the process at {} has the certificate '{name}', but the bookie registered with \
                  '{registered}'",
                 self.remote.target().addresses.join(", ")
             ))),
@@ -351,11 +351,12 @@ async fn leave_replaced(connections: Weak<Shared>, mut changes: watch::Receiver<
     }
 }
 
-/// Asks a bookie that has failed for a status until it answers. A bookie that is not registered is
-/// not asked: when it registers again, that is as good as an answer.
+/// Probes a failed bookie with status requests until it responds. A bookie that is not registered is
+/// not asked: when it registers again, that is as good as a response.
 async fn probe(connections: Weak<Shared>, bookie: BookieId) {
     // Any ledger will do, whether it exists or not.
     let Some(ledger) = LedgerId::new(0) else { return };
+    let mut backoff = PROBE_BACKOFF;
     loop {
         let Some(connections) = connections.upgrade().map(Connections) else { return };
         let registry = connections.registry().clone();
@@ -363,28 +364,28 @@ async fn probe(connections: Weak<Shared>, bookie: BookieId) {
             let answer = connections.end_on(bookie, ledger).await;
             matches!(answer, Ok(_) | Err(Refusal::Deleted))
         };
-        // Not held during the pause: the last user of the client ends the probe.
+        // Not held during the backoff, so that dropping the client stops the probe.
         drop(connections);
         if is_over {
             sleep_until(registry.on_answer(bookie)).await;
             return registry.notify();
         }
-        sleep(PROBE_PAUSE).await;
+        backoff.wait().await;
     }
 }
 
 fn last_add_confirmed(status: FenceStatus) -> Result<Option<EntryId>, Refusal> {
     let confirmed = status.last_add_confirmed.map(EntryId::new);
     if confirmed > Some(EntryId::MAX) {
-        return Err(Refusal::Corrupt("its last add confirmed is impossible".to_owned()));
+        return Err(Refusal::Corrupt("the last add confirmed is out of range".to_owned()));
     }
     Ok(confirmed)
 }
 
-/// Returns the refusal in a frame that is not the expected answer.
+/// Returns the refusal in a frame that is not the expected response.
 pub(crate) fn refusal(frame: &Frame) -> Refusal {
     if frame.kind != kind::REFUSED {
-        return Refusal::Unknown(format!("answered with a frame of kind {}", frame.kind));
+        return Refusal::Unknown(format!("unexpected response frame of kind {}", frame.kind));
     }
     frame.decode::<Refused>().map_or_else(unreachable, Refusal::from_message)
 }

@@ -30,7 +30,7 @@ pub(crate) enum PushEvent {
     Entry(Entry),
     /// Every entry up to this one is confirmed.
     Confirmed(EntryId),
-    /// The bookie has no sound copy of the stripe's next entry.
+    /// The bookie has no intact replica of the stripe's next entry.
     Missing(EntryId, Refusal),
     /// The stream has failed. It is the last event.
     Ended(Refusal),
@@ -117,7 +117,7 @@ impl StripeDecoder {
             let decoded = match frame {
                 Ok(Some(frame)) => self.decode(&frame),
                 Ok(None) if events.is_empty() => {
-                    Err(Refusal::Unknown("the bookie ended the stream of pushes".to_owned()))
+                    Err(Refusal::Unknown("the bookie closed the push stream".to_owned()))
                 }
                 Ok(None) => return events,
                 Err(error) => Err(unreachable(error)),
@@ -139,7 +139,7 @@ impl StripeDecoder {
                         self.expect(entry.id())?;
                         return Ok(PushEvent::Entry(entry));
                     }
-                    Ok(_) => "it is an entry of another ledger".to_owned(),
+                    Ok(_) => "the entry belongs to another ledger".to_owned(),
                     Err(error) => error.to_string(),
                 };
                 // Its id cannot be trusted. By the order of the stripe it is the next entry.
@@ -149,7 +149,7 @@ impl StripeDecoder {
             }
             kind::CONFIRMED => match decode_number(&frame.body).map(EntryId::new) {
                 Some(confirmed) if confirmed <= EntryId::MAX => Ok(PushEvent::Confirmed(confirmed)),
-                _ => Err(Refusal::Corrupt("its last add confirmed is impossible".to_owned())),
+                _ => Err(Refusal::Corrupt("the last add confirmed is out of range".to_owned())),
             },
             kind::MISSING => {
                 let Missing { entry, refused } = frame.decode().map_err(unreachable)?;

@@ -18,16 +18,16 @@ pub(crate) struct ReadStream {
     pub(crate) ledger: LedgerId,
     /// Whether each read fences the ledger first.
     pub(crate) fence: bool,
-    /// How long the bookie may leave requests without any answer.
+    /// How long the bookie may leave requests without any response.
     pub(crate) deadline: Duration,
 }
 
-/// The answer to a request for one entry.
+/// The response to a request for one entry.
 pub(crate) struct ReadAnswer {
     pub(crate) bookie: BookieId,
     pub(crate) entry: EntryId,
     pub(crate) copy: Result<Entry, Refusal>,
-    /// Whether the bookie gave no answer. The refusal is then the client's.
+    /// Whether the bookie did not respond. The refusal is then the client's.
     pub(crate) is_unresponsive: bool,
 }
 
@@ -97,7 +97,7 @@ async fn serve(
                 waiting_since = Instant::now();
             }
             () = silence, if !unanswered.is_empty() => {
-                return Err(Refusal::Unknown(format!("no answer within {deadline:?}")));
+                return Err(Refusal::Unknown(format!("no response within {deadline:?}")));
             }
         }
     }
@@ -127,7 +127,7 @@ async fn receive(
 ) -> Result<(), Refusal> {
     let mut next = receiver.next().await.map_err(unreachable)?;
     if next.is_none() {
-        return Err(Refusal::Unknown("the bookie ended the stream of reads".to_owned()));
+        return Err(Refusal::Unknown("the bookie closed the read stream".to_owned()));
     }
     while let (Some(frame), Some(entry)) = (next.take(), unanswered.front().copied()) {
         let copy = match frame.kind {

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// A queue of sessions that have entries to send. One task takes sessions from it.
@@ -31,7 +31,7 @@ impl ReadyList {
 
     /// Moves all sessions behind those in `turns`, in the order in which they became ready.
     pub(super) fn move_to(&self, turns: &mut VecDeque<u32>) {
-        turns.append(&mut self.lock());
+        turns.append(&mut self.ready.lock());
     }
 
     /// Waits until a session becomes ready or [`wake`](Self::wake) is called. May return early.
@@ -41,10 +41,6 @@ impl ReadyList {
 
     pub(super) fn wake(&self) {
         self.wake.notify_one();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<u32>> {
-        self.ready.lock()
     }
 }
 
@@ -59,7 +55,7 @@ impl ReadyFlag {
         if mem::replace(&mut self.is_ready, true) {
             return;
         }
-        let mut ready = self.list.lock();
+        let mut ready = self.list.ready.lock();
         ready.push_back(self.session);
         let was_empty = ready.len() == 1;
         drop(ready);

@@ -1,15 +1,14 @@
-//! The bookies that run, as the metastore reports, and which of them have failed this client
-//! lately.
+//! The running bookies according to the metastore, and which of them have recently failed for this client.
 //!
-//! The registry watches the registrations. While the metastore is unavailable, bookies are found
-//! and replaced by the last known registrations.
+//! The registry watches the registrations. While the metastore is unavailable, lookups and replacements use the
+//! last known registrations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use inkfast_protocol::BookieId;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -48,9 +47,9 @@ struct State {
 }
 
 struct Failure {
-    /// When the bookie failed, or answered again. While it rests, the end of its rest.
+    /// When the bookie failed, or responded again. While it rests, the end of its rest.
     at: Instant,
-    /// Whether it has not answered a probe since then.
+    /// Whether it has not responded to a probe since then.
     is_silent: bool,
     /// How often it was too slow, with less than [`FAILED_LATELY`] between two times.
     times_slow: u32,
@@ -67,7 +66,7 @@ impl Registry {
 
     /// Returns the registration of a bookie; none if it is not known to run.
     pub(crate) fn registration(&self, bookie: BookieId) -> Option<Registration> {
-        self.0.lock().running.get(&bookie).cloned()
+        self.0.state.lock().running.get(&bookie).cloned()
     }
 
     /// Returns whether one of some registered bookies has the last known address of another bookie. That
@@ -77,15 +76,15 @@ impl Registry {
         bookie: BookieId,
         registered: &[(BookieId, Registration)],
     ) -> bool {
-        let state = self.0.lock();
+        let state = self.0.state.lock();
         let addresses = state.addresses.get(&bookie);
         let mut others = registered.iter().filter(|(other, _)| *other != bookie);
         addresses.is_some_and(|own| others.any(|(_, found)| found.addresses == *own))
     }
 
-    /// Returns those of some bookies that are known not to run, or not to answer.
+    /// Returns those of some bookies that are known to be down or unresponsive.
     pub(crate) fn away(&self, bookies: &BTreeSet<BookieId>) -> Vec<BookieId> {
-        let state = self.0.lock();
+        let state = self.0.state.lock();
         // Nothing is known until the registrations have been read.
         let is_known = !state.running.is_empty();
         let away = bookies.iter().filter(|bookie| is_known && !state.is_answering(**bookie));
@@ -97,12 +96,12 @@ impl Registry {
         self.registration(bookie).and_then(|found| found.rack)
     }
 
-    /// Returns the bookies that run, answer and take new entries, for places in an ensemble.
+    /// Returns the bookies that are running, responsive and writable, for places in an ensemble.
     ///
     /// A bookie that has started with new directories may only have the place of its predecessor.
-    /// Otherwise two copies of an entry would depend on the same machine.
+    /// Otherwise two replicas of an entry would depend on the same machine.
     pub(crate) fn candidates(&self, ensemble: &[BookieId]) -> Vec<Candidate> {
-        let state = self.0.lock();
+        let state = self.0.state.lock();
         let eligible = state
             .running
             .iter()
@@ -117,10 +116,10 @@ impl Registry {
         eligible.filter_map(candidate).collect()
     }
 
-    /// Returns the bookies that take new entries, among registrations that were just read from the
+    /// Returns the bookies that are writable, among registrations that were just read from the
     /// metastore.
     pub(crate) fn candidates_of(&self, found: &[(BookieId, Registration)]) -> Vec<Candidate> {
-        let state = self.0.lock();
+        let state = self.0.state.lock();
         found.iter().filter_map(|(bookie, found)| state.candidate(*bookie, found)).collect()
     }
 
@@ -129,7 +128,7 @@ impl Registry {
     /// it answers.
     pub(super) fn on_failure(&self, bookie: BookieId, is_unreachable: bool) -> bool {
         let now = Instant::now();
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         state.failures.retain(|_, failure| failure.is_recent());
         let failure = state.failures.entry(bookie).or_insert(Failure {
             at: now,
@@ -150,11 +149,11 @@ impl Registry {
         true
     }
 
-    /// Notes that a bookie answers again, or does not run any more. Returns when its rest ends. The
+    /// Notes that a bookie responds again, or is no longer running. Returns when its rest ends. The
     /// caller is to [`notify`](Self::notify) the writers then.
     pub(super) fn on_answer(&self, bookie: BookieId) -> Instant {
         let now = Instant::now();
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         let rests_until = state.failures.get_mut(&bookie).map_or(now, |failure| {
             failure.is_silent = false;
             failure.at = now.max(failure.rests_until);
@@ -178,12 +177,8 @@ impl Registry {
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     fn update(&self, work: impl FnOnce(&mut State)) {
-        work(&mut self.lock());
+        work(&mut self.state.lock());
         self.changes.send_replace(());
     }
 }
@@ -247,7 +242,7 @@ async fn run(registry: Weak<Shared>, catalog: Catalog) {
                 state.register(running.into_iter().map(|(bookie, found)| (bookie, Some(found))));
             }),
             Ok(Update::Changes(changes)) => shared.update(|state| state.register(changes)),
-            Err(error) => tracing::debug!(%error, "bookie registrations not read, retrying"),
+            Err(error) => tracing::debug!(%error, "failed to read bookie registrations, retrying"),
         }
     }
 }

@@ -13,7 +13,7 @@ use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::writer::ByPlace;
 use inkfast_protocol::{Entry, EntryId, Places, SmallQueue};
 use inkfast_wire::{FRAME_HEADER_BYTES, FrameBatch};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::backlog::Backlog;
 use super::ready_list::ReadyFlag;
@@ -89,7 +89,7 @@ struct Replica {
     /// How many of the first chunks are confirmed, and so counted in the backlog.
     confirmed_chunks: usize,
     backlog: Arc<Backlog>,
-    /// The last add confirmed, if the bookie is to be sent that by itself.
+    /// The last add confirmed, if it must be sent to the bookie without an entry.
     confirmed: Option<EntryId>,
     is_closed: bool,
     ready: ReadyFlag,
@@ -108,7 +108,7 @@ impl SendQueue {
 
     /// Adds an entry for some places. A place without an add session does not get it.
     pub(crate) fn push(&self, entry: &Entry, places: Places) {
-        let mut shared = lock(&self.0);
+        let mut shared = self.0.lock();
         if !shared.newest.accepts(entry, places) {
             shared.finish_newest();
             shared.newest.places = places;
@@ -121,13 +121,13 @@ impl SendQueue {
     /// Notes that all entries up to one are confirmed. Where they still wait, they are now the
     /// backlog of a bookie that is slower than the others.
     pub(crate) fn confirm(&self, up_to: EntryId) {
-        lock(&self.0).replicas.iter_mut().flatten().for_each(|replica| replica.confirm(up_to));
+        self.0.lock().replicas.iter_mut().flatten().for_each(|replica| replica.confirm(up_to));
     }
 
     /// Sends the last add confirmed to some places, behind their entries. It replaces one that still
     /// waits.
     pub(crate) fn push_confirmed(&self, places: Places, confirmed: EntryId) {
-        for replica in lock(&self.0).replicas_at(places) {
+        for replica in self.0.lock().replicas_at(places) {
             replica.confirmed = Some(confirmed);
             replica.ready.set();
         }
@@ -139,7 +139,7 @@ impl SendQueue {
 
     /// Ends the add sessions once everything that waits is sent.
     pub(crate) fn close(&self) {
-        let mut shared = lock(&self.0);
+        let mut shared = self.0.lock();
         shared.finish_newest();
         for replica in shared.replicas.iter_mut().flatten() {
             replica.is_closed = true;
@@ -155,7 +155,7 @@ impl SendQueue {
         ready: ReadyFlag,
         backlog: Arc<Backlog>,
     ) -> ReplicaQueue {
-        let mut shared = lock(&self.0);
+        let mut shared = self.0.lock();
         let number = shared.replica_count;
         shared.replica_count = number.wrapping_add(1);
         let replica = Replica {
@@ -189,7 +189,7 @@ impl ReplicaQueue {
     /// Takes the next entries, if there are any, and sets the ready flag if more wait. Returns none
     /// once the queue is closed and empty.
     pub(super) fn take(&self) -> Option<SendBatch> {
-        let mut shared = lock(&self.shared);
+        let mut shared = self.shared.lock();
         if shared.newest.places.contains(self.place) {
             shared.finish_newest();
         }
@@ -209,7 +209,7 @@ impl ReplicaQueue {
 
 impl Drop for ReplicaQueue {
     fn drop(&mut self) {
-        let mut shared = lock(&self.shared);
+        let mut shared = self.shared.lock();
         if self.replica(&mut shared).is_some() {
             shared.finish_newest();
             let unsent = shared.replicas[self.place].take();
@@ -383,10 +383,6 @@ impl Drop for Replica {
         let confirmed = self.chunks.iter().take(self.confirmed_chunks);
         self.backlog.remove(confirmed.map(Chunk::entry_bytes).sum());
     }
-}
-
-fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
-    shared.lock()
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! A cluster of one bookie for tests, whose answers a test decides.
+//! A one-bookie cluster for tests, with responses that the test controls.
 
 use std::sync::Arc;
 use std::time::Duration;

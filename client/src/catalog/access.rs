@@ -1,7 +1,7 @@
-//! Which clients may use which logs.
+//! Authorization: the ACLs of clients.
 //!
-//! The key `access/<name>` has what clients with this name in their certificates may do, and `access/*` what all
-//! clients may do. They may do everything until an admin requires grants.
+//! The key `access/<name>` holds the permissions of clients with this name in their certificates, and
+//! `access/*` those of all clients. Everything is allowed until an admin requires grants.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -177,10 +177,10 @@ impl AccessRules {
         of(client).chain(of(ALL_CLIENTS))
     }
 
-    /// Sets what one client may do. A damaged value grants nothing.
+    /// Sets the permissions of one client. A corrupt value grants nothing.
     fn set(&mut self, name: &str, value: &[u8]) {
         let access = ClientAccess::decode(value).unwrap_or_else(|error| {
-            tracing::error!(client = name, %error, "damaged grants: the client has none");
+            tracing::error!(client = name, %error, "corrupt ACL, granting no permissions");
             ClientAccess { needs_grants: true, ..ClientAccess::default() }
         });
         self.clients.insert(name.to_owned(), access);
@@ -238,10 +238,10 @@ impl Catalog {
     }
 }
 
-/// Says why all servers refuse a client.
+/// Returns the error message for a blocked client.
 pub fn blocked(client: &str) -> String {
     format!(
-        "the certificate '{client}' is blocked: an admin can change that with `inkfast access unblock {client}`"
+        "the certificate '{client}' is blocked: an admin can unblock it with `inkfast access unblock {client}`"
     )
 }
 

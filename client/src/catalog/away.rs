@@ -1,5 +1,5 @@
-//! Bookies that take no entries at present, and may have a place of a new ledger nevertheless: a ledger
-//! may begin without some of its bookies.
+//! Bookies that are down or read-only, but may still be in the ensemble of a new ledger: a ledger can start
+//! without some of its bookies.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::Error;
 
 const BOOKIES: &str = "bookies/";
 
-/// A bookie that takes no entries at present, and is expected to do so again.
+/// A bookie that is down or read-only, and is expected to become writable again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AwayBookie {
     pub(crate) bookie: BookieId,
@@ -24,8 +24,8 @@ pub(crate) struct AwayBookie {
 }
 
 impl Catalog {
-    /// Returns the bookies that are away and expected back. The running ones are first, then those that
-    /// were formatted last: the others are more likely to be gone for good.
+    /// Returns the bookies that are down or read-only and expected back. The running ones are first, then those that
+    /// were formatted last: the others are more likely to be permanently lost.
     ///
     /// Bookies do not come back that are drained, that an operator has made read-only, or whose name a
     /// running bookie has now. `running` are the registrations of all running bookies.
@@ -97,7 +97,7 @@ pub(super) fn violation(error: &StoreError) -> Option<Error> {
     let StoreError::Conflict { key, .. } = error else { return None };
     let bookie = key.strip_prefix(BOOKIES).or_else(|| key.strip_prefix(DRAINS))?;
     Some(Error::NotEnoughBookies(format!(
-        "bookie {bookie} was to get a place of the new ledger, and is being drained or was removed"
+        "bookie {bookie} was chosen for the new ledger, but is being drained or was removed"
     )))
 }
 

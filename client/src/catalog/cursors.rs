@@ -95,5 +95,5 @@ fn cursor_key(log: LedgerId, name: &str) -> String {
 
 fn position_in(found: &KeyValue) -> Result<u64, Error> {
     let position = found.value.as_ref().try_into().map(u64::from_le_bytes);
-    position.map_err(|_| Error::Invalid(format!("the key {} is damaged", found.key)))
+    position.map_err(|_| Error::Invalid(format!("metastore key {} is corrupt", found.key)))
 }

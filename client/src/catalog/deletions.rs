@@ -26,7 +26,7 @@ impl Catalog {
         let mut upto = None;
         for bookie in self.bookies().await? {
             let Some(found) = self.store.get(&collected_key(bookie)).await? else { return Ok(0) };
-            let damaged = || Error::Invalid(format!("the key {} is damaged", found.key));
+            let damaged = || Error::Invalid(format!("metastore key {} is corrupt", found.key));
             let collected = found.value.as_ref().try_into().map_err(|_| damaged())?;
             let collected = Version::new(u64::from_le_bytes(collected));
             upto = Some(upto.map_or(collected, |upto: Version| upto.min(collected)));

@@ -1,5 +1,5 @@
-//! The data directories of bookies, as the metastore remembers them. A bookie compares them with its
-//! disks, and so notices a directory that was rolled back.
+//! The metastore's record of each bookie's data directories. A bookie compares it with its disks to detect a
+//! directory that was rolled back.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ pub use crate::proto::DirectoryState;
 const DIRECTORIES: &str = "directories/";
 
 impl DirectoryState {
-    /// Returns the first ledger that cannot lack records in the directory; none if no ledger can.
+    /// Returns the first ledger that cannot be missing records in the directory; none if no ledger can.
     pub fn complete_from(&self) -> Option<LedgerId> {
         self.incomplete_below.and_then(LedgerId::new)
     }
@@ -41,8 +41,8 @@ impl Catalog {
         let page = self.store.scan(Scan::new(format!("{DIRECTORIES}{bookie}/"))).await?;
         let known = page.entries.iter().map(|found| {
             let log = found.key.rsplit('/').next().and_then(|log| Uuid::parse_str(log).ok());
-            let log =
-                log.ok_or_else(|| Error::Invalid(format!("the key {} is damaged", found.key)));
+            let log = log
+                .ok_or_else(|| Error::Invalid(format!("metastore key {} is corrupt", found.key)));
             Ok((log?, found.version, decode(found)?))
         });
         known.collect()

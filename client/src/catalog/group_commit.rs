@@ -11,7 +11,7 @@ use std::sync::Arc;
 use futures::stream::{StreamExt, iter};
 use inkfast_metastore::limits::TRANSACTION_OPERATIONS_MAX;
 use inkfast_metastore::{Error, Metastore, Transaction, Version};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// How many transactions are in flight when the transactions of a group are committed singly.
@@ -44,10 +44,10 @@ impl GroupCommit {
     /// committed alone.
     pub(super) async fn commit(&self, transaction: Transaction) -> Result<Version, Error> {
         let (outcome, committed) = oneshot::channel();
-        self.queue().push_back(Pending { transaction, outcome });
+        self.0.queue.lock().push_back(Pending { transaction, outcome });
         // In a task of its own: if this future is dropped, the changes of others continue.
         tokio::spawn(self.clone().commit_next_group());
-        committed.await.unwrap_or_else(|_| Err(Error::unavailable("the client is stopping")))
+        committed.await.unwrap_or_else(|_| Err(Error::unavailable("the client is shutting down")))
     }
 
     /// Commits the first transactions of the queue, as many as fit into one. The queue may be
@@ -78,7 +78,7 @@ impl GroupCommit {
     /// Fails the queued transactions too. The last of thousands would otherwise learn that the
     /// metastore is unavailable only after one deadline for each group.
     fn fail_queued(&self, why: &str) {
-        let queued = mem::take(&mut *self.queue());
+        let queued = mem::take(&mut *self.0.queue.lock());
         queued.into_iter().for_each(|pending| pending.end(Err(Error::unavailable(why))));
     }
 
@@ -91,7 +91,7 @@ impl GroupCommit {
     }
 
     fn take_group(&self) -> Vec<Pending> {
-        let mut queue = self.queue();
+        let mut queue = self.0.queue.lock();
         // A caller that has dropped its future no longer expects the change.
         queue.retain(|pending| !pending.outcome.is_closed());
         let mut operations = 0;
@@ -104,10 +104,6 @@ impl GroupCommit {
         // A transaction that is too large alone is sent too: the metastore returns the error.
         let count = count.max(1).min(queue.len());
         queue.drain(..count).collect()
-    }
-
-    fn queue(&self) -> MutexGuard<'_, VecDeque<Pending>> {
-        self.0.queue.lock()
     }
 }
 

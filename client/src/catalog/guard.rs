@@ -1,7 +1,8 @@
-//! Who may change which keys of the catalog.
+//! Authorization of writes to the catalog's keys.
 //!
-//! The metastore asks the [`CatalogGuard`] before it changes a key. Admins may change everything, and are not
-//! judged. Clients and bookies may make the transactions of the [`Catalog`](super::Catalog), and no others.
+//! The metastore consults the [`CatalogGuard`] before it changes a key. Admins may change everything and are
+//! not checked. Clients and bookies may commit only the transactions that the [`Catalog`](super::Catalog)
+//! builds.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +35,7 @@ enum Access {
     No,
     /// Together with the [change of a ledger](LedgerChanges) that the key belongs to.
     Ledger,
-    /// Likewise, and bookies also change the keys of their own copies.
+    /// Likewise, and bookies also change the keys of their own replicas.
     LedgerOrOwn,
     /// Likewise, and bookies also delete the keys when all of them have deleted the entries.
     LedgerOrDelete,
@@ -162,7 +163,11 @@ impl Guard for CatalogGuard {
         if name == LEDGER_IDS && matches!(caller.role, Role::Client | Role::Bookie) {
             return Verdict::Allowed;
         }
-        Verdict::Refused(not_allowed(caller, &format!("take numbers of '{name}'"), "admin"))
+        Verdict::Refused(not_allowed(
+            caller,
+            &format!("allocate from the sequence '{name}'"),
+            "admin",
+        ))
     }
 }
 
@@ -243,7 +248,8 @@ impl Change<'_> {
     /// condition on the key, so that the value may be another one when it is applied.
     fn replaced(&self, write: &Write) -> Result<Option<Vec<u8>>, Objection> {
         if !self.conditions.contains(write.key()) {
-            let why = format!("'{}' is written only on the condition of its version", write.key());
+            let why =
+                format!("'{}' can be written only with a condition on its version", write.key());
             return Err(Objection::Refused(why));
         }
         Ok((self.read)(write.key())?.map(|found| found.value.to_vec()))
@@ -258,7 +264,7 @@ impl Change<'_> {
         let cookie = cookie.and_then(|found| Cookie::decode(found.value).ok());
         if let Some(Cookie { name, .. }) = cookie.filter(|cookie| cookie.name != *own) {
             return Err(Objection::Refused(format!(
-                "bookie {id} has the certificate '{name}', and this one is '{own}': if it was renamed, \
+                "bookie {id} has the certificate '{name}', but the caller has '{own}': if it was renamed, \
                  accept it with `inkfast bookie accept {id} {own}`"
             )));
         }
@@ -349,7 +355,7 @@ impl Change<'_> {
         Objection::Refused(match (may(Role::Client), may(Role::Bookie)) {
             _ if may(self.caller.role) => not_allowed(
                 self.caller,
-                &format!("{what} otherwise than the catalog does"),
+                &format!("{what} outside the catalog's standard transactions"),
                 "admin",
             ),
             (true, _) => not_allowed(self.caller, &what, "client or admin"),
@@ -387,7 +393,7 @@ fn name_in<'a>(key: &'a str, prefix: &str) -> Option<&'a str> {
 
 /// Says which role may do something, and which one the caller has.
 fn not_allowed(PeerName { name, role, .. }: &PeerName, what: &str, allowed: &str) -> String {
-    format!("only the role {allowed} may {what}, and the certificate '{name}' has the role {role}")
+    format!("only the role {allowed} may {what}, but the certificate '{name}' has the role {role}")
 }
 
 fn is_message<M: Message + Default>(value: &[u8]) -> bool {

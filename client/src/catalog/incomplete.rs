@@ -24,10 +24,10 @@ use super::{
 use crate::Error;
 pub use crate::proto::MissingEntries;
 
-/// How many copies are marked at once when a bookie has lost its disk.
+/// How many replicas are marked at once when a bookie has lost its disk.
 const MARKS_IN_FLIGHT_MAX: usize = 256;
 
-/// The copies of a bookie that lack entries.
+/// A bookie's replicas that are missing entries.
 pub type IncompleteCopies = BTreeMap<LedgerId, MissingEntries>;
 
 /// The record of a replica.
@@ -44,7 +44,7 @@ pub struct Holding {
 pub type ReplicaUpdate = Update<Vec<LedgerId>, (LedgerId, Option<LedgerMetadata>)>;
 
 impl Catalog {
-    /// Replaces a ledger's metadata if it still has `version`, and marks no copy as incomplete. See
+    /// Replaces a ledger's metadata if it still has `version`, and marks no replica as incomplete. See
     /// [`replace_and_mark`](Self::replace_and_mark).
     pub(crate) async fn replace(
         &self,
@@ -119,7 +119,9 @@ impl Catalog {
         let mut visit = |found: &KeyValue| {
             match decode(found) {
                 Ok(known) => visit(known),
-                Err(error) => tracing::warn!(key = found.key, %error, "ledger skipped"),
+                Err(error) => {
+                    tracing::warn!(key = found.key, %error, "skipping ledger with unreadable metadata")
+                }
             }
             Ok(())
         };
@@ -201,7 +203,7 @@ impl Catalog {
         Ok(own.map(|(version, _)| Condition::At { key: registration_key(bookie), version }))
     }
 
-    /// Marks a bookie's copy of a ledger as incomplete, unless it is marked or the ledger does not name the
+    /// Marks a bookie's replica of a ledger as incomplete, unless it is marked or the ledger does not name the
     /// bookie.
     pub async fn mark_copy(&self, bookie: BookieId, ledger: LedgerId) -> Result<(), Error> {
         let metadata = match self.ledger(ledger).await {
@@ -216,7 +218,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Marks all copies of a bookie of ledgers below this id as incomplete: its disk was replaced or rolled
+    /// Marks all of a bookie's replicas of ledgers below this id as incomplete: its disk was replaced or rolled
     /// back.
     pub async fn mark_copies_below(&self, bookie: BookieId, end: LedgerId) -> Result<(), Error> {
         let lost = self.holdings_of(bookie).await?.into_keys().take_while(|ledger| *ledger < end);
@@ -238,8 +240,8 @@ impl Holding {
     }
 }
 
-/// Adds to a transaction that these bookies lack entries of a ledger. `metadata` is what the transaction
-/// writes: bookies that it does not name are left out, since they owe no copy.
+/// Adds to a transaction that these bookies are missing entries of a ledger. `metadata` is what the transaction
+/// writes: bookies that it does not name are left out, since they need no replica.
 pub(crate) fn mark_incomplete(
     mut transaction: Transaction,
     metadata: &LedgerMetadata,
@@ -253,7 +255,7 @@ pub(crate) fn mark_incomplete(
     transaction
 }
 
-/// Returns about how many payload bytes a whole copy has: the bookie's share of each fragment that names
+/// Returns about how many payload bytes a complete replica has: the bookie's share of each fragment that names
 /// it and has an end.
 pub(super) fn copy_bytes(metadata: &LedgerMetadata, bookie: BookieId) -> u64 {
     let named = metadata.fragments.iter().filter(|it| it.ensemble.contains(&bookie));

@@ -20,9 +20,9 @@ use crate::Error;
 /// What belongs to a change of a log beside its transaction.
 #[derive(Default)]
 pub(crate) struct ChangeDetails {
-    /// The bookies of the new ledger that take no entries at present.
+    /// The bookies of the new ledger that are down or read-only.
     pub(crate) away: Vec<AwayBookie>,
-    /// The bookies that lack entries of the ledger that is closed.
+    /// The bookies that are missing entries of the ledger that is closed.
     pub(crate) incomplete: BTreeSet<BookieId>,
     /// What a new writer tells about itself.
     pub(crate) announcement: Option<Announcement>,
@@ -67,7 +67,8 @@ impl Catalog {
         let page = self.store.scan(scan).await?;
         let log = |found: &KeyValue| {
             let name = found.key.strip_prefix(LOGS).and_then(|key| key.strip_suffix(LOG_NAME_END));
-            let name = name.ok_or_else(|| Error::Invalid(format!("damaged key {}", found.key)))?;
+            let name = name
+                .ok_or_else(|| Error::Invalid(format!("metastore key {} is corrupt", found.key)))?;
             Ok((name.to_owned(), LogMetadata::decode(&found.value)?))
         };
         page.entries.iter().map(log).collect()
@@ -76,7 +77,7 @@ impl Catalog {
     /// Changes a log and its ledgers.
     ///
     /// An error means that the transaction can never succeed. With [`Error::NotEnoughBookies`], one of the
-    /// bookies that are away is being drained or was removed.
+    /// bookies that are down is being drained or was removed.
     pub(crate) async fn commit_log(
         &self,
         name: &str,

@@ -1,12 +1,11 @@
-//! One process for each bookie.
+//! Ensures that only one process acts as each bookie.
 //!
-//! A data directory can be copied while its bookie runs, and the copy can be started. So a process counts
-//! only while its data directories have the newest incarnations that the metastore knows:
-//! * A start raises them. It fails while another process is registered.
-//! * A process registers only as long as no other process has raised them since.
+//! A data directory can be copied while its bookie is running, and the copy can be started. A process is
+//! therefore valid only while its data directories have the newest incarnations known to the metastore:
+//! * Startup increments them, and fails while another process is registered.
+//! * A process can register only if no other process has incremented them since.
 //!
-//! Both are decided by conditions of transactions. No clock matters, and of two processes one always gets
-//! to know of the other.
+//! Transaction conditions enforce both rules, without clocks. Of two processes, one always detects the other.
 
 use inkfast_metastore::{Condition, Error as StoreError, LeaseId, Transaction, Version};
 use inkfast_protocol::BookieId;

@@ -1,4 +1,4 @@
-//! Rebuilds the ledgers and bookies of a metastore that was lost, from what the bookies have.
+//! Rebuilds the ledger and bookie metadata of a lost metastore from the data on the bookies.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::restored::{apply, state_error};
 use super::{Cookie, cookie_key, holding_key, ledger_key, namespace_key};
 use crate::Error;
 
-/// How long a bookie may take for an answer: it reads up to 256 ledgers from its index.
+/// How long a bookie may take to respond: it reads up to 256 ledgers from its index.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What the bookies of a cluster have.
@@ -36,7 +36,7 @@ pub struct Rebuilt {
 }
 
 impl Inventory {
-    /// Asks bookies at these addresses for everything that they have. Fails if one does not answer.
+    /// Asks bookies at these addresses for everything that they have. Fails if one does not respond.
     pub async fn read(endpoint: &Endpoint, addresses: &[String]) -> Result<Self, Error> {
         let mut inventory = Self::default();
         for address in addresses {

@@ -1,5 +1,5 @@
-//! What repairs need to know: all bookies, the ledgers of each, which bookies are drained, and when one
-//! counts as lost.
+//! The metadata for re-replication: all bookies, their ledgers, the drains, and the delay after which a bookie
+//! is considered lost.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,11 +23,11 @@ pub(crate) const DEFAULT_RATE: u64 = 32 << 20;
 const SETTINGS: &str = "settings/repair";
 pub(super) const DRAINS: &str = "drains/";
 const READ_ONLY: &str = "read-only/";
-/// How long a bookie may be away before its ledgers are repaired, unless that is set.
+/// How long a bookie may be down before its ledgers are repaired, unless that is set.
 const DELAY: Duration = Duration::from_secs(60);
 
 impl RepairSettings {
-    /// Returns how long a bookie may be away before its ledgers are repaired: 60 s unless it is set.
+    /// Returns how long a bookie may be down before its ledgers are repaired: 60 s unless it is set.
     pub fn delay(&self) -> Duration {
         self.delay_ms.map_or(DELAY, Duration::from_millis)
     }
@@ -67,7 +67,8 @@ impl Catalog {
     /// Lets the processes with a certificate of this name be a bookie, instead of those with the name before.
     pub async fn accept_certificate(&self, bookie: BookieId, name: &str) -> Result<(), Error> {
         let known = self.cookie(bookie).await?;
-        let known = known.ok_or_else(|| Error::Invalid(format!("there is no bookie {bookie}")))?;
+        let known =
+            known.ok_or_else(|| Error::Invalid(format!("bookie {bookie} does not exist")))?;
         self.add_cookie(bookie, &Cookie { name: name.to_owned(), ..known }).await
     }
 
@@ -80,7 +81,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Forgets a bookie for good. The caller has made sure that no ledger names it.
+    /// Forgets a bookie permanently. The caller has made sure that no ledger names it.
     pub async fn remove_bookie(&self, bookie: BookieId) -> Result<(), Error> {
         let mut transaction = Transaction::new()
             .delete(cookie_key(bookie))
@@ -126,7 +127,7 @@ impl Catalog {
         }
     }
 
-    /// Makes sure that no metadata will name a bookie for the copies of a ledger that it has now. Returns
+    /// Makes sure that no metadata will name a bookie for the replicas of a ledger that it has now. Returns
     /// false if that is not certain: the ledger is not closed, or names the bookie.
     ///
     /// The metadata gets a new version for that: a repair that has copied entries to the bookie names it

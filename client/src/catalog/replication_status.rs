@@ -1,4 +1,4 @@
-//! Which ledgers lack copies, and how much is still to be copied: the one answer for operators and repairs.
+//! Which ledgers are under-replicated, and how much remains to be copied. Operators and repairs share this view.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +10,10 @@ use super::incomplete::{Holding, IncompleteCopies, MissingEntries, copy_bytes};
 use super::{Catalog, Registration};
 use crate::Error;
 
-/// The copies of how many bookies are read at once.
+/// How many bookies' replicas are read concurrently.
 const BOOKIES_IN_FLIGHT_MAX: usize = 16;
 
-/// The copies of all bookies.
+/// The replicas on all bookies.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct ReplicationStatus {
@@ -21,15 +21,15 @@ pub struct ReplicationStatus {
     pub bookies: BTreeMap<BookieId, BookieCopies>,
 }
 
-/// The copies of a bookie.
+/// The replicas on a bookie.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct BookieCopies {
-    /// None while the bookie is away.
+    /// None while the bookie is down.
     pub registration: Option<Registration>,
     /// The ledgers that name the bookie, in ascending order.
     pub ledgers: Vec<LedgerId>,
-    /// Those of them that it lacks entries of.
+    /// Those of them that are missing entries.
     pub incomplete: IncompleteCopies,
     /// Why a registered bookie did not respond, if it was asked.
     pub unresponsive: Option<Refusal>,
@@ -116,10 +116,10 @@ impl ReplicationStatus {
         lacking
     }
 
-    /// Returns the ledgers whose copies lack entries, also on bookies that are away, each with how many
+    /// Returns the ledgers whose replicas are missing entries, also on bookies that are down, each with how many
     /// payload bytes are missing at most.
     ///
-    /// Leaves out the copies of running bookies that are of the first release. These get their entries only
+    /// Leaves out the replicas on running bookies that are of the first release. These get their entries only
     /// after an upgrade, so waiting for them before is useless.
     pub fn incomplete(&self) -> BTreeMap<LedgerId, u64> {
         let mut bytes = BTreeMap::<_, u64>::new();
@@ -137,7 +137,7 @@ impl BookieCopies {
         self.incomplete.values().map(|missing| missing.bytes_max).sum()
     }
 
-    /// Returns false if the bookie runs and does not know that it lacks entries. The registrations of such
+    /// Returns false if the bookie runs and does not know that it is missing entries. The registrations of such
     /// bookies do not name their process.
     fn completes_itself(&self) -> bool {
         self.registration.as_ref().is_none_or(|registration| !registration.process.is_empty())
@@ -159,7 +159,7 @@ mod tests {
 
     const PROCESS: Uuid = Uuid::from_u128(5);
 
-    /// Makes a catalog with one bookie that runs, and a closed ledger there whose copy is marked.
+    /// Makes a catalog with one bookie that runs, and a closed ledger there whose replica is marked.
     async fn catalog_with_mark() -> (Catalog, BookieId, LedgerMetadata) {
         let store = Arc::new(MemoryMetastore::new());
         let catalog = Catalog::new(store.clone());

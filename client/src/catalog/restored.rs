@@ -1,9 +1,9 @@
 //! Fences the writers of all ledgers when a metastore is restored from a backup.
 //!
-//! The backup lacks the ledgers that were created or recovered after it was made, and the ensembles
-//! that were changed. A writer that continued would write a second history of its ledger, or entries
-//! that no reader finds. So the restore puts every open ledger into recovery. It also stores the
-//! first id of the ledgers to come: bookies refuse the writers of all lower ones.
+//! The backup does not contain later ledger creations, recoveries and ensemble changes. A writer that continued
+//! would write a second history of its ledger, or entries that no reader finds. The restore therefore puts
+//! every open ledger into recovery. It also stores the first id for new ledgers: bookies refuse the writers of
+//! all lower ids.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ pub fn fence_writers(rows: &mut impl RowsMut) -> Result<(), StateError> {
     let next_id = Operation::NextSequence { name: LEDGER_IDS.to_owned(), count: 0 };
     let first = apply(rows, next_id)?.sequence().map_err(state_error)?.start;
     let first = LedgerId::new(first)
-        .ok_or_else(|| StateError("the cluster has no more ledger ids".to_owned()))?;
+        .ok_or_else(|| StateError("the cluster has run out of ledger ids".to_owned()))?;
     let record = Transaction::new().put(FIRST_LEDGER, encode_id(first));
     apply(rows, Operation::Commit(record))?;
     let mut next = Scan::new(LEDGERS);

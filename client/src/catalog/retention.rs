@@ -1,7 +1,7 @@
-//! How long logs keep their records, in the metastore.
+//! Retention policies in the metastore.
 //!
-//! The key `retention/<id of the log>` goes with the log. A client of an earlier release leaves it when it
-//! deletes the log; then it concerns no log any more.
+//! The key `retention/<id of the log>` is deleted with its log. A client of an earlier release leaves it
+//! behind, in which case it no longer applies to any log.
 
 use inkfast_metastore::{Condition, Error as StoreError, KeyValue, Transaction, Version};
 use inkfast_protocol::LedgerId;
@@ -44,7 +44,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Returns the logs that do not keep their records for ever. A corrupt policy is skipped, so that it does
+    /// Returns the logs that do not keep their records forever. A corrupt policy is skipped, so that it does
     /// not stop the retention of other logs.
     pub(crate) async fn all_retentions(&self) -> Result<Vec<(LedgerId, LogRetention)>, Error> {
         let (found, _) = self.all_under(PREFIX).await?;

@@ -4,19 +4,17 @@
 //! reads again and watches from the revision of that read. So it survives restarts and restores of the
 //! metastore, which forget the changes since older revisions.
 
-use std::time::Duration;
-
 use futures::future::{select_all, try_join_all};
 use futures::stream::{self, BoxStream, StreamExt};
 use inkfast_metastore::{Change, Error as StoreError, Version, Watch};
-use tokio::time::sleep;
+use inkfast_wire::Backoff;
 
-use super::{Catalog, RETRY_PAUSE};
+use super::{Catalog, METASTORE_BACKOFF};
 use crate::Error;
 
-/// The longest backoff. A subscription that cannot get its watches, for example because the process has too
-/// many, reads at this interval.
-const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// The backoff after a failed watch. A subscription that cannot get its watches, for example because the
+/// process has too many, polls at the maximum delay.
+const WATCH_BACKOFF: Backoff = Backoff::from_millis(200, 5000);
 
 /// The result of a read, and then an item whenever it may have changed. It has no end.
 pub struct Subscription<T>(BoxStream<'static, Result<T, Error>>);
@@ -37,7 +35,9 @@ struct Subscriber<T, R> {
     read: R,
     item_of: fn(Vec<Change>) -> Option<T>,
     step: Step,
-    backoff: Duration,
+    backoff: Backoff,
+    /// Whether it has backed off since its watches last started. Only the first refusal is a warning.
+    is_retrying: bool,
 }
 
 /// What a subscriber does next.
@@ -65,8 +65,9 @@ impl Catalog {
         T: Send + 'static,
         F: Future<Output = Result<(T, Version), Error>> + Send + 'static,
     {
-        let (catalog, step, backoff) = (self.clone(), Step::Read, RETRY_PAUSE);
-        let subscriber = Subscriber { catalog, prefixes, read, item_of, step, backoff };
+        let (catalog, step, backoff) = (self.clone(), Step::Read, WATCH_BACKOFF);
+        let subscriber =
+            Subscriber { catalog, prefixes, read, item_of, step, backoff, is_retrying: false };
         let items = stream::unfold(subscriber, |mut subscriber| async move {
             Some((subscriber.next().await, subscriber))
         });
@@ -90,6 +91,7 @@ where
     F: Future<Output = Result<(T, Version), Error>>,
 {
     async fn next(&mut self) -> Result<T, Error> {
+        let mut read_backoff = METASTORE_BACKOFF;
         loop {
             match &mut self.step {
                 Step::Read => match (self.read)(self.catalog.clone()).await {
@@ -99,7 +101,7 @@ where
                     }
                     Err(error) if error.is_metastore_unavailable() => {
                         tracing::debug!(prefixes = ?self.prefixes, %error, "read failed, retrying");
-                        sleep(RETRY_PAUSE).await;
+                        read_backoff.wait().await;
                     }
                     Err(error) => {
                         self.step = Step::BackOff;
@@ -107,8 +109,8 @@ where
                     }
                 },
                 Step::BackOff => {
-                    sleep(self.backoff).await;
-                    self.backoff = BACKOFF_MAX.min(2 * self.backoff);
+                    self.backoff.wait().await;
+                    self.is_retrying = true;
                     self.step = Step::Read;
                 }
                 Step::Watch(revision) => {
@@ -116,7 +118,9 @@ where
                     let watches = self.prefixes.iter().map(|prefix| store.watch(prefix, revision));
                     match try_join_all(watches).await {
                         Ok(watches) => {
-                            (self.step, self.backoff) = (Step::Wait(watches), RETRY_PAUSE)
+                            self.step = Step::Wait(watches);
+                            self.backoff.reset();
+                            self.is_retrying = false;
                         }
                         Err(error) => self.restart(&error),
                     }
@@ -132,7 +136,7 @@ where
 
     fn restart(&mut self, error: &StoreError) {
         let prefixes = &self.prefixes;
-        if matches!(error, StoreError::BadRequest { .. }) && self.backoff == RETRY_PAUSE {
+        if matches!(error, StoreError::BadRequest { .. }) && !self.is_retrying {
             tracing::warn!(?prefixes, %error, "watch refused, polling until it is accepted");
         } else {
             tracing::debug!(?prefixes, %error, "watch failed, reading again");
@@ -154,7 +158,7 @@ mod tests {
     use futures::FutureExt;
     use inkfast_metastore::state::RECENT_BYTES_MAX;
     use inkfast_metastore::{MemoryMetastore, Transaction, VALUE_BYTES_MAX};
-    use tokio::time::{Instant, timeout};
+    use tokio::time::{Duration, Instant, timeout};
 
     use super::*;
 
@@ -186,7 +190,7 @@ mod tests {
         }
         assert_eq!(next(&mut keys).await.unwrap(), 1);
         for (key, count) in [("b/1", 2), ("a/2", 3)] {
-            assert!(timeout(10 * BACKOFF_MAX, keys.next()).await.is_err(), "it polls");
+            assert!(timeout(Duration::from_secs(50), keys.next()).await.is_err(), "it polls");
             put(&catalog, key, 1).await;
             assert_eq!(keys.next().now_or_never().unwrap().unwrap(), count);
         }
@@ -206,7 +210,8 @@ mod tests {
         for (number, backoff_ms) in (0..).zip([0, 200, 400, 800, 1600, 3200, 5000, 5000]) {
             let since = Instant::now();
             assert_eq!(next(&mut numbers).await.ok(), (number != 2).then_some(number));
-            assert_eq!(since.elapsed(), Duration::from_millis(backoff_ms));
+            let (bound, waited) = (Duration::from_millis(backoff_ms), since.elapsed());
+            assert!((bound / 2..=bound).contains(&waited), "{waited:?} of {bound:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Subscriptions to the bookies that run, to one ledger's metadata, and to the ledgers that are deleted.
+//! Subscriptions to the running bookies, to one ledger's metadata, and to ledger deletions.
 
 use std::collections::BTreeSet;
 

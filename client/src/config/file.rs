@@ -1,4 +1,4 @@
-//! Configuration files in TOML: the client's, and what the daemons' files share with it.
+//! TOML configuration files: the client's file, and helpers shared with the daemons' files.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -29,7 +29,7 @@ struct ClientFile {
 }
 
 impl Config {
-    /// Reads the client's configuration file, which `inkfast start cluster` creates as `client.toml`.
+    /// Reads a client configuration file, such as the `client.toml` that `inkfast start cluster` creates.
     ///
     /// ```toml
     /// metastore = ["meta1:7000", "meta2:7000", "meta3:7000"]
@@ -37,14 +37,14 @@ impl Config {
     /// identity = "billing"           # only if the certificates have names
     ///
     /// [deadlines]                    # any of the fields of `Deadlines`
-    /// quorum = "5m"                  # or 250ms, 30s, 2h, 7d; a number alone means seconds
+    /// quorum = "5m"                  # or 250ms, 30s, 2h, 7d; a bare number means seconds
     /// ```
     pub fn from_file(path: impl AsRef<Path>) -> Result<Self, Error> {
         Self::read_file(path.as_ref(), super::identity)
     }
 
-    /// Reads the same file for an operator. The certificate is that of an admin, beside the client's: `admin.pem`,
-    /// or `admin-NAME.pem` if there is one with the name in `identity`.
+    /// Reads a client configuration file, but uses the admin certificate in its `certs` directory:
+    /// `admin-NAME.pem` if `identity` is NAME and that file exists, otherwise `admin.pem`.
     pub fn from_file_for_admin(path: impl AsRef<Path>) -> Result<Self, Error> {
         Self::read_file(path.as_ref(), super::admin_identity)
     }
@@ -62,20 +62,20 @@ impl Config {
         Ok(Self { deadlines, ..Self::new(metastore, identity) })
     }
 
-    /// Reads the configuration file that the environment variable `INKFAST_CONFIG` names.
+    /// Reads the configuration file named by the `INKFAST_CONFIG` environment variable.
     pub fn from_env() -> Result<Self, Error> {
         let path = std::env::var_os(CONFIG_VARIABLE).filter(|path| !path.is_empty());
         let path = path.ok_or_else(|| {
             Error::Invalid(format!(
-                "{CONFIG_VARIABLE} is not set: it names the cluster's client.toml, which `inkfast start \
-                 cluster` creates"
+                "{CONFIG_VARIABLE} is not set: set it to the path of the cluster's client.toml, which \
+                 `inkfast start cluster` creates"
             ))
         })?;
         Self::from_file(path)
     }
 }
 
-/// Reads a TOML file. An unknown key is an error, with its line.
+/// Reads a TOML file. Errors, including unknown keys, report the line number.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T, Error> {
     let name = path.display();
     let text = std::fs::read_to_string(path).map_err(|error| {
@@ -84,8 +84,7 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T, Error> {
     parse(&text).map_err(|error| Error::Invalid(format!("{name}, {error}")))
 }
 
-/// Resolves a path that stands in a configuration file: relative paths start at the file's
-/// directory.
+/// Resolves a path from a configuration file relative to that file's directory.
 pub fn relative_to(file: &Path, path: PathBuf) -> PathBuf {
     file.parent().map_or_else(|| path.clone(), |parent| parent.join(&path))
 }
@@ -106,7 +105,7 @@ fn deadlines<'de, D: Deserializer<'de>>(from: D) -> Result<Deadlines, D::Error> 
         };
         *deadline = read_duration(&format!("deadlines.{key}"), value).map_err(D::Error::custom)?;
         if deadline.is_zero() {
-            return Err(D::Error::custom(format!("`deadlines.{key}` is 0, and must be more")));
+            return Err(D::Error::custom(format!("`deadlines.{key}` must be greater than 0")));
         }
     }
     Ok(deadlines)
@@ -147,10 +146,10 @@ mod tests {
     #[test]
     fn wrong_deadlines_are_refused_with_their_key() {
         for (line, expected) in [
-            ("quorum = 'soon'", "`deadlines.quorum`: `soon` is no duration"),
-            ("quorum = 1.5", "`deadlines.quorum`: `1.5` is no duration"),
-            ("quorum = true", "`deadlines.quorum`: `true` is no duration"),
-            ("add = 0", "`deadlines.add` is 0"),
+            ("quorum = 'soon'", "`deadlines.quorum`: `soon` is not a valid duration"),
+            ("quorum = 1.5", "`deadlines.quorum`: `1.5` is not a valid duration"),
+            ("quorum = true", "`deadlines.quorum`: `true` is not a valid duration"),
+            ("add = 0", "`deadlines.add` must be greater than 0"),
             ("adds = 1", "unknown field `adds`, expected one of `add`"),
         ] {
             let text = format!("metastore = ['a:1']\ncerts = 'c'\n[deadlines]\n{line}");

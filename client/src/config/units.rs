@@ -1,4 +1,4 @@
-//! Values with units, as people write them in configuration files and flags.
+//! Durations with units, as written in configuration files and flags.
 
 use std::time::Duration;
 
@@ -26,14 +26,14 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     match (number.parse::<u32>(), unit_ms) {
         (Ok(number), Some(unit_ms)) => Ok(Duration::from_millis(u64::from(number) * unit_ms)),
         _ => Err(format!(
-            "`{text}` is no duration: write a number with a unit, such as 250ms, 30s, 5m, 2h or 7d; a number \
-             alone means seconds"
+            "`{text}` is not a valid duration: use a number with a unit, such as 250ms, 30s, 5m, 2h or 7d; \
+             a bare number means seconds"
         )),
     }
 }
 
-/// Reads the duration of a key in a configuration file: a text for [`parse_duration`], or a number of
-/// seconds. An error names the key.
+/// Deserializes the duration of a configuration key: a string for [`parse_duration`], or a number of seconds.
+/// Errors name the key.
 pub fn read_duration<'de, D: Deserializer<'de>>(key: &str, from: D) -> Result<Duration, D::Error> {
     let value = match toml::Value::deserialize(from)? {
         toml::Value::String(text) => text,
@@ -66,7 +66,7 @@ mod tests {
         for text in ["", "s", "-1", "+1", "1.5s", "5 s", "5S", "5min", "5sm", "4294967296", "soon"]
         {
             let error = parse_duration(text).unwrap_err();
-            assert!(error.starts_with(&format!("`{text}` is no duration")), "{error}");
+            assert!(error.starts_with(&format!("`{text}` is not a valid duration")), "{error}");
             assert!(error.contains("250ms"), "{error}");
         }
     }

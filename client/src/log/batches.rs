@@ -1,4 +1,4 @@
-//! Small commands that share a record.
+//! Batching of small commands into records.
 
 use std::fmt;
 use std::mem;
@@ -26,10 +26,10 @@ const WAITING_BYTES_MAX: usize = 8 << 20;
 /// The least that a command takes of them, and the most that it takes beside its bytes in a record.
 const COMMAND_BYTES: usize = 64;
 
-/// Appends small commands, several in each record. That is faster than a record for each, as soon as there are
-/// many, and as fast for a single one.
+/// Batches small commands into records. Under load this gives higher throughput than one record per command,
+/// and a lone command is sent without delay.
 ///
-/// Each command has its own confirmation. Readers get the commands of a record from [`Record::commands`].
+/// Each command has its own confirmation. Readers unpack a record with [`Record::commands`].
 ///
 /// ```
 /// # use inkfast_testing::Cluster;
@@ -64,21 +64,20 @@ pub struct BatchWriter {
     waiting: Arc<Semaphore>,
 }
 
-/// Where a command is in the log.
+/// The location of a command in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub struct CommandPosition {
     /// The position of its record.
     pub record: u64,
-    /// Its number among the commands of the record, from 0.
+    /// Its index within the record, from 0.
     pub index: usize,
 }
 
-/// A command that is on its way. As a future it ends when the command is confirmed, as
-/// [`Append`](super::Append) does.
-/// Dropping it does not undo the append.
+/// An in-flight command: a future that resolves when the command is confirmed, like [`Append`](super::Append).
+/// Dropping it does not cancel the append.
 #[derive(Debug)]
-#[must_use = "a command is confirmed only when this future ends with Ok"]
+#[must_use = "a command is confirmed only when this future resolves to Ok"]
 pub struct CommandAppend(oneshot::Receiver<Result<CommandPosition, Error>>);
 
 struct Command {
@@ -90,7 +89,7 @@ struct Command {
 }
 
 impl BatchWriter {
-    /// Makes a writer of commands from that of a log. Until it is dropped, nothing else should be appended.
+    /// Wraps a log's writer. Do not append to that writer directly while the `BatchWriter` exists.
     pub fn new(writer: LogWriter) -> Self {
         let writer = Arc::new(writer);
         // Without a bound of its own: each command holds a part of `waiting`.
@@ -100,15 +99,14 @@ impl BatchWriter {
         Self { writer, commands, waiting: Arc::new(Semaphore::new(WAITING_BYTES_MAX)) }
     }
 
-    /// Returns the writer of the log.
+    /// Returns the underlying log writer.
     pub fn writer(&self) -> &LogWriter {
         &self.writer
     }
 
-    /// Appends a command after all earlier ones. Returns a future that ends when the command is confirmed.
+    /// Appends a command after all earlier ones. Returns a future that resolves when the command is confirmed.
     ///
-    /// The call waits while too many commands are to be sent. If it is dropped before it returns, nothing is
-    /// appended.
+    /// The call waits while the send queue is full. If it is dropped before it returns, nothing is appended.
     pub async fn append(&self, command: impl Into<Bytes>) -> Result<CommandAppend, Error> {
         let bytes = command.into();
         if bytes.len() > PAYLOAD_BYTES_MAX - COMMAND_BYTES {
@@ -117,8 +115,8 @@ impl BatchWriter {
         self.send(Some(bytes)).await
     }
 
-    /// Makes sure that an answer is right which was computed before this call, as
-    /// [`LogWriter::ensure_linearizable`] does. Every command appended so far is confirmed then.
+    /// Waits until every command appended so far is confirmed, and verifies that this is still the log's
+    /// writer. See [`LogWriter::ensure_linearizable`].
     pub async fn ensure_linearizable(&self) -> Result<(), Error> {
         self.send(None).await?.await?;
         self.writer.ensure_linearizable().await.map(|_| ())
@@ -155,11 +153,11 @@ impl Future for CommandAppend {
 }
 
 impl Record {
-    /// Returns the commands that a [`BatchWriter`] has put into the record. Fails if it was written by
-    /// something else.
+    /// Returns the commands that a [`BatchWriter`] packed into the record. Fails if the record cannot be
+    /// decoded as a batch.
     pub fn commands(&self) -> Result<Vec<Bytes>, Error> {
         Batch::decode(self.bytes.clone()).map(|batch| batch.commands).map_err(|error| {
-            Error::Invalid(format!("record {} has no commands: {error}", self.position))
+            Error::Invalid(format!("record {} is not a batch of commands: {error}", self.position))
         })
     }
 }

@@ -1,11 +1,11 @@
-//! Cursors: how far the consumers of a log have got.
+//! Cursors: the stored positions of a log's consumers.
 
 use inkfast_metastore::Version;
 
 use super::Log;
 use crate::Error;
 
-/// The position of a consumer, which the log remembers under a name.
+/// A consumer's position in a log, stored in the metastore under a name.
 ///
 /// ```
 /// # use inkfast_testing::Cluster;
@@ -16,14 +16,14 @@ use crate::Error;
 /// let log = client.log("orders");
 /// # log.take_over().await?.append("first").await?.await?;
 /// let cursor = log.cursor("billing");
-/// let (position, version) = cursor.get().await?; // 0 at first
+/// let (position, version) = cursor.get().await?; // initially 0
 ///
 /// let mut records = log.read(position..);
 /// let mut next = position;
 /// while let Some(record) = records.next().await {
 ///     next = record?.position + 1;
 /// }
-/// // Fails if another instance of the consumer has moved the cursor meanwhile.
+/// // Fails if another instance of the consumer has moved the cursor since.
 /// cursor.set(next, version).await?;
 /// # Ok(())
 /// # }
@@ -34,7 +34,7 @@ pub struct Cursor {
     name: String,
 }
 
-/// Tells whether a cursor has moved.
+/// The version of a cursor, for compare-and-set with [`Cursor::set`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CursorVersion(Option<Version>);
 
@@ -43,8 +43,8 @@ impl Cursor {
         Self { log, name: name.to_owned() }
     }
 
-    /// Returns the position, and the version that [`set`](Self::set) needs. A cursor that was never set is
-    /// at position 0.
+    /// Returns the position, and the version to pass to [`set`](Self::set). A cursor that was never set is at
+    /// position 0.
     pub async fn get(&self) -> Result<(u64, CursorVersion), Error> {
         let read = async {
             let log = self.log.metadata().await?.value;
@@ -54,7 +54,7 @@ impl Cursor {
         Ok((position.unwrap_or_default(), CursorVersion(version)))
     }
 
-    /// Moves the cursor if it still has this version, and returns the new one. Fails with
+    /// Moves the cursor if it still has this version, and returns the new version. Fails with
     /// [`Error::CursorMoved`] if another consumer has moved it.
     pub async fn set(&self, position: u64, version: CursorVersion) -> Result<CursorVersion, Error> {
         self.log.client.runtime().run(self.move_to(position, version)).await
@@ -77,7 +77,7 @@ impl Cursor {
         }
     }
 
-    /// Deletes the cursor, because its consumer will not come back. It is at position 0 again.
+    /// Deletes the cursor of a consumer that will not return. Afterwards it reads as position 0.
     pub async fn delete(&self) -> Result<(), Error> {
         let delete = async {
             let log = self.log.metadata().await?.value;

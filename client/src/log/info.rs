@@ -1,4 +1,4 @@
-//! What can be said about a log without reading its records.
+//! Summary information about a log.
 
 use std::time::SystemTime;
 
@@ -20,7 +20,7 @@ const READS_MAX: usize = 16;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct LogInfo {
-    /// The first position that is left.
+    /// The first position that has not been trimmed.
     pub first: u64,
     /// The position after the last record that is known to be confirmed.
     pub end: u64,
@@ -31,17 +31,17 @@ pub struct LogInfo {
     pub epoch: u64,
     /// The name in the certificate of the last writer.
     pub writer: String,
-    /// What the last writer has [announced](super::TakeOver::announce), until it ends.
+    /// The last writer's [announcement](super::TakeOver::announce), until it is withdrawn or expires.
     pub announcement: Option<Bytes>,
-    /// When the last segment was begun, by the writer's clock.
+    /// When the last segment was created, by the writer's clock.
     pub segment_created_at: SystemTime,
-    /// Whether the last writer has neither closed its ledger nor lost it.
+    /// Whether the last ledger is open: neither closed nor in recovery.
     pub is_open: bool,
     /// The number of segments.
     pub segments: usize,
-    /// How many segments have lost all of their records, because their ledgers were deleted.
+    /// The number of segments whose records are lost because their ledgers were deleted.
     pub deleted_segments: usize,
-    /// The bytes of the records in all segments.
+    /// The total size of the records in all segments, in bytes.
     pub bytes: u64,
 }
 

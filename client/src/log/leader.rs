@@ -1,7 +1,7 @@
-//! The leader of a log: its writer announces itself, and all others can follow that.
+//! Leader discovery: a log's writer announces itself, and other clients watch the announcement.
 //!
-//! The announcement is written with the takeover, under a lease. When the lease ends, the writer is probably
-//! dead. Nothing is decided by that: if it is alive after all, the next takeover fences it.
+//! The announcement is written with the takeover, under a lease. When the lease expires, the writer has
+//! probably crashed. Safety does not depend on this: if the writer is alive, the next takeover fences it.
 
 use std::sync::{Arc, Weak};
 
@@ -14,20 +14,20 @@ use tokio::sync::oneshot;
 use tokio::time::{Duration, sleep};
 
 use super::Log;
-use crate::catalog::RETRY_PAUSE;
+use crate::catalog::METASTORE_BACKOFF;
 use crate::catalog::leaders::{Announcement, LogLeader};
 use crate::catalog::subscription::Subscription;
-use crate::write::{WriterDriver, lock};
+use crate::write::WriterDriver;
 use crate::{Error, Items};
 
-/// The writer of a log, as the others see it.
+/// The writer of a log, as other clients see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Leader {
-    /// Its epoch; none if there is no log.
+    /// The writer's epoch, or `None` if the log does not exist.
     pub epoch: Option<u64>,
-    /// What it has [announced](super::TakeOver::announce) about itself; none if it has ended, seems to be
-    /// dead, or has announced nothing.
+    /// The writer's [announcement](super::TakeOver::announce), or `None` if the writer made none, has
+    /// terminated, or has let its lease expire.
     pub announcement: Option<Bytes>,
 }
 
@@ -59,7 +59,7 @@ async fn changed(
     }
 }
 
-/// Keeps the announcement of a writer until the writer has failed or ended, or is dropped.
+/// Renews a writer's announcement until the writer fails, is closed or is dropped.
 pub(super) async fn keep_announced(
     log: Log,
     epoch: LedgerId,
@@ -76,16 +76,18 @@ pub(super) async fn keep_announced(
     };
     tokio::pin!(ended);
     let mut lease = None;
+    let mut backoff = METASTORE_BACKOFF;
     loop {
         let kept = match lease {
             Some(lease) => catalog.renew_announcement(lease).await.map(|()| Some(lease)),
-            // That of the takeover ends soon.
+            // The lease from the takeover expires soon.
             None => catalog.announce(&log.name, epoch, &announcement).await,
         };
-        let pause = match kept {
+        let delay = match kept {
             Ok(None) => return,
             Ok(kept) => {
                 lease = kept;
+                backoff.reset();
                 announcement.lease * 3 / 10
             }
             Err(error) if error.is_lease_ended() => {
@@ -93,28 +95,28 @@ pub(super) async fn keep_announced(
                 Duration::ZERO
             }
             Err(error) => {
-                tracing::debug!(log = %log.name, %error, "announcement not renewed, retrying");
-                RETRY_PAUSE.min(announcement.lease * 3 / 10)
+                tracing::debug!(log = %log.name, %error, "failed to renew announcement, retrying");
+                backoff.next_delay().min(announcement.lease * 3 / 10)
             }
         };
         tokio::select! {
             () = &mut ended => break,
-            () = sleep(pause) => {}
+            () = sleep(delay) => {}
         }
     }
     if let Some(lease) = lease
         && let Err(error) = catalog.end_announcement(lease).await
     {
-        tracing::debug!(log = %log.name, %error, "announcement not ended, it will expire");
+        tracing::debug!(log = %log.name, %error, "failed to withdraw announcement, leaving it to expire");
     }
 }
 
 /// Waits until a writer has failed.
 pub(super) async fn failed(driver: Weak<Mutex<WriterDriver>>) {
-    let Some(notify) = driver.upgrade().map(|driver| lock(&driver).failed()) else { return };
+    let Some(notify) = driver.upgrade().map(|driver| driver.lock().failed()) else { return };
     loop {
         let failed = notify.notified();
-        let has_failed = |driver: Arc<Mutex<WriterDriver>>| lock(&driver).failure().is_some();
+        let has_failed = |driver: Arc<Mutex<WriterDriver>>| driver.lock().failure().is_some();
         if driver.upgrade().is_none_or(has_failed) {
             return;
         }

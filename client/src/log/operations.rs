@@ -1,4 +1,4 @@
-//! Carries out the protocol's operations on logs.
+//! Executes the protocol's operations on logs.
 
 use futures::future::{FutureExt, join};
 use futures::stream::{self, StreamExt, TryStreamExt};
@@ -7,11 +7,11 @@ use inkfast_protocol::log::{
 };
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{LedgerId, LedgerMetadata};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::Log;
 use super::times::LastSegment;
-use crate::catalog::RETRY_PAUSE;
+use crate::catalog::METASTORE_BACKOFF;
 use crate::catalog::logs::ChangeDetails;
 use crate::client::{PreparedLedger, new_writer_id};
 use crate::{Error, recover};
@@ -19,16 +19,16 @@ use crate::{Error, recover};
 /// How many ledgers are read at once.
 const READS_MAX: usize = 16;
 
-/// Runs an operation that creates no ledger to its end, as [`run_with`] does.
+/// Runs an operation that creates no ledger to completion, like [`run_with`].
 pub(super) async fn run<O: LogOperation>(log: &Log, operation: O) -> Result<O::Output, Error> {
     run_with(log, operation, &mut ChangeDetails::default()).await
 }
 
-/// Runs an operation to its end. If it prepares the next ledger, `details` has the bookies that are away
-/// afterwards.
+/// Runs an operation to completion. If it prepares the next ledger, `details` receives that ledger's bookies
+/// that are down or read-only.
 ///
-/// Fails with [`Error::TimedOut`] if the metastore does not answer for the time of a recovery. The
-/// operation may still take effect then.
+/// Fails with [`Error::TimedOut`] if the metastore is unavailable until the recovery deadline. The operation
+/// may still take effect.
 pub(super) async fn run_with<O: LogOperation>(
     log: &Log,
     operation: O,
@@ -48,6 +48,7 @@ async fn carry_out<O: LogOperation>(
     let mut step = operation.begin();
     let mut obstacle = String::new();
     let mut last = None;
+    let mut backoff = METASTORE_BACKOFF;
     loop {
         let request = match step {
             LogStep::Request(request) => request,
@@ -56,7 +57,7 @@ async fn carry_out<O: LogOperation>(
         let answer = match answer(log, &request, details, &mut last).await {
             // A transaction may have to be settled, so the operation must continue.
             Err(error) if error.is_metastore_unavailable() => {
-                tracing::warn!(log = %log.name, %error, "operation on a log waits, retrying");
+                tracing::warn!(log = %log.name, %error, "log operation failed, retrying");
                 obstacle = format!(": {error}");
                 None
             }
@@ -67,7 +68,7 @@ async fn carry_out<O: LogOperation>(
                 let what = format!("changing log {} ({deadline:?}){obstacle}; try again", log.name);
                 return Err(Error::TimedOut { what });
             }
-            sleep(RETRY_PAUSE).await;
+            backoff.wait().await;
         }
         step = match answer {
             Some(answer) => operation.on_answer(answer),
@@ -125,7 +126,7 @@ async fn answer(
             let missing: Vec<_> = missing.iter().map(ToString::to_string).collect();
             if !missing.is_empty() {
                 return Err(Error::NotEnoughBookies(format!(
-                    "the metastore was restored, and these bookies may still accept writers from before: {}; \
+                    "the metastore was restored, and these bookies may still accept pre-restore writers: {}; \
                      start them, or decommission them if they are lost",
                     missing.join(", ")
                 )));

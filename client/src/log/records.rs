@@ -1,4 +1,4 @@
-//! Reading a log, from segment to segment.
+//! Reading a log across its segments.
 
 use std::ops::{Bound, RangeBounds};
 use std::time::SystemTime;
@@ -7,10 +7,9 @@ use bytes::Bytes;
 use futures::stream::{self, TryStreamExt};
 use inkfast_protocol::log::{Segment, VersionedLog, check_name};
 use inkfast_protocol::{Entry, EntryId, LedgerId, MetadataVersion};
-use tokio::time::sleep;
 
 use super::Log;
-use crate::catalog::RETRY_PAUSE;
+use crate::catalog::METASTORE_BACKOFF;
 use crate::clock::system_time;
 use crate::{Error, Items, LedgerReader};
 
@@ -18,18 +17,18 @@ use crate::{Error, Items, LedgerReader};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Record {
-    /// The number of the record, counted from 0.
+    /// The record's position in the log, counted from 0.
     pub position: u64,
     /// The epoch of its writer.
     pub epoch: u64,
-    /// When it was written, by the writer's clock; the time of the record before if that is later, because
-    /// the clocks of two writers can differ.
+    /// When the record was written, by the writer's clock. Times never decrease within a log: if the clock is
+    /// behind, the previous record's time is used.
     pub time: SystemTime,
-    /// The content.
+    /// The payload.
     pub bytes: Bytes,
 }
 
-/// The records of a log.
+/// A stream of a log's records.
 pub type Records = Items<Record>;
 
 /// Returns the records of a range.
@@ -47,12 +46,12 @@ pub(super) fn read(log: Log, positions: impl RangeBounds<u64>) -> Records {
     records(LogReader { end: Some(end), ..LogReader::new(log, from) })
 }
 
-/// Returns the records from a position on, for ever.
+/// Returns the records from a position on, indefinitely.
 pub(super) fn tail(log: Log, from: u64) -> Records {
     records(LogReader::new(log, Some(from)))
 }
 
-/// Returns the records that are written from now on, for ever.
+/// Returns the records that are written from now on, indefinitely.
 pub(super) fn tail_new(log: Log) -> Records {
     let begun = async move {
         let from = log.client.runtime().run(end_or_create(&log)).await?;
@@ -63,10 +62,11 @@ pub(super) fn tail_new(log: Log) -> Records {
 
 /// Returns the position of the next record. If there is no log yet, waits for it, and returns its first.
 async fn end_or_create(log: &Log) -> Result<u64, Error> {
+    let mut backoff = METASTORE_BACKOFF;
     loop {
         match log.end().await {
             Err(Error::LogNotFound(_)) => return created(log).await.map(|()| 0),
-            Err(error) if error.is_metastore_unavailable() => sleep(RETRY_PAUSE).await,
+            Err(error) if error.is_metastore_unavailable() => backoff.wait().await,
             end => return end,
         }
     }
@@ -168,14 +168,15 @@ impl LogReader {
     /// Opens the segment of the next record. Waits for the record if the reader has no end. Returns false
     /// at the end.
     async fn open_segment(&mut self) -> Result<bool, Error> {
+        let mut backoff = METASTORE_BACKOFF;
         loop {
             match self.try_open_segment().await {
                 Ok(Opened::Segment) => return Ok(true),
                 Ok(Opened::End) => return Ok(false),
                 Ok(Opened::Nothing) => {}
                 Err(error) if self.end.is_none() && error.is_metastore_unavailable() => {
-                    tracing::debug!(log = %self.log.name, %error, "log not read, retrying");
-                    sleep(RETRY_PAUSE).await;
+                    tracing::debug!(log = %self.log.name, %error, "failed to read log, retrying");
+                    backoff.wait().await;
                 }
                 Err(error) => return Err(error),
             }

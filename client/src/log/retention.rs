@@ -1,4 +1,4 @@
-//! How long a log keeps its records.
+//! Retention policies and their enforcement.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use crate::catalog::retention::LogRetention;
 use crate::clock::unix_time_ms;
 use crate::{Client, Error};
 
-/// How long a log keeps its records: for ever, unless it has a limit.
+/// A log's retention policy. By default, records are kept forever.
 ///
-/// Bookies delete older records every minute, in whole segments, and never those that a
-/// [cursor](Log::cursor) has not passed. The last segment always stays, so a log whose limit is short needs
-/// [short segments](super::LogOptions::with_segment_age).
+/// Bookies enforce the policy every minute by deleting whole segments. Unless cursors are ignored, they keep
+/// the records that a [cursor](Log::cursor) has not passed. The last segment is never deleted, so a short
+/// retention period needs [short segments](super::LogOptions::with_segment_age).
 ///
 /// ```
 /// # use std::time::Duration;
@@ -33,29 +33,29 @@ use crate::{Client, Error};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Retention {
-    /// Records that are older than this go, by the clock of a bookie: one that is days ahead deletes them days
-    /// too early.
+    /// Records older than this are deleted. Age is measured by a bookie's clock: a clock that is days ahead
+    /// deletes records days too early.
     pub age: Option<Duration>,
-    /// The oldest records go as long as the closed segments that are left have this many bytes.
+    /// The oldest segments are deleted as long as the remaining closed segments hold at least this many bytes.
     pub bytes: Option<u64>,
-    /// Whether records go although a cursor has not passed them.
+    /// Whether records are deleted even if a cursor has not passed them.
     pub ignores_cursors: bool,
 }
 
 impl Retention {
-    /// Lets records go that are older than this.
+    /// Sets the age after which records are deleted.
     #[must_use]
     pub const fn with_age(self, age: Duration) -> Self {
         Self { age: Some(age), ..self }
     }
 
-    /// Lets the oldest records go as long as the closed segments that are left have this many bytes.
+    /// Sets how many bytes of closed segments to retain. Older segments are deleted.
     #[must_use]
     pub const fn with_bytes(self, bytes: u64) -> Self {
         Self { bytes: Some(bytes), ..self }
     }
 
-    /// Sets whether records go although a cursor has not passed them.
+    /// Sets whether records are deleted even if a cursor has not passed them.
     #[must_use]
     pub const fn with_ignored_cursors(self, ignores_cursors: bool) -> Self {
         Self { ignores_cursors, ..self }
@@ -71,12 +71,12 @@ impl Retention {
 }
 
 impl Log {
-    /// Sets how long the log keeps its records. The default keeps them for ever.
+    /// Sets the log's retention policy. The default policy keeps records forever.
     pub async fn set_retention(&self, retention: Retention) -> Result<(), Error> {
         self.client.runtime().run(self.store_retention(retention)).await
     }
 
-    /// Returns how long the log keeps its records.
+    /// Returns the log's retention policy.
     pub async fn retention(&self) -> Result<Retention, Error> {
         let read = async {
             let id = self.metadata().await?.value.id;
@@ -132,13 +132,13 @@ impl Log {
 }
 
 impl Client {
-    /// Deletes the records that logs need not keep any more. Bookies call it. A log that cannot be trimmed now
-    /// does not keep the others from it.
+    /// Enforces the retention policies of all logs. Called by bookies. A failure on one log does not affect the
+    /// others.
     #[doc(hidden)]
     pub async fn enforce_retention(&self) -> Result<(), Error> {
         for (id, message) in self.catalog().all_retentions().await? {
             if let Err(error) = self.trim_expired(id, &message).await {
-                tracing::warn!(log = message.log, %error, "retention not enforced, retrying later");
+                tracing::warn!(log = message.log, %error, "failed to enforce retention, retrying later");
             }
         }
         Ok(())
@@ -160,7 +160,7 @@ impl Client {
         }
         if before > known.first() {
             let first = log.trim(before).await?;
-            tracing::info!(log = message.log, first, "deleted records that the log need not keep");
+            tracing::info!(log = message.log, first, "log trimmed by its retention policy");
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Taking a log over.
+//! Log takeover.
 
 use std::fmt;
 use std::mem;
@@ -16,14 +16,14 @@ use crate::Error;
 use crate::catalog::leaders::Announcement;
 use crate::catalog::logs::ChangeDetails;
 
-/// The most bytes of an announcement.
+/// The maximum size of an announcement.
 const ANNOUNCEMENT_BYTES_MAX: usize = 4096;
-/// How long the announcement of a dead writer stays, by default.
+/// The default lease of an announcement.
 const LEASE: Duration = Duration::from_secs(5);
-/// The shortest time for it.
+/// The minimum lease.
 const LEASE_MIN: Duration = Duration::from_millis(500);
 
-/// A takeover that begins when it is awaited. [`Log::take_over`] makes it.
+/// A takeover, returned by [`Log::take_over`]. It starts when it is awaited.
 ///
 /// ```
 /// # use inkfast_testing::Cluster;
@@ -39,7 +39,7 @@ const LEASE_MIN: Duration = Duration::from_millis(500);
 ///         println!("clients find the leader at {address:?}");
 ///         # break;
 ///     } else {
-///         // There is none. If another standby is faster, this one is fenced, and follows again.
+///         // No leader. If another standby is faster, this call is fenced: keep watching.
 ///         match log.take_over().after(leader.epoch).announce("10.0.0.5:8080").await {
 ///             Ok(writer) => println!("this is the leader, with epoch {}", writer.epoch()),
 ///             Err(error) if error.is_fenced() => {}
@@ -71,24 +71,24 @@ impl TakeOver {
         Self { log, request: Request::default(), running: None }
     }
 
-    /// Takes the log over only from the writer with this epoch; with none, only if there is no log yet.
-    /// Otherwise the call fails with [`Error::Fenced`], and disturbs no writer.
+    /// Takes over only if the log's current writer has this epoch or, with `None`, only if the log does not
+    /// exist. Otherwise the call fails with [`Error::Fenced`] without fencing any writer.
     ///
-    /// So of several standbys one gets the log, and none takes it from the new leader.
+    /// Of several standbys that race, one therefore wins, and none takes the log from the new leader.
     pub fn after(mut self, epoch: impl Into<Option<u64>>) -> Self {
         self.request.after = Some(epoch.into());
         self
     }
 
-    /// Tells others about the writer, for example its address: [`Log::leaders`] returns this until the writer
-    /// ends, and for at most 5 s after its process has died. It has at most 4 KiB.
+    /// Publishes up to 4 KiB about the writer, such as its address. [`Log::leaders`] returns it until the
+    /// writer terminates or, if its process crashes, until the lease expires (5 s by default).
     pub fn announce(mut self, announcement: impl Into<Bytes>) -> Self {
         self.request.announcement = Some(announcement.into());
         self
     }
 
-    /// Sets how long the announcement outlives the process of the writer: at least 500 ms. The shorter, the
-    /// sooner others act, also when the writer is only slow.
+    /// Sets the lease of the announcement: how long it outlives a crashed writer. The minimum is 500 ms. A
+    /// shorter lease speeds up failover, but is also more likely to expire when the writer is only slow.
     pub fn with_lease(mut self, lease: Duration) -> Self {
         self.request.lease = Some(lease.max(LEASE_MIN));
         self
@@ -122,7 +122,7 @@ async fn run(log: Log, request: Request) -> Result<LogWriter, Error> {
         && bytes.len() > ANNOUNCEMENT_BYTES_MAX
     {
         return Err(Error::Invalid(format!(
-            "the announcement has {} bytes, and the limit is {ANNOUNCEMENT_BYTES_MAX}",
+            "announcement of {} bytes exceeds the limit of {ANNOUNCEMENT_BYTES_MAX}",
             bytes.len()
         )));
     }
@@ -131,7 +131,7 @@ async fn run(log: Log, request: Request) -> Result<LogWriter, Error> {
         Some(None) => log::TakeOver::after(None),
         Some(Some(epoch)) => match LedgerId::new(epoch) {
             Some(epoch) => log::TakeOver::after(Some(epoch)),
-            None => return Err(Error::Invalid(format!("there is no epoch {epoch}"))),
+            None => return Err(Error::Invalid(format!("{epoch} is not a valid epoch"))),
         },
     };
     let mut details =

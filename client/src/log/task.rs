@@ -1,5 +1,5 @@
-//! The task of a log's writer: adds the next ledger when one is needed, and determines the outcome of
-//! the unconfirmed records of a writer that was fenced.
+//! The background task of a log's writer: rolls the log to a new ledger when needed, and determines the outcome
+//! of unconfirmed records after the writer has failed.
 
 use std::sync::{Arc, Weak};
 
@@ -7,9 +7,10 @@ use futures::future::{FutureExt, join_all};
 use inkfast_protocol::log::{Fate, Fates, Roll, Settlement, VersionedLog};
 use inkfast_protocol::writer::Writer;
 use inkfast_protocol::{BookieId, LedgerMetadata, LedgerState, MetadataVersion};
+use inkfast_wire::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock};
-use tokio::time::{Duration, Instant, sleep, sleep_until};
+use tokio::time::{Duration, Instant, sleep_until};
 
 use super::leader::failed;
 use super::operations::{prepare_ledger, run, run_with};
@@ -20,7 +21,7 @@ use crate::catalog::away::AwayBookie;
 use crate::catalog::logs::ChangeDetails;
 use crate::client::PreparedLedger;
 use crate::read::metadata_watch::MetadataWatch;
-use crate::write::{LogTaskRequest, WriterDriver, continue_in, lock};
+use crate::write::{LogTaskRequest, WriterDriver, continue_in};
 
 /// With more segments than these, the log is rolled only when its ledger has failed.
 const SEGMENTS_MAX: usize = 10_000;
@@ -28,8 +29,8 @@ const SEGMENTS_MAX: usize = 10_000;
 const AGE_MIN: Duration = Duration::from_secs(1);
 /// The highest age of a segment that a timer can measure.
 const AGE_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
-/// The pause before another ledger is tried to prepare.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The backoff between attempts to roll the log. Appends may be waiting for the roll.
+const ROLL_BACKOFF: Backoff = Backoff::from_millis(500, 1000);
 /// How long the bookies of the next ledger may take to be connected before the roll.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -42,6 +43,7 @@ pub(super) struct LogTask {
     rolling: Arc<RwLock<()>>,
     /// When the last ledger was added.
     rolled_at: Instant,
+    backoff: Backoff,
 }
 
 impl LogTask {
@@ -51,10 +53,10 @@ impl LogTask {
         driver: &Arc<Mutex<WriterDriver>>,
         rolling: Arc<RwLock<()>>,
     ) -> Self {
-        let wake = lock(driver).enable_rolling(ledger_bytes(&log.options, &known));
+        let wake = driver.lock().enable_rolling(ledger_bytes(&log.options, &known));
         let driver = Arc::downgrade(driver);
         let rolled_at = Instant::now();
-        Self { log, known, driver, wake, rolling, rolled_at }
+        Self { log, known, driver, wake, rolling, rolled_at, backoff: ROLL_BACKOFF }
     }
 
     /// Runs until the writer has failed or is dropped.
@@ -67,14 +69,14 @@ impl LogTask {
                     self.rolled_at = Instant::now();
                     let Some(driver) = self.driver.upgrade() else { return };
                     self.refresh(&driver).await;
-                    let mut driver = lock(&driver);
+                    let mut driver = driver.lock();
                     if !driver.is_empty() && self.known.value.segments.len() < SEGMENTS_MAX {
-                        driver.request_roll("the ledger is old enough".to_owned());
+                        driver.request_roll("segment age limit reached".to_owned());
                     }
                 }
             }
             let Some(driver) = self.driver.upgrade() else { return };
-            let duty = lock(&driver).log_duty();
+            let duty = driver.lock().log_duty();
             match duty {
                 Some(LogTaskRequest::Roll(why)) => tokio::select! {
                     biased;
@@ -93,7 +95,7 @@ impl LogTask {
         let PreparedLedger { metadata: mut next, away } = match prepare_ledger(&self.log).await {
             Ok(next) => next,
             Err(error) => {
-                tracing::warn!(%log, %error, why, "log not rolled, retrying");
+                tracing::warn!(%log, %error, why, "failed to roll log, retrying");
                 return self.retry(driver, why, error).await;
             }
         };
@@ -101,30 +103,31 @@ impl LogTask {
         self.refresh(driver).await;
         let ledger = next.ledger;
         let turn = self.rolling.write().await;
-        let Some(closed) = lock(driver).detach() else { return };
-        next.created_at_ms = next.created_at_ms.max(lock(driver).written_at_ms());
-        let incomplete = lock(driver).incomplete_bookies();
+        let Some(closed) = driver.lock().detach() else { return };
+        next.created_at_ms = next.created_at_ms.max(driver.lock().written_at_ms());
+        let incomplete = driver.lock().incomplete_bookies();
         let mut details = ChangeDetails { away, incomplete, announcement: None };
         let roll = Roll::new(self.known.clone(), closed, next);
         let error = match Box::pin(run_with(&self.log, roll, &mut details)).await {
             Ok(Ok(segment)) => {
                 tracing::info!(%log, %ledger, why, "log rolled");
+                self.backoff.reset();
                 self.known = segment.log.clone();
                 self.rolled_at = Instant::now();
                 continue_in(driver, self.log.client.catalog().clone(), segment, &details.away);
-                lock(driver).enable_rolling(ledger_bytes(&self.log.options, &self.known));
+                driver.lock().enable_rolling(ledger_bytes(&self.log.options, &self.known));
                 return;
             }
             Ok(Err(error)) => self.log.error(error),
-            // One that was away is being drained, so the next ledger needs other bookies.
+            // A bookie that was down is being drained, so the next ledger needs other bookies.
             Err(error @ Error::NotEnoughBookies(_)) => {
                 drop(turn);
                 return self.retry(driver, why, error).await;
             }
             Err(error) => error,
         };
-        tracing::warn!(%log, %error, why, "log not rolled");
-        self.abandon(&mut lock(driver), error);
+        tracing::warn!(%log, %error, why, "failed to roll log");
+        self.abandon(&mut driver.lock(), error);
     }
 
     /// Reads the log again, which may have been trimmed. Otherwise the roll would have to try twice, and the
@@ -135,15 +138,15 @@ impl LogTask {
         if let Ok(Some(found)) = catalog.log_of_writer(&self.log.name, self.known.value.epoch).await
         {
             self.known = found;
-            lock(driver).enable_rolling(ledger_bytes(&self.log.options, &self.known));
+            driver.lock().enable_rolling(ledger_bytes(&self.log.options, &self.known));
         }
     }
 
-    /// Has the roll tried again after a pause.
+    /// Requests the roll again after a backoff.
     async fn retry(&mut self, driver: &Arc<Mutex<WriterDriver>>, why: String, error: Error) {
-        lock(driver).note_obstacle(format!("{why}; the log has no next ledger: {error}"));
-        sleep(RETRY_PAUSE).await;
-        lock(driver).request_roll(why);
+        driver.lock().note_obstacle(format!("{why}; the log has no next ledger: {error}"));
+        self.backoff.wait().await;
+        driver.lock().request_roll(why);
     }
 
     /// Fails the appends, because the log cannot continue in another ledger.
@@ -169,14 +172,14 @@ impl LogTask {
         let ensemble = next.last_fragment().ensemble.iter();
         let live = ensemble.filter(|bookie| away.iter().all(|away| away.bookie != **bookie));
         let connecting: Vec<_> = live.map(connect).collect();
-        // A bookie that does not answer is replaced later.
+        // A bookie that does not respond is replaced later.
         join_all(connecting).await;
     }
 
     async fn settle(self, driver: &Arc<Mutex<WriterDriver>>) {
         let epoch = self.known.value.epoch;
         let (failure, has_unconfirmed, time) = {
-            let driver = lock(driver);
+            let driver = driver.lock();
             (driver.failure(), driver.confirmed() < driver.next(), driver.time_to_settle())
         };
         let settlement = async {
@@ -191,12 +194,12 @@ impl LogTask {
         let settled = clock.timeout(time, Box::pin(settlement)).await;
         let late = || Err(Error::TimedOut { what: format!("recovering the log within {time:?}") });
         let fates = settled.unwrap_or_else(late).unwrap_or_else(|error| {
-            tracing::warn!(log = %self.log.name, %error, "unconfirmed records not settled");
-            lock(driver).note_unsettled(&error);
+            tracing::warn!(log = %self.log.name, %error, "failed to determine the outcome of unconfirmed records");
+            driver.lock().note_unsettled(&error);
             Fates::UNKNOWN
         });
         let failure = failure.unwrap_or_else(|| Error::Closed(format!("log {}", self.log.name)));
-        lock(driver).settle(Box::new(move |position| match fates.of(position) {
+        driver.lock().settle(Box::new(move |position| match fates.of(position) {
             Fate::InLog => Ok(()),
             Fate::NotInLog => Err(failure.clone()),
             Fate::Unknown => Err(Error::Unknown { epoch: epoch.get(), position }),
@@ -211,7 +214,7 @@ pub(super) async fn watch_fence(
     driver: Weak<Mutex<WriterDriver>>,
     rolling: Arc<RwLock<()>>,
 ) {
-    let ledger = || driver.upgrade().map(|driver| lock(&driver).ledger());
+    let ledger = || driver.upgrade().map(|driver| driver.lock().ledger());
     while let Some(watched) = ledger() {
         let mut watch = MetadataWatch::start(catalog.clone(), watched, MetadataVersion(0));
         while watch.next().await.is_ok_and(|found| found.value.state == LedgerState::Open) {}
@@ -219,7 +222,7 @@ pub(super) async fn watch_fence(
         let _turn = rolling.read().await;
         if ledger() == Some(watched) {
             if let Some(driver) = driver.upgrade() {
-                lock(&driver).on_event(Writer::check_owner);
+                driver.lock().on_event(Writer::check_owner);
             }
             return;
         }

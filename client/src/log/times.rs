@@ -1,7 +1,8 @@
-//! The times of records. They never decrease within a log, so that it can be searched by time.
+//! Record timestamps. They never decrease within a log, so a log can be searched by time.
 //!
-//! The [protocol's writer](inkfast_protocol::writer::Writer) gives no entry an earlier time than the one before
-//! it or than the ledger. So it is enough that a ledger is not older than the last record of the log.
+//! The [protocol's writer](inkfast_protocol::writer::Writer) never gives an entry an earlier time than the
+//! previous entry's or the ledger's creation time. It is therefore enough that a ledger's creation time is not
+//! before the log's last record.
 
 use inkfast_protocol::log::{LogMetadata, VersionedLedger};
 use inkfast_protocol::{EntryId, LedgerState};
@@ -27,7 +28,7 @@ impl LastSegment {
         self.ledger = ledger.cloned();
     }
 
-    /// Returns the time of the last record in milliseconds since 1970.
+    /// Returns the time of the last record, in milliseconds of Unix time.
     pub(super) async fn written_at_ms(&self, log: &Log) -> u64 {
         let Some(ledger) = &self.ledger else { return self.created_at_ms };
         let LedgerState::Closed { last: Some(last), .. } = ledger.value.state else {
@@ -38,7 +39,7 @@ impl LastSegment {
         match written_at_ms(&reader, last).await {
             Ok(time_ms) => time_ms.unwrap_or_default().max(self.created_at_ms),
             Err(error) => {
-                tracing::warn!(log = %log.name, %error, "time of the last record not read");
+                tracing::warn!(log = %log.name, %error, "failed to read the time of the last record");
                 self.created_at_ms
             }
         }

@@ -18,18 +18,18 @@ use super::task::{LogTask, watch_fence};
 use crate::bookies::InFlightPermit;
 use crate::catalog::away::AwayBookie;
 use crate::catalog::leaders::Announcement;
-use crate::write::{Confirmations, NewLedger, PendingAppend, WriterStatus, lock};
+use crate::write::{Confirmations, NewLedger, PendingAppend, WriterStatus};
 use crate::{Error, LedgerWriter};
 
-/// The only writer of a log, until another client [takes the log over](Log::take_over).
+/// The only writer of a log, until another client [takes over](Log::take_over).
 ///
-/// A writer recovers by itself while it can. It ends for good when another client has taken the log over
-/// ([`Error::Fenced`]), and when too few bookies or no metastore answered for as long as the
-/// [deadlines](crate::Deadlines::quorum) allow ([`Error::WriterEnded`]). Take the log over again then.
+/// A writer recovers from failures automatically where it can. It terminates when another client takes over
+/// ([`Error::Fenced`]), or when too many bookies or the metastore are unavailable for longer than the
+/// [deadlines](crate::Deadlines::quorum) allow ([`Error::WriterEnded`]). To write again, take over again.
 /// [`closed`](Self::closed) returns the reason.
 ///
-/// Dropping it without [`close`](Self::close) is like the death of the process: the next writer recovers
-/// the last ledger, which takes some milliseconds more. Appends that are not confirmed by then end with
+/// Dropping a writer without calling [`close`](Self::close) is like a crash: the next writer has to recover the
+/// last ledger, which takes a few more milliseconds. Appends that are still unconfirmed fail with
 /// [`Error::Unknown`].
 pub struct LogWriter {
     log: Log,
@@ -44,20 +44,20 @@ pub struct LogWriter {
     announced: Option<oneshot::Sender<()>>,
 }
 
-/// Room for one record in the budget of a writer. It is free again when this is dropped.
-#[must_use = "it is for one append"]
+/// A reservation for one record in a writer's budget. Dropping it releases the reservation.
+#[must_use = "a reservation is released when it is dropped"]
 pub struct Reserved<'a> {
     writer: &'a LedgerWriter,
     bytes: usize,
     permit: InFlightPermit,
 }
 
-/// An append that has a position and is on its way.
+/// An in-flight append whose record has a position.
 ///
-/// As a future it ends when the record is confirmed: an ack quorum of bookies has it and every earlier
-/// one on disk. Dropping it does not undo the append.
+/// This future resolves when the record is confirmed: it and every earlier record are durable on an ack quorum
+/// of bookies. Dropping it does not cancel the append.
 #[derive(Debug)]
-#[must_use = "an append is confirmed only when this future ends with Ok"]
+#[must_use = "an append is confirmed only when this future resolves to Ok"]
 pub struct Append(PendingAppend);
 
 impl Append {
@@ -68,8 +68,8 @@ impl Append {
 }
 
 impl Future for Append {
-    /// The position, or the outcome of the record: after [`Error::Fenced`] it is not in the log and
-    /// never will be, after [`Error::Unknown`] it may be.
+    /// The record's position, or an error. After [`Error::Fenced`], the record is not in the log and never will
+    /// be; after [`Error::Unknown`], it may be.
     type Output = Result<u64, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
@@ -117,32 +117,33 @@ impl LogWriter {
         &self.log
     }
 
-    /// Returns the writer's epoch. It is higher than that of every writer before, also of a deleted log, so
-    /// it can serve other systems as a fencing token.
+    /// Returns the writer's epoch. It is higher than that of every earlier writer, including those of a deleted
+    /// log with the same name, so other systems can use it as a fencing token.
     pub const fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// Returns what the writer does at the moment: how much is unconfirmed and since when, how long
-    /// confirmations take, and which bookies it uses. Makes no request.
+    /// Returns the writer's current status: the amount and age of unconfirmed data, the confirmation latency,
+    /// and the bookies in use. Sends no request.
     pub fn status(&self) -> WriterStatus {
         self.writer.status()
     }
 
-    /// Appends a record. Returns once it has a position and is on its way, with a future that ends when it
-    /// is confirmed.
+    /// Appends a record. Returns once the record has a position and is in flight, with a future that resolves
+    /// when it is confirmed.
     ///
-    /// Positions follow the order of the calls. The call waits while the unconfirmed records fill their
-    /// [budget](crate::Budgets::unconfirmed_bytes), in which a record counts as at least 1 KiB. If it is
-    /// dropped before it returns, nothing is appended.
+    /// Positions are assigned in call order. The call waits while the
+    /// [budget](crate::Budgets::unconfirmed_bytes) for unconfirmed records is full; each record counts as at
+    /// least 1 KiB. If the call is dropped before it returns, nothing is appended.
     ///
-    /// Bookies that fail are replaced. If that does not help, the log continues in a new ledger, with all
-    /// unconfirmed records at their positions. When no record was confirmed for
-    /// [`Deadlines::quorum`](crate::Deadlines::quorum), the appends fail at most 6 s later, whatever the
-    /// cause: after 36 s by default.
+    /// Failed bookies are replaced. If that does not help, the log continues in a new ledger, and all
+    /// unconfirmed records keep their positions. If no record is confirmed for
+    /// [`Deadlines::quorum`](crate::Deadlines::quorum), whatever the cause, the appends fail at most 6 s later:
+    /// after 36 s by default.
     ///
-    /// To answer sooner, drop the future. The append continues, and as after [`Error::Unknown`], the record may be
-    /// in the log: keep its [position](Append::position) and the writer's [epoch](Self::epoch) to look it up.
+    /// To time out sooner, drop the future. The append continues and, as after [`Error::Unknown`], the record
+    /// may be in the log: keep its [position](Append::position) and the writer's [epoch](Self::epoch) to look
+    /// it up.
     ///
     /// ```
     /// # use inkfast_testing::Cluster;
@@ -170,11 +171,11 @@ impl LogWriter {
         self.writer.send(record.into()).await.map(Append)
     }
 
-    /// Appends several records in their order, as [`append`](Self::append) does. The records of other calls
-    /// may come between them.
+    /// Appends several records in order, like [`append`](Self::append). Records from concurrent calls may be
+    /// interleaved with them.
     ///
-    /// They are confirmed in order, so it is enough to await the last one. If the call fails or is dropped,
-    /// the first records may have been appended.
+    /// Records are confirmed in order, so it is enough to await the last one. If the call fails or is dropped,
+    /// a prefix of the records may have been appended.
     pub async fn append_all<R: Into<Bytes>>(
         &self,
         records: impl IntoIterator<Item = R>,
@@ -192,8 +193,8 @@ impl LogWriter {
         self.writer.try_send(&record.into()).map(Append)
     }
 
-    /// Waits until a record of up to this size can be appended without waiting. This is for `select!`
-    /// loops: the call may be dropped and repeated, and the record is needed only at the end.
+    /// Waits until a record of up to `bytes` bytes can be appended without waiting, and reserves that capacity.
+    /// The call is cancel-safe and does not need the record yet, so it suits `select!` loops.
     ///
     /// ```
     /// # use inkfast_testing::Cluster;
@@ -223,24 +224,24 @@ impl LogWriter {
 
     /// Waits until every record appended so far is confirmed. Returns the position of the next record.
     pub async fn flush(&self) -> Result<u64, Error> {
-        let next = lock(self.writer.driver()).next();
+        let next = self.writer.driver().lock().next();
         self.writer.confirmed_up_to(next).await?;
         Ok(next)
     }
 
-    /// Makes sure that an answer is right which a replicated service has computed before this call: every
-    /// record appended so far is confirmed, and no other client has written the log. Returns the position of the
-    /// next record.
+    /// Waits until every record appended so far is confirmed, and verifies that no other client has taken over.
+    /// Returns the position of the next record.
     ///
-    /// A service computes the answer to a read, calls this, and sends the answer. One call is enough for all
-    /// reads that wait. This takes one trip to the metastore.
+    /// To serve a linearizable read, a replicated service computes the response, calls this method, and then
+    /// sends the response. One call covers all responses computed before it. It costs one round trip to the
+    /// metastore.
     pub async fn ensure_linearizable(&self) -> Result<u64, Error> {
         self.flush().await?;
         self.log.client.runtime().run(self.check_current()).await
     }
 
-    /// Confirms with the metastore that no other client writes the log, as
-    /// [`ensure_linearizable`](Self::ensure_linearizable) does, but does not wait for unconfirmed records.
+    /// Verifies with the metastore that no other client has taken over, like
+    /// [`ensure_linearizable`](Self::ensure_linearizable), but does not wait for unconfirmed records.
     #[deprecated = "use `ensure_linearizable`"]
     pub async fn current(&self) -> Result<u64, Error> {
         self.log.client.runtime().run(self.check_current()).await
@@ -259,13 +260,13 @@ impl LogWriter {
             }
             Err(error) => return Err(error),
         }
-        let driver = lock(self.writer.driver());
+        let driver = self.writer.driver().lock();
         // It may have failed although its ledger is open.
         driver.failure().map_or_else(|| Ok(driver.confirmed()), Err)
     }
 
-    /// Waits until another client takes the log over or deletes it, or the writer fails or is closed.
-    /// Returns the error that further appends get.
+    /// Waits until another client takes over or deletes the log, or until the writer fails or is closed.
+    /// Returns the error with which further appends fail.
     pub async fn closed(&self) -> Error {
         self.watch_fence();
         self.writer.closed().await
@@ -277,10 +278,10 @@ impl LogWriter {
         self.closed().await
     }
 
-    /// Waits until all records are confirmed, and closes the log's ledger, so that the next writer need not
-    /// recover it. Returns the position of the next record.
+    /// Waits until all records are confirmed, and closes the log's ledger so that the next writer does not have
+    /// to recover it. Returns the position of the next record.
     ///
-    /// Further appends fail with [`Error::Closed`]. May be called again, with the same outcome.
+    /// Further appends fail with [`Error::Closed`]. Calling it again returns the same result.
     pub async fn close(&self) -> Result<u64, Error> {
         self.log.client.runtime().run(self.flush_and_close()).await
     }
@@ -290,7 +291,7 @@ impl LogWriter {
             self.flush().await?;
             let _turn = self.rolling.read().await;
             self.writer.close().await?;
-            Ok(lock(self.writer.driver()).confirmed())
+            Ok(self.writer.driver().lock().confirmed())
         };
         let connections = self.log.client.bookies().connections();
         let deadline = connections.deadlines().close;
@@ -311,18 +312,21 @@ impl LogWriter {
 
     /// Has the writer check whether its ledger is still its own.
     async fn check_owner(&self) -> Error {
-        lock(self.writer.driver()).on_event(Writer::check_owner);
+        self.writer.driver().lock().on_event(Writer::check_owner);
         self.writer.closed().await
     }
 }
 
 impl Reserved<'_> {
-    /// Appends a record, which must not be larger than what was reserved.
+    /// Appends a record, which must not be larger than the reservation.
     pub fn append(self, record: impl Into<Bytes>) -> Result<Append, Error> {
         let record = record.into();
         if record.len() > self.bytes {
-            let why =
-                format!("the record has {} bytes, and {} were reserved", record.len(), self.bytes);
+            let why = format!(
+                "record of {} bytes exceeds the {} bytes reserved",
+                record.len(),
+                self.bytes
+            );
             return Err(Error::Invalid(why));
         }
         self.writer.send_reserved(&record, self.permit).map(Append)

@@ -1,4 +1,4 @@
-//! Ensembles with bookies that take no entries at present.
+//! Ensembles that include bookies that are down or read-only.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use inkfast_protocol::{BookieId, Places, Replication};
 use super::{Candidate, Ensemble, common};
 use crate::catalog::away::AwayBookie;
 
-/// Chooses the ensemble of a new ledger when there are fewer candidates than places. Bookies that are away
+/// Chooses the ensemble of a new ledger when there are fewer candidates than places. Unwritable bookies
 /// get the other places, the first ones before the others.
 ///
 /// Returns none if there are too few of them, or if without them the ledger could not be written or not be
@@ -39,7 +39,7 @@ pub(crate) fn incomplete_ensemble(
     Some(chosen.into_values().collect())
 }
 
-/// Returns with how many bookies a ledger can begin while the others are away.
+/// Returns the minimum number of writable bookies with which a ledger can start.
 pub(super) fn live_min(replication: Replication) -> usize {
     let size = replication.ensemble();
     let is_enough = |live: &usize| {
@@ -49,7 +49,7 @@ pub(super) fn live_min(replication: Replication) -> usize {
     (1..size).find(is_enough).unwrap_or(size)
 }
 
-/// Returns places for bookies that are away. Write sets are neighbours, so they lack the fewest bookies if
+/// Returns places for unwritable bookies. Write sets are contiguous, so they miss the fewest bookies if
 /// these places are far apart.
 fn places_of_missing(size: usize, missing: usize, first: usize) -> Vec<usize> {
     (0..missing).map(|at| (first + at * size / missing) % size).collect()
@@ -140,7 +140,7 @@ mod tests {
         }
     }
 
-    /// Two bookies of six may be away if no write set has both.
+    /// Two bookies of six may be down if no write set has both.
     #[test]
     fn away_bookies_are_far_apart() {
         for _ in 0..20 {

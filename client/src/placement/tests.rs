@@ -202,13 +202,13 @@ fn errors_name_the_racks() {
     let no_labels = error(&unlabelled, replication(3, 3));
     assert!(no_labels.contains("no bookie has a rack label (`--rack`)"), "{no_labels}");
     let one_rack = error(&in_racks("aaa"), replication(3, 2));
-    assert!(one_rack.contains("two, and the bookies"), "{one_rack}");
+    assert!(one_rack.contains("two racks, but the writable bookies"), "{one_rack}");
     assert!(one_rack.contains("3 in rack a;"), "{one_rack}");
     let mut one_without = in_racks("aaa");
     one_without.push(candidate(3, None));
     let one_without = error(&one_without, replication(4, 2));
     assert!(one_without.contains("1 without a label, 3 in rack a"), "{one_without}");
     let too_few = error(&in_racks("aab"), replication(4, 2));
-    assert!(too_few.contains("needs 4, and 3 are running"), "{too_few}");
+    assert!(too_few.contains("needs 4, but 3 are running"), "{too_few}");
     assert!(ensemble(&unlabelled, replication(3, 1), true).is_ok(), "there is nothing to spread");
 }

@@ -1,4 +1,4 @@
-//! Hands entries from the task that reads them to the stream that the user takes them from.
+//! Passes entries from the reading task to the caller's stream.
 
 use futures::stream::{self, StreamExt};
 use inkfast_protocol::Entry;

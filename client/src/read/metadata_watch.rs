@@ -1,4 +1,4 @@
-//! Follows the metadata of one ledger in a task of its own.
+//! Watches the metadata of one ledger in a background task.
 
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::{LedgerId, MetadataVersion};

@@ -1,4 +1,4 @@
-//! Reading a range of entries: drives the protocol's reader over streams of reads.
+//! Range reads: drives the protocol's reader over read streams.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use inkfast_protocol::reader::{Reader, ReaderAction};
 use inkfast_protocol::{BookieId, Entry, EntryId, LedgerId};
+use inkfast_wire::Backoff;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::delivery::{self, Delivery};
 use super::reader::{End, LedgerReader};
@@ -21,29 +22,28 @@ use crate::{Error, Items};
 /// How many requests may wait for one stream: more than the protocol's reader has entries under
 /// way.
 const REQUESTS_MAX: usize = 8192;
-/// How many batches of answers may wait for the driver. Then the streams stop reading from their
+/// How many batches of responses may wait for the driver. Then the streams stop reading from their
 /// bookies.
 const ANSWERS_MAX: usize = 16;
-/// How long a bookie may take for an answer at first, before another copy is read. If no copy is read in that
+/// How long a bookie may take to respond at first, before another replica is read. If none is read in that
 /// time, the next tries have four times the patience each, up to [`Deadlines::read`](crate::Deadlines::read).
 const FIRST_PATIENCE: Duration = Duration::from_millis(100);
-/// The pause before a read that failed for a temporary reason is tried again.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The backoff after a read has failed for a temporary reason.
+const READ_BACKOFF: Backoff = Backoff::from_millis(100, 100);
 /// The most bytes that are received while the user does not take entries, except for one more
 /// batch.
 const UNTAKEN_BYTES_MAX: usize = 8 << 20;
 
 impl LedgerReader {
-    /// Reads a range of entries in order. Without an end, it reads to the [last add
+    /// Reads a range of entries in order. A range without an upper bound stops at the [last add
     /// confirmed](Self::last_add_confirmed).
     ///
-    /// The stream ends after the last entry, or after an error. If some entry of the range may not
-    /// be read, its only item is [`Error::BeyondEnd`] or [`Error::NotConfirmed`]. The checksum of
-    /// each entry is verified, and a copy that is corrupt or missing is replaced by that of another
-    /// bookie.
+    /// The stream stops after the last entry or after an error. If the range extends past the readable entries,
+    /// its only item is [`Error::BeyondEnd`] or [`Error::NotConfirmed`]. Each entry's checksum is verified; if
+    /// a replica is corrupt or missing, the entry is read from another bookie.
     ///
-    /// While too few bookies, or no metastore, can be reached, it tries again, until 30 s have
-    /// passed without a new entry ([`Deadlines::quorum`](crate::Deadlines::quorum)).
+    /// While too many bookies or the metastore are unreachable, the read is retried until no new entry has
+    /// arrived for [`Deadlines::quorum`](crate::Deadlines::quorum) (30 s by default).
     pub fn read(&self, entries: impl RangeBounds<EntryId>) -> Items<Entry> {
         let first = match entries.start_bound() {
             Bound::Included(first) => *first,
@@ -74,6 +74,7 @@ async fn read(
 ) -> Result<(), Error> {
     let (mut next, last) = entries.into_inner();
     let mut progress_at = Instant::now();
+    let mut backoff = READ_BACKOFF;
     let patience_max = reader.connections.deadlines().read;
     let mut patience = FIRST_PATIENCE.min(patience_max);
     loop {
@@ -87,14 +88,14 @@ async fn read(
             patience = patience_max.min(4 * patience);
             continue;
         }
-        // After a forced end, entries are known to be lost for good.
+        // After a forced close, entries are known to be permanently lost.
         let is_late = reader.metadata().forced_end.is_some()
             || reader.connections.clock().has_passed(progress_at, reader.patience);
         if is_late || !error.is_temporary() {
             return Err(error);
         }
         tracing::warn!(ledger = %reader.id(), %error, "read failed, retrying");
-        sleep(RETRY_PAUSE).await;
+        backoff.wait().await;
     }
 }
 
@@ -149,9 +150,9 @@ async fn check_readable(reader: &LedgerReader, entry: EntryId) -> Result<(), Err
 struct RangeDriver<'a> {
     connections: &'a Connections,
     ledger: LedgerId,
-    /// How long a bookie may leave requests without any answer.
+    /// How long a bookie may leave requests without any response.
     patience: Duration,
-    /// Bookies that are known to lack entries.
+    /// Bookies that are known to be missing entries.
     asked_last: Arc<[BookieId]>,
     /// The requests to each bookie that has a stream.
     streams: BTreeMap<BookieId, mpsc::Sender<Vec<EntryId>>>,
@@ -289,9 +290,9 @@ fn log_refusals(answers: &[ReadAnswer], patience: Duration, asked_last: &[Bookie
         // At first, bookies have so little time that a busy one is late now and then.
         let is_usual = *is_unresponsive && patience <= FIRST_PATIENCE;
         if is_usual || asked_last.contains(bookie) {
-            tracing::debug!(%bookie, %entry, more, %refusal, "copy not readable, trying another bookie");
+            tracing::debug!(%bookie, %entry, more, %refusal, "replica unreadable, trying another bookie");
         } else {
-            tracing::warn!(%bookie, %entry, more, %refusal, "copy not readable, trying another bookie");
+            tracing::warn!(%bookie, %entry, more, %refusal, "replica unreadable, trying another bookie");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The reader of a ledger: its metadata, and how far it is confirmed.
+//! The reader of a ledger: its metadata and its last add confirmed.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,17 +13,17 @@ use crate::Error;
 use crate::bookies::Connections;
 use crate::catalog::Catalog;
 
-/// The first pause before the bookies are asked again whether their last entry is confirmed. Each
-/// further one is twice as long.
-const ANNOUNCEMENT_PAUSE_MIN: Duration = Duration::from_millis(2);
-/// With a longer pause they are not asked again: the writer has died.
-const ANNOUNCEMENT_PAUSE_MAX: Duration = Duration::from_millis(600);
+/// The first interval at which bookies are polled until their last entry is confirmed. It doubles each time,
+/// without jitter, so that a live writer always has a full second to send its last add confirmed.
+const LAC_POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
+/// Polling stops when the interval reaches this: the writer is presumed to have crashed.
+const LAC_POLL_INTERVAL_MAX: Duration = Duration::from_millis(600);
 
-/// Reads a ledger: a range of entries with [`read`](Self::read), or everything as it is written
-/// with [`tail`](Self::tail).
+/// Reads a ledger: a range of entries with [`read`](Self::read), or entries as they are written with
+/// [`tail`](Self::tail).
 ///
-/// It never fences the ledger, and any number of clients may read at once. Clones share their
-/// knowledge of the ledger.
+/// A reader never fences the ledger, and any number of clients can read concurrently. Clones share their cached
+/// state.
 #[derive(Clone)]
 pub struct LedgerReader {
     pub(super) connections: Connections,
@@ -79,16 +79,16 @@ impl LedgerReader {
         self.known(|known| known.metadata.value.ledger)
     }
 
-    /// Returns the ledger's metadata as it was last read.
+    /// Returns the most recently read metadata of the ledger.
     pub fn metadata(&self) -> LedgerMetadata {
         self.versioned_metadata().value
     }
 
-    /// Returns the highest entry that may be read; none if no entry is known to be confirmed.
+    /// Returns the highest readable entry, or `None` if no entry is known to be confirmed.
     ///
-    /// For a closed ledger that is its last entry. For an open one the bookies are asked, and the answer
-    /// includes every entry that was confirmed before the call. Only if the writer has died, the last ones
-    /// may be missing, until a recovery has decided about them.
+    /// For a closed ledger, this is its last entry. For an open ledger, the bookies are queried, and the result
+    /// covers every entry confirmed before the call. If the writer has crashed, its last entries may not be
+    /// covered until the ledger is recovered.
     pub async fn last_add_confirmed(&self) -> Result<Option<EntryId>, Error> {
         self.connections.runtime().run(self.find_last_add_confirmed()).await
     }
@@ -98,10 +98,10 @@ impl LedgerReader {
         // An entry that is on a bookie may be confirmed. The bookies learn that from the next one, or a
         // moment later.
         let written = self.known(|known| known.written);
-        let mut pause = ANNOUNCEMENT_PAUSE_MIN;
-        while !end.is_closed && end.last < written && pause < ANNOUNCEMENT_PAUSE_MAX {
-            sleep(pause).await;
-            pause *= 2;
+        let mut interval = LAC_POLL_INTERVAL_MIN;
+        while !end.is_closed && end.last < written && interval < LAC_POLL_INTERVAL_MAX {
+            sleep(interval).await;
+            interval *= 2;
             end = self.find_end().await?;
         }
         Ok(end.last)
@@ -144,7 +144,7 @@ impl LedgerReader {
                 Ok(metadata) => self.note_metadata(metadata),
                 // The last known metadata names the bookies.
                 Err(error) if error.is_metastore_unavailable() => {
-                    tracing::warn!(%ledger, %error, "metadata not read, using the last known");
+                    tracing::warn!(%ledger, %error, "failed to read metadata, using the cached version");
                 }
                 Err(error) => return Err(error),
             }

@@ -1,4 +1,4 @@
-//! The credit and the patience that a tail has for one stripe.
+//! A tail's flow-control credit and timeout for one stripe.
 
 use tokio::sync::watch;
 use tokio::time::Duration;

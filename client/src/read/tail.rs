@@ -1,4 +1,4 @@
-//! Following a ledger while it is written: drives the protocol's tail over streams of pushes.
+//! Tailing reads: drives the protocol's tail over push streams.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -9,6 +9,7 @@ use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::OpenTail;
 use inkfast_protocol::tail::{Tail, TailAction, TailError};
 use inkfast_protocol::{Entry, EntryId, LedgerId, MetadataVersion};
+use inkfast_wire::Backoff;
 use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant, sleep_until};
 
@@ -28,8 +29,8 @@ const DELIVERED_BYTES: i64 = 256 << 10;
 /// How many batches of events may wait for the driver. Then the streams stop reading from their
 /// bookies.
 const EVENTS_MAX: usize = 16;
-/// The pause after all bookies of an entry have failed.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The backoff after all bookies of an entry have failed.
+const TAIL_BACKOFF: Backoff = Backoff::from_millis(100, 100);
 /// How long a confirmed entry may be missing before its whole write set is asked once more.
 const OVERDUE: Duration = Duration::from_secs(30);
 /// After how long without an event all bookies are asked for their last add confirmed. The ones
@@ -37,17 +38,16 @@ const OVERDUE: Duration = Duration::from_secs(30);
 const QUIET: Duration = Duration::from_secs(10);
 
 impl LedgerReader {
-    /// Follows the ledger from an entry on, which need not exist yet. Returns each entry once it is
-    /// confirmed, in order, until the ledger is closed.
+    /// Tails the ledger starting at an entry, which need not exist yet. Yields each entry in order once it is
+    /// confirmed, until the ledger is closed.
     ///
-    /// The stream ends after the last entry of the ledger, or after an error:
-    /// [`Error::LedgerDeleted`] if the ledger was deleted, [`Error::Unreadable`] if no bookie can
-    /// give a confirmed entry. While nothing is confirmed it waits, even if no bookie and no
-    /// metastore can be reached.
+    /// The stream stops after the ledger's last entry or after an error: [`Error::LedgerDeleted`] if the ledger
+    /// was deleted, or [`Error::Unreadable`] if no bookie can return a confirmed entry. While no new entry is
+    /// confirmed, it waits, even if all bookies and the metastore are unreachable.
     ///
-    /// The bookies push the entries. If one fails, is late or lacks an entry, another one continues.
-    /// At most 4 MiB wait for the user, or 64 KiB for each place of the ensemble if that is more,
-    /// and one entry beyond that for each place.
+    /// The bookies push the entries. If one fails, is slow or is missing an entry, another takes over. The
+    /// stream buffers at most 4 MiB, or 64 KiB per bookie of the ensemble if that is more, plus one entry per
+    /// bookie.
     ///
     /// ```
     /// use futures::TryStreamExt;
@@ -95,6 +95,7 @@ struct TailDriver {
     /// Entries that the user has not taken yet.
     ready: VecDeque<Entry>,
     retry_at: Option<Instant>,
+    backoff: Backoff,
     awaited: Option<Awaited>,
     quiet_since: Instant,
 }
@@ -138,6 +139,7 @@ impl TailDriver {
             is_reading_metadata: false,
             ready: VecDeque::new(),
             retry_at: None,
+            backoff: TAIL_BACKOFF,
             awaited: None,
             quiet_since: Instant::now(),
         }
@@ -200,7 +202,9 @@ impl TailDriver {
                     let read = async move { Answer::Metadata(catalog.ledger(ledger).await) };
                     self.requests.push(Box::pin(read));
                 }
-                TailAction::Retry => self.retry_at = Some(Instant::now() + RETRY_PAUSE),
+                TailAction::Retry => {
+                    self.retry_at = Some(Instant::now() + self.backoff.next_delay())
+                }
                 TailAction::Done => return Some(Ok(())),
                 TailAction::Fail(TailError::Unreadable(lost)) => {
                     return Some(Err(Error::Unreadable { ledger, lost }));
@@ -242,11 +246,11 @@ impl TailDriver {
                 }
                 PushEvent::Confirmed(confirmed) => self.tail.on_confirmed(confirmed),
                 PushEvent::Missing(entry, refusal) => {
-                    tracing::warn!(%ledger, %bookie, %entry, %refusal, "copy not readable");
+                    tracing::warn!(%ledger, %bookie, %entry, %refusal, "replica unreadable");
                     self.tail.on_missing(stream, entry, refusal);
                 }
                 PushEvent::Ended(refusal) => {
-                    tracing::debug!(%ledger, %bookie, %refusal, "push stream ended");
+                    tracing::debug!(%ledger, %bookie, %refusal, "push stream closed");
                     self.tail.on_failed(stream, &refusal.to_string());
                 }
             }
@@ -281,7 +285,7 @@ impl TailDriver {
                         self.tail.on_metadata_unavailable();
                     }
                     Err(error) if error.is_metastore_unavailable() => {
-                        tracing::debug!(%ledger, %error, "metadata not read, using the last known");
+                        tracing::debug!(%ledger, %error, "failed to read metadata, using the cached version");
                         self.tail.on_metadata_unavailable();
                     }
                     read => return self.on_metadata(read),
@@ -289,7 +293,7 @@ impl TailDriver {
             }
             Answer::LastConfirmed(outcome) => {
                 if let Err(error) = outcome {
-                    tracing::debug!(%ledger, %error, "last add confirmed not read from a quorum");
+                    tracing::debug!(%ledger, %error, "failed to read last add confirmed from a quorum");
                 }
                 // Each answer counts, also if there were too few.
                 if let Some(confirmed) = self.reader.known_end().last {

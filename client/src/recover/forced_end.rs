@@ -1,5 +1,4 @@
-//! The forced end of a ledger: an operator closes it although copies are lost that a recovery would
-//! need.
+//! Force-closing a ledger: an operator closes it although replicas that recovery needs are lost.
 
 use futures::future::join_all;
 use inkfast_protocol::Refusal;
@@ -14,24 +13,24 @@ use crate::bookies::read_stream::{self, ReadStream};
 use crate::catalog::Catalog;
 use crate::clock::unix_time_ms;
 
-/// How many entries are read at once to find the last one with a sound copy.
+/// How many entries are read at once to find the last one with an intact replica.
 const STEP_ENTRIES: u64 = 32;
 
 /// What is left of a ledger that cannot be recovered.
 #[derive(Clone, Debug)]
 pub struct Remains {
     metadata: VersionedLedger,
-    /// The last entry that can be read; none if there is none.
+    /// The last readable entry, if any.
     pub last: Option<EntryId>,
     /// The payload bytes of all entries up to that one.
     pub length: u64,
-    /// The highest entry that is known to have been confirmed. Higher ones may have been, too.
+    /// The highest entry known to have been confirmed. Later entries may also have been confirmed.
     pub confirmed: Option<EntryId>,
-    /// The bookies of the last ensemble that did not answer. They may have further entries.
+    /// The bookies of the last ensemble that did not respond. They may have later entries.
     pub missing: Vec<(BookieId, Refusal)>,
 }
 
-/// Fences a ledger on all bookies that answer, and finds its last entry there. The ledger must be in
+/// Fences a ledger on all bookies that respond, and finds its last entry there. The ledger must be in
 /// recovery.
 pub(crate) async fn examine(
     connections: &Connections,
@@ -68,8 +67,8 @@ pub(crate) async fn examine(
     Ok(remains)
 }
 
-/// Returns the last add confirmed that a bookie knows, and its last entry from `first` on with a sound
-/// copy.
+/// Returns the last add confirmed that a bookie knows, and its last entry from `first` on with an
+/// intact replica.
 async fn examine_bookie(
     connections: &Connections,
     bookie: BookieId,
@@ -90,7 +89,7 @@ async fn examine_bookie(
     Ok((confirmed, None))
 }
 
-/// Returns the last of some entries that a bookie has a sound copy of.
+/// Returns the last of some entries that a bookie has an intact replica of.
 async fn last_copy(
     connections: &Connections,
     bookie: BookieId,
@@ -137,9 +136,9 @@ pub(crate) async fn close(
     let ledger = closed.ledger;
     match catalog.replace(&mut known, metadata.version, closed).await? {
         CasOutcome::Won(_) => Ok(known),
-        CasOutcome::Lost => {
-            Err(Error::Invalid(format!("ledger {ledger} has changed meanwhile: recover it again")))
-        }
+        CasOutcome::Lost => Err(Error::Invalid(format!(
+            "ledger {ledger} was modified concurrently: recover it again"
+        ))),
         CasOutcome::Unknown => Err(Error::TimedOut { what: format!("closing ledger {ledger}") }),
     }
 }

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 
 use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, SmallQueue};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tracing::Span;
 
 use super::spans::AppendSpans;
@@ -56,7 +56,7 @@ impl Future for PendingAppend {
     type Output = Result<u64, Error>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let mut shared = lock(&self.shared);
+        let mut shared = self.shared.lock();
         let Some(index) = self.position.checked_sub(shared.confirmed) else {
             return Poll::Ready(Ok(self.position));
         };
@@ -125,7 +125,7 @@ impl Confirmations {
     pub(super) fn confirm(&mut self, up_to: EntryId) {
         let end = self.position(up_to) + 1;
         self.spans.confirm(end);
-        let mut shared = lock(&self.shared);
+        let mut shared = self.shared.lock();
         let count = end.saturating_sub(shared.confirmed);
         let mut woken = SmallQueue::new();
         woken.extend((0..count).map_while(|_| shared.wakers.pop_front()).flatten());
@@ -138,7 +138,7 @@ impl Confirmations {
     /// Ends all appends that are not confirmed, and all later ones. Only the first outcome counts.
     pub(super) fn end(&mut self, outcome: Outcome) {
         self.spans.fail();
-        let mut shared = lock(&self.shared);
+        let mut shared = self.shared.lock();
         shared.outcome.get_or_insert(outcome);
         let woken = mem::take(&mut shared.wakers);
         drop(shared);
@@ -157,10 +157,6 @@ impl Drop for Confirmations {
     fn drop(&mut self) {
         self.end_as_dropped();
     }
-}
-
-fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
-    shared.lock()
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Drives the protocol's writer: gives its entries to the add sessions, its requests to the
-//! metastore, and its confirmations to the callers.
+//! Drives the protocol's writer: passes its entries to the add sessions, its requests to the metastore, and its
+//! confirmations to the callers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -11,7 +11,7 @@ use inkfast_protocol::writer::{ByPlace, WriteError, Writer, WriterAction};
 use inkfast_protocol::{
     BookieId, EntryId, LedgerId, LedgerMetadata, MetadataVersion, Places, Tenure,
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
@@ -89,7 +89,7 @@ pub(crate) enum LogTaskRequest {
 /// A ledger that was just created, for its writer.
 pub(crate) struct NewLedger {
     pub(crate) created: VersionedLedger,
-    /// The bookies that were away when the ledger was prepared.
+    /// The bookies that were down or read-only when the ledger was prepared.
     pub(crate) away: Vec<AwayBookie>,
     pub(crate) strict_racks: bool,
     pub(crate) confirmations: Confirmations,
@@ -98,7 +98,7 @@ pub(crate) struct NewLedger {
 /// A request of the writer to the metastore.
 pub(super) enum MetadataRequest {
     Read,
-    /// Replaces the metadata, and marks the copies of some bookies as incomplete.
+    /// Replaces the metadata, and marks the replicas on some bookies as incomplete.
     Cas(MetadataVersion, Box<LedgerMetadata>, BTreeSet<BookieId>),
 }
 
@@ -148,7 +148,7 @@ impl WriterDriver {
         })
     }
 
-    /// Connects to the bookies, and has others chosen for those that are away.
+    /// Connects to the bookies, and has others chosen for those that are down or read-only.
     pub(super) fn start(&mut self) {
         self.run_actions();
         self.open_all_sessions();
@@ -181,7 +181,7 @@ impl WriterDriver {
         self.run_actions();
     }
 
-    /// Returns the bookies that lack confirmed entries of the ledger.
+    /// Returns the bookies that are missing confirmed entries of the ledger.
     pub(crate) fn incomplete_bookies(&self) -> BTreeSet<BookieId> {
         self.writer.incomplete_bookies()
     }
@@ -301,7 +301,7 @@ impl WriterDriver {
         }
         self.changed.notify_waiters();
         if self.log.ledger_bytes.is_some_and(|bytes| bytes <= self.writer.confirmed_length()) {
-            self.request_roll("the ledger is large enough".to_owned());
+            self.request_roll("segment size limit reached".to_owned());
         }
     }
 
@@ -384,7 +384,7 @@ impl WriterDriver {
         let others =
             placement::replacements(&candidates, replication, &vacancies, self.strict_racks);
         chosen.extend(others);
-        tracing::debug!(ledger = %self.ledger(), ?chosen, "bookies chosen for vacant places");
+        tracing::debug!(ledger = %self.ledger(), ?chosen, "replacement bookies chosen");
         self.writer.on_chosen(&chosen);
     }
 
@@ -432,10 +432,6 @@ impl Drop for WriterDriver {
                 .push_confirmed((0..self.sessions.len()).filter(is_open).collect(), confirmed);
         }
     }
-}
-
-pub(crate) fn lock(driver: &Mutex<WriterDriver>) -> MutexGuard<'_, WriterDriver> {
-    driver.lock()
 }
 
 mod next_ledger;

@@ -1,4 +1,4 @@
-//! The spans of appends, which show a program that traces itself where the time of an append goes.
+//! Tracing spans for appends, which show where the latency of an append comes from.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;

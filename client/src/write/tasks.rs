@@ -1,4 +1,4 @@
-//! The two tasks of a writer beside its streams: one for its timers, one for its metadata requests.
+//! A writer's two background tasks: one for its timers, and one for its metadata requests.
 
 use std::sync::{Arc, Weak};
 
@@ -7,14 +7,14 @@ use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::writer::Writer;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
-use super::driver::{MetadataRequest, NewLedger, NextRun, WriterDriver, lock};
+use super::driver::{MetadataRequest, NewLedger, NextRun, WriterDriver};
 use super::timers::Timers;
 use crate::Error;
 use crate::bookies::Bookies;
 use crate::catalog::away::AwayBookie;
-use crate::catalog::{Catalog, RETRY_PAUSE};
+use crate::catalog::{Catalog, METASTORE_BACKOFF};
 
 /// The writer makes one metadata request at a time.
 const METADATA_REQUESTS_MAX: usize = 1;
@@ -30,7 +30,7 @@ pub(super) fn start(
     let timers = Timers::new(bookies.clone(), wake, ledger.created.value.log.is_some());
     let created = ledger.created.clone();
     let driver = WriterDriver::new(bookies, ledger, timers, requests);
-    lock(&driver).start();
+    driver.lock().start();
     let registry_changes = bookies.connections().registry().changes();
     let runtime = bookies.connections().runtime();
     // Outside the task, which may be dropped before it has begun.
@@ -40,7 +40,7 @@ pub(super) fn start(
     driver
 }
 
-/// Continues in the next ledger of a log. `away` are its bookies that were away when it was prepared.
+/// Continues in the next ledger of a log. `away` are its bookies that were down when it was prepared.
 pub(crate) fn continue_in(
     driver: &Arc<Mutex<WriterDriver>>,
     catalog: Catalog,
@@ -50,7 +50,7 @@ pub(crate) fn continue_in(
     // The task of the ledger before ends when it has no more requests.
     let (requests, requested) = mpsc::channel(METADATA_REQUESTS_MAX);
     let created = segment.ledger.clone();
-    lock(driver).continue_in(segment, away, requests);
+    driver.lock().continue_in(segment, away, requests);
     tokio::spawn(run_metadata_requests(Arc::downgrade(driver), catalog, created, requested));
 }
 
@@ -60,7 +60,7 @@ struct EndWithRuntime(Weak<Mutex<WriterDriver>>);
 impl Drop for EndWithRuntime {
     fn drop(&mut self) {
         if let Some(driver) = self.0.upgrade() {
-            lock(&driver).end_with_runtime();
+            driver.lock().end_with_runtime();
         }
     }
 }
@@ -74,7 +74,7 @@ async fn run_timers(
         let registry_changed = registry_changes.has_changed().unwrap_or(false);
         registry_changes.mark_unchanged();
         let Some(driver) = driver.0.upgrade() else { return };
-        let NextRun { at, needs_bookies } = lock(&driver).on_timer(registry_changed);
+        let NextRun { at, needs_bookies } = driver.lock().on_timer(registry_changed);
         // Or the writer would never be dropped.
         drop(driver);
         tokio::select! {
@@ -97,26 +97,28 @@ async fn run_metadata_requests(
     let ledger = known.value.ledger;
     let notify = |event: &dyn Fn(&mut Writer)| {
         if let Some(driver) = driver.upgrade() {
-            let mut driver = lock(&driver);
+            let mut driver = driver.lock();
             // The writer of a log may be in another ledger by now.
             if driver.ledger() == ledger {
                 driver.on_event(event);
             }
         }
     };
+    let mut backoff = METASTORE_BACKOFF;
     while let Some(request) = requests.recv().await {
         match request {
             MetadataRequest::Read => match catalog.ledger(ledger).await {
                 Ok(found) => {
                     known = found;
+                    backoff.reset();
                     notify(&|writer| writer.on_metadata(known.version, known.value.clone()));
                 }
                 Err(Error::LedgerNotFound(_) | Error::LedgerDeleted(_)) => {
                     notify(&Writer::on_deleted);
                 }
                 Err(error) if error.is_metastore_unavailable() => {
-                    tracing::warn!(%ledger, %error, "metadata not read, retrying");
-                    sleep(RETRY_PAUSE).await;
+                    tracing::warn!(%ledger, %error, "failed to read metadata, retrying");
+                    backoff.wait().await;
                     notify(&Writer::on_metadata_unavailable);
                 }
                 Err(error) => notify(&|writer| writer.on_metastore_error(error.to_string())),

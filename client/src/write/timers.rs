@@ -29,10 +29,10 @@ pub(super) struct Timers {
     bookies: Bookies,
     /// Wakes the task. The task ends when this is dropped.
     wake: watch::Sender<()>,
-    /// When the task wakes by itself; none if it sleeps until `wake`.
+    /// When the task's timer fires; none if it sleeps until `wake`.
     scheduled_at: Option<Instant>,
     appended_at: Instant,
-    /// When the last add confirmed was last sent by itself.
+    /// When the last add confirmed was last sent without an entry.
     announced_at: Instant,
     /// Whether the writer is that of a log, which can continue in another ledger.
     has_next_ledger: bool,

@@ -1,4 +1,4 @@
-//! The public interface of a writer.
+//! The public API of a ledger's writer.
 
 use std::fmt;
 use std::pin::Pin;
@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 
 use super::WriterStatus;
 use super::confirmations::{Confirmations, PendingAppend};
-use super::driver::{NewLedger, WriterDriver, lock};
+use super::driver::{NewLedger, WriterDriver};
 use super::{spans, tasks};
 use crate::Error;
 use crate::bookies::{Bookies, Connections, InFlightBudget, InFlightPermit};
@@ -24,9 +24,9 @@ use crate::catalog::away::AwayBookie;
 
 /// The only writer of an open ledger.
 ///
-/// Dropping it without [`close`](Self::close) leaves the ledger open, as the death of the process
-/// does: another client can then recover it. Appends that are not confirmed by then end with
-/// [`Error::Closed`], and may or may not be in the ledger.
+/// Dropping it without calling [`close`](Self::close) leaves the ledger open, as a crash does; another client
+/// can then recover it. Appends that are still unconfirmed fail with [`Error::Closed`], and may or may not be
+/// in the ledger.
 pub struct LedgerWriter {
     driver: Arc<Mutex<WriterDriver>>,
     connections: Connections,
@@ -38,12 +38,12 @@ pub struct LedgerWriter {
     append_turn: tokio::sync::Mutex<()>,
 }
 
-/// An append that is numbered and on its way.
+/// An in-flight append whose entry has an id.
 ///
-/// As a future it ends when the entry is confirmed: an ack quorum of bookies has the entry and
-/// every lower one on disk.
+/// This future resolves when the entry is confirmed: it and every earlier entry are durable on an ack quorum of
+/// bookies.
 #[derive(Debug)]
-#[must_use = "an append is confirmed only when this future ends with Ok"]
+#[must_use = "an append is confirmed only when this future resolves to Ok"]
 pub struct EntryAppend(PendingAppend);
 
 impl EntryAppend {
@@ -77,9 +77,9 @@ impl LedgerWriter {
 
     pub(crate) fn start_with(bookies: &Bookies, catalog: Catalog, ledger: NewLedger) -> Self {
         let driver = tasks::start(bookies, catalog, ledger);
-        let budget = lock(&driver).budget();
-        let changed = lock(&driver).changed();
-        let failed = lock(&driver).failed();
+        let budget = driver.lock().budget();
+        let changed = driver.lock().changed();
+        let failed = driver.lock().failed();
         let connections = bookies.connections().clone();
         let append_turn = tokio::sync::Mutex::default();
         Self { driver, connections, budget, changed, failed, append_turn }
@@ -87,20 +87,19 @@ impl LedgerWriter {
 
     /// Returns the ledger's id.
     pub fn id(&self) -> LedgerId {
-        lock(&self.driver).ledger()
+        self.driver.lock().ledger()
     }
 
-    /// Appends an entry. Returns once the entry is numbered and on its way, with a future that ends
-    /// when it is confirmed.
+    /// Appends an entry. Returns once the entry has an id and is in flight, with a future that resolves when it
+    /// is confirmed.
     ///
-    /// Entries are numbered in the order of the calls. The call waits while the unconfirmed entries
-    /// fill their [budget](crate::Budgets::unconfirmed_bytes), in which an entry counts as at least
-    /// 1 KiB. Dropping the returned future does not undo the append.
+    /// Ids are assigned in call order. The call waits while the [budget](crate::Budgets::unconfirmed_bytes) for
+    /// unconfirmed entries is full; each entry counts as at least 1 KiB. Dropping the returned future does not
+    /// cancel the append.
     ///
-    /// Bookies that fail are replaced, or taken back when they answer again. Meanwhile the writer
-    /// continues with an ack quorum. When nothing was confirmed for 30 s
-    /// ([`Deadlines::quorum`](crate::Deadlines::quorum)), the appends fail. After an error other
-    /// than [`Error::EntryTooLarge`] the writer can only close.
+    /// Failed bookies are replaced, or used again once they respond. Meanwhile the writer continues with an ack
+    /// quorum. If nothing is confirmed for [`Deadlines::quorum`](crate::Deadlines::quorum) (30 s by default),
+    /// the appends fail. After any error other than [`Error::EntryTooLarge`], the writer can only be closed.
     ///
     /// ```
     /// use inkfast::CreateOptions;
@@ -112,10 +111,10 @@ impl LedgerWriter {
     /// # let client = cluster.client().await?;
     /// let writer = client.create_ledger(CreateOptions::default()).await?;
     ///
-    /// // One at a time: each append waits for its acknowledgement.
+    /// // One at a time: each append waits for its confirmation.
     /// writer.append("first").await?.await?;
     ///
-    /// // Pipelined: all are sent, and acknowledged in order.
+    /// // Pipelined: all are sent, and confirmed in order.
     /// let mut appends = Vec::new();
     /// for number in 0..100 {
     ///     appends.push(writer.append(format!("entry {number}")).await?);
@@ -137,7 +136,7 @@ impl LedgerWriter {
         let span = spans::begin(payload.len());
         let turn = self.append_turn.lock().await;
         let permit = self.acquire(payload.len()).await?;
-        let append = lock(&self.driver).append(&payload, permit, span);
+        let append = self.driver.lock().append(&payload, permit, span);
         drop(turn);
         append
     }
@@ -147,7 +146,7 @@ impl LedgerWriter {
         check_size(payload)?;
         let Ok(_turn) = self.append_turn.try_lock() else { return Err(Error::BudgetFull) };
         let permit = self.budget.try_acquire(payload.len());
-        let mut driver = lock(&self.driver);
+        let mut driver = self.driver.lock();
         match (permit, driver.failure()) {
             (_, Some(failure)) => Err(failure),
             (Some(permit), None) => driver.append(payload, permit, spans::begin(payload.len())),
@@ -167,25 +166,25 @@ impl LedgerWriter {
         payload: &Bytes,
         permit: InFlightPermit,
     ) -> Result<PendingAppend, Error> {
-        lock(&self.driver).append(payload, permit, spans::begin(payload.len()))
+        self.driver.lock().append(payload, permit, spans::begin(payload.len()))
     }
 
     async fn acquire(&self, bytes: usize) -> Result<InFlightPermit, Error> {
         let permit = self.budget.acquire(bytes).await;
         permit.ok_or_else(|| {
-            let failure = lock(&self.driver).failure();
+            let failure = self.driver.lock().failure();
             failure.unwrap_or_else(|| Error::Closed("the ledger".to_owned()))
         })
     }
 
-    /// Returns what the writer does at the moment.
+    /// Returns the writer's current status.
     pub fn status(&self) -> WriterStatus {
-        lock(&self.driver).status()
+        self.driver.lock().status()
     }
 
-    /// Returns the highest confirmed entry; none if no entry is confirmed yet.
+    /// Returns the highest confirmed entry, or `None` if no entry is confirmed yet.
     pub fn last_add_confirmed(&self) -> Option<EntryId> {
-        lock(&self.driver).last_add_confirmed()
+        self.driver.lock().last_add_confirmed()
     }
 
     /// Waits until an entry above `known` is confirmed, and returns the highest confirmed entry.
@@ -197,10 +196,10 @@ impl LedgerWriter {
         self.wait_for(beyond).await
     }
 
-    /// Waits until every entry appended so far is confirmed, and returns the last add confirmed;
-    /// none if nothing was ever appended.
+    /// Waits until every entry appended so far is confirmed. Returns the last add confirmed, or `None` if
+    /// nothing was ever appended.
     pub async fn flush(&self) -> Result<Option<EntryId>, Error> {
-        let next = lock(&self.driver).next();
+        let next = self.driver.lock().next();
         self.confirmed_up_to(next).await?;
         Ok(self.last_add_confirmed())
     }
@@ -218,7 +217,7 @@ impl LedgerWriter {
         &self.driver
     }
 
-    /// Waits until the writer takes no more entries, and returns why. It can then only close.
+    /// Waits until the writer stops accepting entries, and returns the reason. It can then only be closed.
     pub async fn closed(&self) -> Error {
         self.wait_on(&self.failed, WriterDriver::failure).await
     }
@@ -229,13 +228,13 @@ impl LedgerWriter {
         self.closed().await
     }
 
-    /// Closes the ledger at the last add confirmed, and returns that entry. Appends that are not
-    /// confirmed yet fail: call [`flush`](Self::flush) first to have them in the ledger.
+    /// Closes the ledger at the last add confirmed, and returns that entry. Unconfirmed appends fail: call
+    /// [`flush`](Self::flush) first to include them.
     ///
-    /// [`Error::Fenced`] means that another client has recovered or deleted the ledger.
-    /// May be called again, with the same outcome.
+    /// [`Error::Fenced`] means that another client has recovered or deleted the ledger. Calling it again
+    /// returns the same result.
     pub async fn close(&self) -> Result<Option<EntryId>, Error> {
-        lock(&self.driver).close();
+        self.driver.lock().close();
         let close = async {
             let deadline = self.connections.deadlines().close;
             let closed = self.wait_for(WriterDriver::closed);
@@ -255,7 +254,7 @@ impl LedgerWriter {
         loop {
             // Subscribe first: a change between the look and the wait must not be missed.
             let changed = notify.notified();
-            let found = value(&lock(&self.driver));
+            let found = value(&self.driver.lock());
             if let Some(found) = found {
                 return found;
             }

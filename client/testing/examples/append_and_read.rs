@@ -13,7 +13,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let log = client.log("greetings");
     let writer = log.take_over().await?;
 
-    // One after the other: each append waits until two of three bookies have the record on disk.
+    // One at a time: each append waits until the record is durable on two of three bookies.
     for greeting in ["hello", "bonjour"] {
         let position = writer.append(greeting).await?.await?;
         println!("{greeting} is at position {position}");
@@ -26,7 +26,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         next = append.await? + 1;
     }
 
-    // Everything that is confirmed, and then what comes.
+    // Read a range of confirmed records, then tail the log for new ones.
     let mut records = log.read(1..3);
     while let Some(record) = records.next().await {
         let record = record?;

@@ -9,14 +9,14 @@ use inkfast_testing::Cluster;
 async fn main() -> Result<(), Box<dyn Error>> {
     let cluster = Cluster::start(3).await?;
 
-    // The first writer appends ten numbers and then seems to be dead.
+    // The first writer appends ten numbers and then appears to have crashed.
     let first = cluster.client().await?.log("numbers").take_over().await?;
     for number in 0..10 {
         first.append(number.to_string()).await?.await?;
     }
 
-    // The second writer needs neither a lock nor a timeout: the first one is fenced before it is decided
-    // where its records end.
+    // The second writer needs neither a lock nor a timeout: it fences the first writer before it determines the
+    // last record.
     let log = cluster.client().await?.log("numbers");
     let second = log.take_over().await?;
     let next = second.ensure_linearizable().await?;

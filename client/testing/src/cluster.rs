@@ -17,7 +17,7 @@ use crate::Error;
 use crate::files::{Addresses, CLIENT_FILE};
 use crate::hosted::Hosted;
 
-/// The number of bookies in a new cluster, unless [`Options`] say otherwise.
+/// The number of bookies in a new cluster, unless set in [`Options`].
 pub const BOOKIES_DEFAULT: usize = 3;
 /// The most bookies in one process.
 pub(crate) const BOOKIES_MAX: usize = 64;
@@ -33,8 +33,8 @@ const NAME: &str = "inkfast";
 
 /// A running cluster.
 ///
-/// It runs until [`stop`](Self::stop). If it is dropped instead, its servers may run without their
-/// files until the runtime ends.
+/// It runs until [`stop`](Self::stop) is called. Dropping it instead shuts the servers down in the background,
+/// without waiting for them.
 pub struct Cluster {
     metastores: Vec<MetastoreSlot>,
     bookies: Vec<BookieSlot>,
@@ -48,12 +48,12 @@ pub struct Cluster {
 /// The directory and the size of a cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// Keeps the cluster here, so that it can be started again with its data and addresses. Without
-    /// it, the cluster has a temporary directory, which is removed when the cluster is dropped.
+    /// The directory in which to keep the cluster, so that it can be restarted with the same data and
+    /// addresses. Default: a temporary directory, which is removed when the cluster is dropped.
     pub dir: Option<PathBuf>,
-    /// 1 to 64 bookies. By default as many as the directory has, or [`BOOKIES_DEFAULT`].
+    /// The number of bookies, from 1 to 64. Default: as many as the directory has, or [`BOOKIES_DEFAULT`].
     pub bookies: Option<usize>,
-    /// 1, 3 or 5 metastores. By default as many as the directory has, or 1.
+    /// The number of metastore members: 1, 3 or 5. Default: as many as the directory has, or 1.
     pub metastores: Option<usize>,
 }
 
@@ -73,30 +73,29 @@ struct BookieSlot {
 }
 
 impl Cluster {
-    /// Starts a metastore and this many bookies in a temporary directory. Returns when all of them
-    /// serve.
+    /// Starts a metastore and `bookies` bookies in a temporary directory. Returns when all servers are ready.
     pub async fn start(bookies: usize) -> Result<Self, Error> {
         Self::start_with(Options { bookies: Some(bookies), ..Options::default() }).await
     }
 
-    /// Starts a new cluster, or an existing one from its directory. Returns when all servers serve.
+    /// Starts a new cluster, or restarts an existing one from its directory. Returns when all servers are ready.
     ///
-    /// An existing cluster can get more servers, but not fewer.
+    /// An existing cluster can grow, but not shrink.
     pub async fn start_with(options: Options) -> Result<Self, Error> {
         Box::pin(Self::start_servers(options)).await
     }
 
-    /// Connects a new client, with connections of its own.
+    /// Connects a new client with its own connections.
     pub async fn client(&self) -> Result<Client, inkfast::Error> {
         Client::connect(self.config()).await
     }
 
-    /// Returns the configuration of a client: the metastore's addresses and a certificate.
+    /// Returns a client configuration: the metastore's addresses and a client certificate.
     pub fn config(&self) -> inkfast::Config {
         self.config.clone()
     }
 
-    /// Returns the configuration of an operator: that of a client, with the certificate of an admin.
+    /// Returns a client configuration with an admin certificate.
     pub fn admin_config(&self) -> inkfast::Config {
         inkfast::Config { identity: self.admin.clone(), ..self.config() }
     }
@@ -106,12 +105,12 @@ impl Cluster {
         &self.dir
     }
 
-    /// Returns the path of `client.toml`, the configuration file of the command `inkfast`.
+    /// Returns the path of `client.toml`, the configuration file for the `inkfast` command.
     pub fn client_file(&self) -> PathBuf {
         self.dir.join(CLIENT_FILE)
     }
 
-    /// Returns the addresses of the metastores, running or stopped.
+    /// Returns the addresses of all metastore members, running or stopped.
     pub fn metastore_addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.metastores.iter().map(|slot| slot.address)
     }
@@ -121,33 +120,33 @@ impl Cluster {
         self.bookies.iter().map(|slot| (slot.id, slot.address))
     }
 
-    /// Stops a metastore, counted from 0. Does nothing if it is stopped.
+    /// Gracefully stops the metastore member with this index, counted from 0. Does nothing if it is stopped.
     pub async fn stop_metastore(&mut self, index: usize) {
         if let Some(server) = self.metastores[index].server.take() {
             server.stop(MetastoreServer::stop).await;
         }
     }
 
-    /// Ends a metastore at once, as SIGKILL does. Does nothing if it is stopped.
+    /// Kills a metastore member, like SIGKILL. Does nothing if it is stopped.
     pub async fn kill_metastore(&mut self, index: usize) {
         if let Some(server) = self.metastores[index].server.take() {
             server.kill().await;
         }
     }
 
-    /// Pauses a metastore, as SIGSTOP does. Does nothing if it is stopped.
+    /// Pauses a metastore member, like SIGSTOP. Does nothing if it is stopped.
     pub async fn pause_metastore(&mut self, index: usize) {
         if let Some(server) = &mut self.metastores[index].server {
             server.pause().await;
         }
     }
 
-    /// Lets a paused metastore continue.
+    /// Resumes a paused metastore member.
     pub fn resume_metastore(&mut self, index: usize) {
         self.metastores[index].server.iter_mut().for_each(Hosted::resume);
     }
 
-    /// Starts a stopped metastore again, with its data and at its address. Does nothing if it runs.
+    /// Restarts a stopped metastore member with the same data and address. Does nothing if it is running.
     pub async fn start_metastore(&mut self, index: usize) -> Result<(), Error> {
         let slot = &mut self.metastores[index];
         if slot.server.is_none() {
@@ -156,33 +155,33 @@ impl Cluster {
         Ok(())
     }
 
-    /// Stops a bookie, counted from 0. Does nothing if it is stopped.
+    /// Gracefully stops the bookie with this index, counted from 0. Does nothing if it is stopped.
     pub async fn stop_bookie(&mut self, index: usize) {
         if let Some(server) = self.bookies[index].server.take() {
             server.stop(|server| server.stop().boxed()).await;
         }
     }
 
-    /// Ends a bookie at once, as SIGKILL does. Does nothing if it is stopped.
+    /// Kills a bookie, like SIGKILL. Does nothing if it is stopped.
     pub async fn kill_bookie(&mut self, index: usize) {
         if let Some(server) = self.bookies[index].server.take() {
             server.kill().await;
         }
     }
 
-    /// Pauses a bookie, as SIGSTOP does. Does nothing if it is stopped.
+    /// Pauses a bookie, like SIGSTOP. Does nothing if it is stopped.
     pub async fn pause_bookie(&mut self, index: usize) {
         if let Some(server) = &mut self.bookies[index].server {
             server.pause().await;
         }
     }
 
-    /// Lets a paused bookie continue.
+    /// Resumes a paused bookie.
     pub fn resume_bookie(&mut self, index: usize) {
         self.bookies[index].server.iter_mut().for_each(Hosted::resume);
     }
 
-    /// Starts a stopped bookie again, with its data and at its address. Does nothing if it runs.
+    /// Restarts a stopped bookie with the same data and address. Does nothing if it is running.
     pub async fn start_bookie(&mut self, index: usize) -> Result<(), Error> {
         let slot = &mut self.bookies[index];
         if slot.server.is_none() {
@@ -202,7 +201,7 @@ impl Cluster {
         select_all(bookies.chain(metastores).chain([pending().boxed()])).await.0
     }
 
-    /// Stops all servers.
+    /// Gracefully stops all servers.
     pub async fn stop(self) {
         // The metastores last: a bookie that stops removes its registration.
         let bookies = self.bookies.into_iter().filter_map(|slot| slot.server);
@@ -252,7 +251,7 @@ impl Cluster {
     }
 }
 
-/// Starts a metastore as the command `inkfast` does: each role may do only what is its own.
+/// Starts a metastore as the `inkfast` command does, with authorization by role.
 fn start_metastore(
     config: inkfast_metastore_server::Config,
 ) -> BoxFuture<'static, Result<MetastoreServer, inkfast_metastore_server::Error>> {
@@ -260,7 +259,7 @@ fn start_metastore(
     MetastoreServer::start_with(config, options)
 }
 
-/// Starts the metastores one after the other: the first founds the cluster, the others join it.
+/// Starts the members one at a time: the first bootstraps the cluster, and the others join it.
 async fn start_metastores(dir: &Path, listen: Vec<String>) -> Result<Vec<MetastoreSlot>, Error> {
     let identity = Identity::load(dir, Role::Metastore, None)?;
     let mut slots = Vec::<MetastoreSlot>::new();

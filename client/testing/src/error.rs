@@ -1,4 +1,4 @@
-//! Errors of a cluster in one process.
+//! Errors of an in-process cluster.
 
 use std::path::{Path, PathBuf};
 
@@ -6,16 +6,16 @@ use inkfast_wire::IdentityError;
 
 use crate::cluster::BOOKIES_MAX;
 
-/// The reason why a cluster did not start, or stopped.
+/// The reason why a cluster failed to start, or a server failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The number of bookies is out of range.
-    #[error("a cluster in one process has 1 to {BOOKIES_MAX} bookies, not {0}")]
+    #[error("an in-process cluster supports 1 to {BOOKIES_MAX} bookies, not {0}")]
     Bookies(usize),
     /// The number of metastores is not supported.
-    #[error("a cluster in one process has 1, 3 or 5 metastores, not {0}")]
+    #[error("an in-process cluster supports 1, 3 or 5 metastores, not {0}")]
     Metastores(usize),
-    /// The directory holds more servers than were asked for. Leaving one out could lose data.
+    /// The directory has more servers than requested. Omitting one could lose data.
     #[error(
         "the cluster in {} has {existing} {servers} and cannot shrink to {wanted}: start it with \
          {existing} or more, or choose another directory",
@@ -28,7 +28,7 @@ pub enum Error {
         servers: &'static str,
         /// The number of servers in the directory.
         existing: usize,
-        /// The number that was asked for.
+        /// The requested number.
         wanted: usize,
     },
     /// A file or directory of the cluster is unusable.

@@ -1,4 +1,4 @@
-//! A server on a runtime of its own, so that it can be killed and paused as a process can.
+//! A server on its own runtime, so that it can be killed and paused like a process.
 
 use std::panic::resume_unwind;
 use std::sync::mpsc;
@@ -35,13 +35,13 @@ impl<S: Send + 'static> Hosted<S> {
         Ok(Self { server, runtime, pause: None })
     }
 
-    /// Stops the server in order.
+    /// Stops the server gracefully.
     pub(crate) async fn stop(mut self, stop: impl FnOnce(S) -> BoxFuture<'static, ()>) {
         self.resume();
         self.runtime.run(stop(self.server)).await;
     }
 
-    /// Ends the server at once, as SIGKILL does. Returns when its files and its port are free.
+    /// Kills the server, like SIGKILL. Returns when its files and its port are released.
     pub(crate) async fn kill(mut self) {
         let Some(runtime) = self.runtime.0.take() else { return };
         let ended = spawn_blocking(move || runtime.shutdown_timeout(KILL_TIMEOUT));

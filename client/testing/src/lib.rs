@@ -1,7 +1,7 @@
-//! A cluster of Inkfast in one process, for tests, the demo and the bench.
+//! An in-process Inkfast cluster for tests, the demo and benchmarks.
 //!
-//! [`Cluster::start`] starts a metastore and some bookies on loopback. They are the real servers,
-//! with real sockets, certificates and files; only the process is shared.
+//! [`Cluster::start`] starts a metastore and bookies on loopback. They are the real servers, with real sockets,
+//! TLS certificates and files; only the process is shared.
 //!
 //! ```
 //! use inkfast_testing::Cluster;
@@ -19,7 +19,7 @@
 //! # }
 //! ```
 //!
-//! A test of failures stops, kills or pauses single servers, and starts them again:
+//! To test failures, stop, kill or pause individual servers, and restart them:
 //!
 //! ```
 //! # use inkfast_testing::Cluster;
@@ -35,8 +35,8 @@
 //! # }
 //! ```
 //!
-//! # Not here
-//! No simulated network or clock.
+//! # Limitations
+//! The network and the clock are not simulated.
 
 pub use cluster::{BOOKIES_DEFAULT, Cluster, Options};
 pub use error::Error;

@@ -1,4 +1,4 @@
-//! The changes of ledgers in a transaction, and the keys that belong to them.
+//! Validation of the ledger changes in a transaction, and of their dependent keys.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ pub(super) struct LedgerChanges {
 enum KeyChange {
     Put,
     Delete,
-    /// The bookie has a copy already, and may lack entries now.
+    /// The bookie already has a replica, which may be missing entries now.
     MayPut,
 }
 
@@ -42,7 +42,7 @@ impl LedgerChanges {
             };
             check(change, write, before.as_ref(), after.as_ref())?;
             let (rights, ledger) = match (&before, &after) {
-                // The change of its log is judged by itself.
+                // The change of its log is checked separately.
                 (Some(before), None) if change.writes_log_of(before) => (None, before),
                 (Some(before), None) => (Some(&[Right::Delete][..]), before),
                 // A log is recovered before it is deleted.
@@ -72,7 +72,7 @@ impl LedgerChanges {
     }
 
     /// Fails if a key was not written that belongs to a changed ledger. Otherwise repairs would not find the
-    /// ledger, or bookies would keep its entries for ever.
+    /// ledger, or bookies would keep its entries forever.
     pub(super) fn check_complete(&self) -> Result<(), Objection> {
         match self.keys.iter().find(|(_, expected)| **expected != KeyChange::MayPut) {
             Some((key, _)) => {
@@ -120,7 +120,7 @@ fn decode(write: &Write, value: &[u8]) -> Result<LedgerMetadata, Objection> {
     let metadata = LedgerMetadata::decode(value).map_err(|error| refused(error.to_string()))?;
     match id_in(write.key()) {
         Ok(id) if id == metadata.ledger && write.key() == ledger_key(id) => Ok(metadata),
-        _ => Err(refused("it has the metadata of another ledger".to_owned())),
+        _ => Err(refused("the value is the metadata of another ledger".to_owned())),
     }
 }
 
@@ -138,7 +138,7 @@ fn check(
     };
     let forced_end = |ledger: Option<&LedgerMetadata>| ledger.and_then(|it| it.forced_end.clone());
     if after.is_some_and(|it| it.forced_end.is_some()) && forced_end(after) != forced_end(before) {
-        return refused("close a ledger by force", "admin");
+        return refused("force-close a ledger", "admin");
     }
     let is_client = caller.role == Role::Client;
     match (before, after) {
@@ -159,7 +159,10 @@ fn check(
                 (ledger.namespace.clone(), ledger.request, ledger.log.clone(), ledger.writer)
             };
             if fixed(before) != fixed(after) || !may_follow(before.state, after.state) {
-                return refused("change what is fixed of a ledger", "admin");
+                return refused(
+                    "change a ledger's immutable fields or make an invalid state transition",
+                    "admin",
+                );
             }
             Ok(())
         }

@@ -67,7 +67,7 @@ fn the_keys_of_a_ledger_come_and_go_with_it() {
             assert_refused(Role::Client, &partial, &keys, "");
         }
         let unconditional = Transaction { conditions: Vec::new(), ..transaction };
-        assert_refused(Role::Client, &unconditional, &keys, "on the condition of its version");
+        assert_refused(Role::Client, &unconditional, &keys, "with a condition on its version");
     }
 }
 
@@ -81,10 +81,15 @@ fn the_end_of_a_ledger_stays_and_only_an_admin_forces_it() {
         let keys = existing(&ledger());
         assert_eq!(judge(role, &replace(&closed(1)), &keys), Verdict::Allowed);
         assert_eq!(judge(role, &replace(&closed(1)), &existing(&closed(1))), Verdict::Allowed);
-        assert_refused(role, &replace(&closed(2)), &existing(&closed(1)), "what is fixed");
+        assert_refused(role, &replace(&closed(2)), &existing(&closed(1)), "immutable fields");
         let forced_end = ForcedEnd { by: "own".into(), at_ms: 1, doubt: String::new() };
         let forced = LedgerMetadata { forced_end: Some(Box::new(forced_end)), ..closed(1) };
-        assert_refused(role, &replace(&forced), &keys, "only the role admin may close a ledger");
+        assert_refused(
+            role,
+            &replace(&forced),
+            &keys,
+            "only the role admin may force-close a ledger",
+        );
         // A repair.
         assert_eq!(judge(role, &replace(&forced), &existing(&forced)), Verdict::Allowed);
     }
@@ -150,7 +155,7 @@ fn operators_write_all_other_keys() {
 #[test]
 fn values_that_cannot_be_read_are_refused() {
     let cursor = Transaction::new().put("cursors/0000000000000001/billing", "soon");
-    assert_refused(Role::Client, &cursor, &Keys::new(), "otherwise than the catalog does");
+    assert_refused(Role::Client, &cursor, &Keys::new(), "outside the catalog's standard");
 }
 
 /// Returns a closed cluster with the logs `orders` (id 7) and `logs/own` (id 8). The caller has one grant.
@@ -206,7 +211,12 @@ fn a_policy_needs_the_permission_to_delete_the_log_that_it_affects() {
     let mut keys = closed("logs/own", Right::Delete);
     assert_refused(Role::Client, &put("retention/0000000000000008", "orders"), &keys, "may not");
     for key in [POLICY, "retention/0000000000000009", "retention/8", "retention/x"] {
-        assert_refused(Role::Client, &put(key, "logs/own"), &keys, "otherwise than the catalog");
+        assert_refused(
+            Role::Client,
+            &put(key, "logs/own"),
+            &keys,
+            "outside the catalog's standard",
+        );
     }
 
     keys.insert(POLICY.to_owned(), policy("orders"));
@@ -251,7 +261,7 @@ fn a_log_is_deleted_only_with_the_permission_for_its_whole_name() {
     assert_refused(Role::Client, &replace, &keys, "may not delete");
     let leased = Transaction::new().put_leased(key, log(8), LeaseId::new(1));
     let leased = Transaction { conditions: keep.conditions, ..leased };
-    assert_refused(Role::Client, &leased, &keys, "otherwise than the catalog");
+    assert_refused(Role::Client, &leased, &keys, "outside the catalog's standard");
 }
 
 #[test]
@@ -259,9 +269,9 @@ fn a_log_adopts_no_foreign_ledger() {
     let mut keys = closed("logs/*", Right::Write);
     let segment = LedgerMetadata { log: Some("logs/new".into()), ..ledger() };
     let adopted = Transaction::new().create(log_key("logs/new"), log(7));
-    assert_refused(Role::Client, &adopted, &keys, "otherwise than the catalog");
+    assert_refused(Role::Client, &adopted, &keys, "outside the catalog's standard");
     let created = with_new_ledger(adopted.clone(), &segment).unwrap();
     assert_eq!(judge(Role::Client, &created, &keys), Verdict::Allowed);
     keys.extend(existing(&ledger()));
-    assert_refused(Role::Client, &adopted, &keys, "otherwise than the catalog");
+    assert_refused(Role::Client, &adopted, &keys, "outside the catalog's standard");
 }

@@ -1,4 +1,4 @@
-//! The writer of a log: continues in another ledger, and tells the outcome of its records.
+//! The log-specific part of a writer: rolls over to a new ledger, and reports the outcome of records.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -39,7 +39,7 @@ impl WriterDriver {
         }
     }
 
-    /// Notes that the ledger takes no more entries, and for which reason.
+    /// Notes that the ledger accepts no more entries, and why.
     pub(super) fn need_ledger(&mut self, why: String) {
         self.note_obstacle(format!("{why}; the log has no next ledger"));
         self.request_roll(why);
@@ -78,7 +78,7 @@ impl WriterDriver {
         self.writer.detach()
     }
 
-    /// Returns the time of the last entry, in milliseconds since 1970.
+    /// Returns the time of the last entry, in milliseconds of Unix time.
     pub(crate) const fn written_at_ms(&self) -> u64 {
         self.writer.written_at_ms()
     }
@@ -95,7 +95,7 @@ impl WriterDriver {
             return;
         }
         let places = segment.ledger.value.replication.ensemble();
-        // The one before still sends what a slow bookie lacks.
+        // The one before still sends what a slow bookie is missing.
         self.send_queue = SendQueue::new(places);
         self.sessions = ByPlace::from_elem(None, places);
         self.metadata_requests = metadata_requests;
@@ -115,7 +115,7 @@ impl WriterDriver {
         }
         let why = self.log.obstacle.take();
         self.abandon(Error::NotEnoughBookies(
-            why.unwrap_or_else(|| "no ledger in time".to_owned()),
+            why.unwrap_or_else(|| "timed out waiting for a new ledger".to_owned()),
         ));
     }
 
@@ -127,7 +127,7 @@ impl WriterDriver {
     /// Adds to the reason of the failure why the outcome of the records is not known.
     pub(crate) fn note_unsettled(&mut self, error: &Error) {
         if let Some(Error::WriterEnded { why, .. }) = &mut self.failure {
-            why.push_str("; which of its last records are in the log is not known: ");
+            why.push_str("; the outcome of the last records is unknown: ");
             why.push_str(&error.to_string());
         }
     }
@@ -165,7 +165,7 @@ impl WriterDriver {
     }
 }
 
-/// Returns the places without which a new ledger begins, and why. `away` are its bookies that were away when
+/// Returns the places without which a new ledger begins, and why. `away` are its bookies that were down when
 /// it was prepared: some may be back.
 pub(super) fn failed_places(
     bookies: &Bookies,
@@ -178,7 +178,7 @@ pub(super) fn failed_places(
     let failed = ensemble.filter(|(_, bookie)| is_away(**bookie)).filter_map(|(place, bookie)| {
         let refusal = match registry.registration(*bookie) {
             Some(found) => Refusal::ReadOnly(found.read_only?),
-            None => Refusal::Unknown("it does not run".to_owned()),
+            None => Refusal::Unknown("the bookie is down".to_owned()),
         };
         Some((place, refusal))
     });

@@ -6,7 +6,7 @@ use inkfast_protocol::messages::{FragmentDescriptor, OpenSession};
 use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::{BookieId, EntryId, LedgerMetadata, Tenure};
 
-use super::{WriterDriver, lock};
+use super::WriterDriver;
 use crate::bookies::{AddEvent, AddSession};
 
 impl WriterDriver {
@@ -36,7 +36,7 @@ impl WriterDriver {
         let driver = self.this.clone();
         let on_event = Arc::new(move |event| {
             if let Some(driver) = driver.upgrade() {
-                lock(&driver).on_add_event(place, tenure, bookie, event);
+                driver.lock().on_add_event(place, tenure, bookie, event);
             }
         });
         let request = session_request(metadata, EntryId::after(self.last_add_confirmed()));
@@ -84,7 +84,7 @@ impl WriterDriver {
             }
             AddEvent::Ended(refusal) => {
                 let ledger = self.ledger();
-                tracing::info!(%ledger, place, %bookie, %refusal, "bookie takes no more adds");
+                tracing::info!(%ledger, place, %bookie, %refusal, "bookie stopped accepting writes");
                 self.counts.bookie_failures += 1;
                 if !refusal.is_temporary() {
                     let found = self.bookies.connections().registry().registration(bookie);

@@ -1,4 +1,4 @@
-//! What a writer does at the moment.
+//! The status of a writer.
 
 use std::time::Duration;
 
@@ -9,25 +9,25 @@ use super::WriterDriver;
 /// The part that a new latency has in the mean.
 const LATENCY_PART: u32 = 8;
 
-/// What a writer does at the moment, to be shown or measured.
+/// A snapshot of a writer's state, for monitoring.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct WriterStatus {
-    /// How many records are appended and not confirmed.
+    /// The number of records appended but not yet confirmed.
     pub unconfirmed_records: usize,
-    /// How many bytes they take of their [budget](crate::Budgets::unconfirmed_bytes).
+    /// The bytes that they use of the [budget](crate::Budgets::unconfirmed_bytes).
     pub unconfirmed_bytes: usize,
-    /// How long the oldest of them has waited. A writer is in trouble when this grows.
+    /// The age of the oldest unconfirmed record. A growing value means that the writer is stalled or overloaded.
     pub oldest_unconfirmed: Option<Duration>,
     /// The position of the next record.
     pub end: u64,
-    /// How long confirmations have taken lately: a mean in which newer ones count more.
+    /// The confirmation latency, as an exponentially weighted moving average.
     pub latency: Duration,
-    /// The bookies that hold the newest records.
+    /// The current ensemble: the bookies that store the newest records.
     pub bookies: Vec<BookieId>,
-    /// How many of them take no records at the moment. Others are looked for.
+    /// How many of those bookies are not accepting writes. The writer is looking for replacements.
     pub missing_bookies: usize,
-    /// How often a bookie has failed, and was replaced or taken back.
+    /// How many times a bookie has stopped accepting this writer's records.
     pub bookie_failures: u64,
 }
 

@@ -37,7 +37,7 @@ async fn late_answers_of_a_replaced_session_confirm_nothing() {
     let ledger = NewLedger { created, away: Vec::new(), strict_racks: false, confirmations };
     let driver = WriterDriver::new(&bookies, ledger, timers, requests);
     let permit = bookies.in_flight_budget().acquire(8).await.unwrap();
-    let mut driver = lock(&driver);
+    let mut driver = driver.lock();
     let _append = driver.append(b"an entry", permit, Span::none()).unwrap();
     let replaced = driver.sessions[0].unwrap();
     let ended = AddEvent::Ended(Refusal::Unknown("too late".to_owned()));
