@@ -1,4 +1,4 @@
-//! The leaders of logs: what a writer has announced, under a lease that ends with the writer.
+//! Log leaders: a writer's announcement, stored under a lease that the writer renews.
 
 use std::time::Duration;
 
@@ -13,6 +13,8 @@ use crate::Error;
 use crate::proto::AnnouncedLeader;
 
 const LEADERS: &str = "leaders/";
+/// The maximum number of attempts of a read that races with takeovers.
+const READ_TRIES_MAX: usize = 10;
 
 /// What a writer tells about itself.
 #[derive(Clone, Debug)]
@@ -91,16 +93,25 @@ impl Catalog {
         let log = log.to_owned();
         let read = move |catalog: Self| {
             let log = log.clone();
-            async move { catalog.leader_at(&log).await }
+            async move { catalog.leader_at(&log, || catalog.announced_leader(&log)).await }
         };
         self.subscribe(keys, read, |_| None)
     }
 
     /// Returns the writer of a log at one revision, and that revision.
-    async fn leader_at(&self, log: &str) -> Result<(LogLeader, Version), Error> {
+    ///
+    /// The log and the announcement are separate reads, which are consistent only if no takeover came between
+    /// them. If takeovers keep interfering, this fails as if the metastore were unavailable, so that the
+    /// subscription backs off and reads again. A mixed result could show a live leader without its
+    /// announcement, and make a standby take over.
+    async fn leader_at<F: Future<Output = Result<(Option<AnnouncedLeader>, Version), Error>>>(
+        &self,
+        log: &str,
+        read_announcement: impl Fn() -> F,
+    ) -> Result<(LogLeader, Version), Error> {
         let mut before = self.epoch(log).await?;
-        loop {
-            let (announced, revision) = self.announced_leader(log).await?;
+        for _ in 0..READ_TRIES_MAX {
+            let (announced, revision) = read_announcement().await?;
             let epoch = self.epoch(log).await?;
             if epoch == before {
                 // The announcement of an earlier writer stays until its lease expires.
@@ -110,6 +121,7 @@ impl Catalog {
             }
             before = epoch;
         }
+        Err(StoreError::unavailable(format!("the writer of log {log} keeps changing")).into())
     }
 
     /// Returns the epoch of a log's writer; none if there is no log, or its deletion has begun.
@@ -120,4 +132,52 @@ impl Catalog {
 
 fn leader_key(log: &str) -> String {
     format!("{LEADERS}{log}{LOG_NAME_END}")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::sync::Arc;
+
+    use inkfast_metastore::MemoryMetastore;
+    use inkfast_protocol::log::{LogMetadata, LogTransaction};
+
+    use super::*;
+    use crate::catalog::logs::ChangeDetails;
+    use crate::catalog::test_ledger::open_ledger;
+
+    /// Gives the log `orders` a new writer with an announcement.
+    async fn take_over(catalog: &Catalog) {
+        let version = catalog.log("orders").await.unwrap().map(|log| log.version);
+        let log = Some(LogMetadata::new(&open_ledger(catalog.next_ledger_id().await.unwrap())));
+        let announcement = Announcement { bytes: "address".into(), lease: Duration::from_secs(60) };
+        let details = ChangeDetails { announcement: Some(announcement), ..Default::default() };
+        let change = LogTransaction { version, log, ledgers: Vec::new() };
+        catalog.commit_log("orders", &change, &details).await.unwrap();
+    }
+
+    /// Reads the leader while a takeover follows each of the first `takeovers` reads of the announcement.
+    async fn read_during(catalog: &Catalog, takeovers: usize) -> Result<LogLeader, Error> {
+        let reads = Cell::new(0);
+        let read = || async {
+            let announced = catalog.announced_leader("orders").await;
+            if reads.replace(reads.get() + 1) < takeovers {
+                take_over(catalog).await;
+            }
+            announced
+        };
+        Ok(catalog.leader_at("orders", read).await?.0)
+    }
+
+    #[tokio::test]
+    async fn a_read_that_races_with_takeovers_is_consistent_or_fails_temporarily() {
+        let catalog = Catalog::new(Arc::new(MemoryMetastore::new()));
+        let leader = read_during(&catalog, READ_TRIES_MAX - 1).await.unwrap();
+        let epoch = catalog.epoch("orders").await.unwrap().unwrap();
+        assert_eq!(leader, Some((epoch, Some("address".into()))));
+
+        // A subscription retries this kind of error, and does not pass it on.
+        let error = read_during(&catalog, READ_TRIES_MAX).await.unwrap_err();
+        assert!(error.is_metastore_unavailable(), "{error}");
+    }
 }
