@@ -4,8 +4,7 @@ use std::sync::{Arc, Mutex};
 use inkfast_protocol::LedgerState;
 use inkfast_protocol::messages::{Fence, FenceStatus, Read, kind};
 use inkfast_wire::{Frame, Peer, Service, Stream};
-use tokio::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Duration, timeout};
 
 use super::*;
 use crate::bookies::test_bookie;
