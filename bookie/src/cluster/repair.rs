@@ -1,14 +1,12 @@
-//! Repairs ledgers after a bookie was lost for good: every entry gets all of its copies again. Moves the
-//! ledgers of a bookie that is drained, in the same way.
+//! Re-replicates the ledgers of lost and drained bookies.
 //!
-//! There is no coordinator. Each bookie determines by itself which bookies are lost, and repairs the
-//! ledgers that fall to it: each ledger belongs to one of the running bookies, which all compute from
-//! the same registrations. If they differ for a moment, two bookies copy the same entries, and the
-//! metastore takes one of the results.
+//! There is no coordinator. Each bookie determines which bookies are lost, and repairs the ledgers
+//! that it owns. All bookies compute the [`owner`] of a ledger from the same registrations. While
+//! their views differ, a ledger may have no owner, which delays its repair, or two, of whose
+//! results the metastore accepts one.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -18,20 +16,18 @@ use inkfast::catalog::Catalog;
 use inkfast::repair::{Repaired, Repairer};
 use inkfast::{Client, Error, LedgerId};
 use inkfast_protocol::BookieId;
-use parking_lot::{Mutex, MutexGuard};
+use inkfast_wire::Backoff;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::directories::LedgerDirectories;
 
-/// The pause between two looks for lost and drained bookies.
+/// How often to check for lost and drained bookies.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// The longest pause before the next try while nothing can be repaired and no bookie comes or goes.
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
-/// How many ledgers are under way at once: more than the repairer lets pass, so that it has always
-/// enough.
+/// How many repairs are in flight: more than the repairer runs at once, so that it is never idle.
 const LEDGERS_MAX: usize = 64;
-/// How many ledgers are repaired before the next look for lost bookies.
+/// How many ledgers are repaired before the next check for lost bookies.
 const ROUND_LEDGERS_MAX: usize = 2000;
 /// How long a ledger must be without its writer before it is recovered.
 const GRACE: Duration = Duration::from_secs(10);
@@ -50,7 +46,7 @@ pub(crate) struct Repairs {
 #[derive(Clone, Default, PartialEq, Eq)]
 struct Bookies {
     running: BTreeSet<BookieId>,
-    /// Away for longer than the delay that is set.
+    /// Down for longer than the repair delay.
     lost: BTreeSet<BookieId>,
     drained: BTreeSet<BookieId>,
 }
@@ -94,7 +90,8 @@ impl Repairs {
     async fn repair_all(&self, recoveries: &Recoveries) {
         let mut away_since = BTreeMap::new();
         let mut before = Bookies::default();
-        let mut pause = INTERVAL;
+        // Delays the next round while nothing can be repaired and no bookie changes its state.
+        let mut backoff = Backoff::from_millis(2000, 60_000);
         let mut next_at = Instant::now();
         loop {
             sleep(INTERVAL).await;
@@ -106,31 +103,32 @@ impl Repairs {
                     return Ok(());
                 }
                 let has_progress = self.repair_round(&bookies, recoveries).await?;
-                pause = if has_progress || is_new { INTERVAL } else { pause * 2 };
-                pause = pause.min(RETRY_PAUSE_MAX);
-                next_at = Instant::now() + pause;
+                if has_progress || is_new {
+                    backoff.reset();
+                }
+                next_at = Instant::now() + backoff.next_delay();
                 before = bookies;
                 Ok::<_, Error>(())
             };
             if let Err(error) = repaired.await {
-                tracing::debug!(%error, "lost bookies not determined, retrying");
+                tracing::debug!(%error, "cannot determine the ledgers to repair, retrying");
             }
         }
     }
 
-    /// Repairs the ledgers that fall to this bookie, or many of them. Returns whether any was repaired.
+    /// Repairs the ledgers that this bookie owns, up to a limit. Returns whether any was repaired.
     async fn repair_round(
         &self,
         bookies: &Bookies,
         recoveries: &Recoveries,
     ) -> Result<bool, Error> {
         let due = self.due(bookies).await?;
-        recoveries.awaiting().retain(|ledger| due.contains_key(ledger));
+        recoveries.awaiting.lock().retain(|ledger| due.contains_key(ledger));
         if due.is_empty() {
             return Ok(false);
         }
         let Bookies { lost, drained, .. } = bookies;
-        // The ledgers with the fewest copies first.
+        // The ledgers with the fewest replicas first.
         let mut order: Vec<(LedgerId, usize)> = due.into_iter().collect();
         order.sort_by_key(|(_, missing)| Reverse(*missing));
         let count = order.len();
@@ -154,16 +152,16 @@ impl Repairs {
             open = awaiting.len(),
             ?lost,
             ?drained,
-            "repaired ledgers of lost or drained bookies"
+            "finished a repair round for lost or drained bookies"
         );
         if let Some((ledger, error)) = failures.first() {
-            tracing::warn!(failed = failures.len(), %ledger, %error, "ledgers not repaired, retrying");
+            tracing::warn!(failed = failures.len(), %ledger, %error, "repair failed, retrying");
         }
-        *recoveries.awaiting() = awaiting;
+        *recoveries.awaiting.lock() = awaiting;
         Ok(complete > 0)
     }
 
-    /// Returns the bookies by their state. `away_since` has the bookies that are away.
+    /// Returns the bookies by state. `away_since` tracks since when each bookie is down.
     async fn find_bookies(
         &self,
         away_since: &mut BTreeMap<BookieId, Instant>,
@@ -181,8 +179,8 @@ impl Repairs {
         Ok(Bookies { running, lost, drained: self.catalog.drained_bookies().await? })
     }
 
-    /// Returns the ledgers that name lost or drained bookies and fall to this one, each with how many of its
-    /// bookies are to be replaced, are away, or lack entries.
+    /// Returns the ledgers of lost or drained bookies that this bookie owns, each with the number
+    /// of its bookies that are to be replaced, are down, or miss entries.
     async fn due(&self, bookies: &Bookies) -> Result<BTreeMap<LedgerId, usize>, Error> {
         let Bookies { lost, drained, .. } = bookies;
         if lost.is_empty() && drained.is_empty() {
@@ -204,16 +202,16 @@ impl Repairs {
         Ok(lacking.into_iter().map(|(ledger, without)| (ledger, without.len())).collect())
     }
 
-    /// Recovers ledgers that cannot be repaired before, once they have been without a writer for a while.
-    /// Repairs of others continue meanwhile: a recovery may have to wait for bookies that never come back.
+    /// Recovers the open ledgers that block a repair, once they have had no writer for a while.
+    /// Other repairs continue meanwhile: a recovery may wait for bookies that never return.
     async fn recover_abandoned(&self, recoveries: &Recoveries) {
         let mut abandoned_since = BTreeMap::<LedgerId, Instant>::new();
         loop {
             sleep(INTERVAL).await;
-            let mut awaiting = recoveries.awaiting().clone();
+            let mut awaiting = recoveries.awaiting.lock().clone();
             awaiting.extend(self.awaiting_end.borrow().iter());
             let asked = stream::iter(awaiting).map(|ledger| async move {
-                // Without an answer, there may be one.
+                // After an error, assume that there is a writer.
                 let has_writer = self.repairer.may_have_writer(ledger).await.unwrap_or(true);
                 (!has_writer).then_some(ledger)
             });
@@ -224,10 +222,10 @@ impl Repairs {
             let due: Vec<_> = found.into_iter().map(|it| (it, since(it))).collect();
             let due = due.into_iter().filter(|(_, since)| since.elapsed() >= GRACE);
             let recovered = stream::iter(due).map(|(ledger, _)| async move {
-                tracing::info!(%ledger, "ledger without a writer has lost copies, recovering it");
+                tracing::info!(%ledger, "recovering an under-replicated ledger that has no writer");
                 match self.client.recover_ledger(ledger).await {
                     Ok(_) => recoveries.has_progress.store(true, Ordering::Relaxed),
-                    Err(error) => tracing::warn!(%ledger, %error, "ledger not recovered, retrying"),
+                    Err(error) => tracing::warn!(%ledger, %error, "recovery failed, retrying"),
                 }
             });
             recovered.buffer_unordered(LEDGERS_MAX).collect::<()>().await;
@@ -235,19 +233,67 @@ impl Repairs {
     }
 }
 
-impl Recoveries {
-    fn awaiting(&self) -> MutexGuard<'_, BTreeSet<LedgerId>> {
-        self.awaiting.lock()
-    }
+/// Returns the bookie that repairs a ledger. This is rendezvous hashing: few ledgers change their
+/// owner when a bookie starts or stops.
+fn owner(ledger: LedgerId, running: &BTreeSet<BookieId>) -> Option<BookieId> {
+    running.iter().copied().max_by_key(|bookie| weight(*bookie, ledger))
 }
 
-/// Returns the bookie that repairs a ledger: the one with the highest hash together with the ledger. So
-/// few ledgers change hands when a bookie comes or goes.
-fn owner(ledger: LedgerId, running: &BTreeSet<BookieId>) -> Option<BookieId> {
-    let hash = |bookie: &BookieId| {
-        let mut hasher = DefaultHasher::new();
-        (bookie, ledger).hash(&mut hasher);
-        hasher.finish()
-    };
-    running.iter().copied().max_by_key(hash)
+/// Hashes a bookie and a ledger.
+///
+/// Never change this function: two bookies that disagree on it can each leave a ledger to the other.
+fn weight(bookie: BookieId, ledger: LedgerId) -> u64 {
+    let (high, low) = bookie.0.as_u64_pair();
+    mix(mix(mix(high) ^ low) ^ mix(ledger.get()))
+}
+
+/// The finalizer of SplitMix64. A CRC is linear, and would distribute the ledgers unevenly.
+const fn mix(value: u64) -> u64 {
+    let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    value ^ (value >> 31)
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+
+    const RANDOM_ID: u128 = 0x3f2b_8c1e_7a54_4d09_b6e3_91c4_05fa_d872;
+
+    fn bookie(id: u128) -> BookieId {
+        BookieId(Uuid::from_u128(id))
+    }
+
+    fn ledger(id: u64) -> LedgerId {
+        LedgerId::new(id).unwrap()
+    }
+
+    #[test]
+    fn owners_are_the_same_in_every_build() {
+        assert_eq!(weight(bookie(1), ledger(0)), 0x7ab4_0e09_0f36_3a7d);
+        assert_eq!(weight(bookie(RANDOM_ID), ledger(42)), 0xb55f_de30_ed49_8615);
+        assert_eq!(weight(bookie(u128::MAX), LedgerId::MAX), 0x4906_b384_b3a1_6738);
+        let running = [1, 2, 3].map(bookie).into();
+        let owners = [0, 1, 2, 3, 4, 5, 6, 7].map(|id| owner(ledger(id), &running).unwrap());
+        assert_eq!(owners, [3, 3, 3, 2, 2, 1, 3, 1].map(bookie));
+    }
+
+    #[test]
+    fn ledgers_are_distributed_evenly() {
+        const SHARE: u64 = 2000;
+        // Bookie ids that differ in their low half, in their high half, and in both.
+        for step in [1, 1 << 64, RANDOM_ID] {
+            for (count, stride) in [(2, 1), (3, 1), (5, 1024), (12, 3)] {
+                let running = (1..=count).map(|n| bookie(step.wrapping_mul(n.into()))).collect();
+                let mut owned = BTreeMap::<_, u64>::new();
+                for id in 0..count * SHARE {
+                    *owned.entry(owner(ledger(id * stride), &running)).or_default() += 1;
+                }
+                let is_even = owned.values().all(|owned| owned.abs_diff(SHARE) < SHARE / 10);
+                assert!(is_even, "{count} bookies: {owned:?}");
+            }
+        }
+    }
 }
