@@ -14,12 +14,12 @@ use inkfast_disk::{Disks, MinFree};
 use inkfast_metastore::{DEFAULT_TIMEOUT, Metastore, RemoteMetastore};
 use inkfast_protocol::BookieId;
 use inkfast_wire::{
-    DEFAULT_MAX_CLIENTS, Endpoint, Identity, Net, Role, ServerConfig, check_listen_address,
-    serve_with,
+    Backoff, DEFAULT_MAX_CLIENTS, Endpoint, Identity, Net, Role, ServerConfig,
+    check_listen_address, serve_with,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use uuid::Uuid;
 
 use crate::Error;
@@ -49,8 +49,6 @@ const ROLES: &[Role] = &[Role::Client, Role::Bookie, Role::Admin];
 const DEFAULT_SCRUB_RATE: u64 = 8 << 20;
 /// How many bytes of entries repairs have in flight.
 const REPAIR_BUDGET_BYTES: usize = 4 << 20;
-/// The pause before the metastore is asked again for a ledger id.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long a stopping bookie waits for each of its tasks.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -381,6 +379,7 @@ fn new_ledger_ids(catalog: Catalog) -> NewLedgerId {
     Arc::new(move || {
         let catalog = catalog.clone();
         let next = async move {
+            let mut backoff = Backoff::from_millis(250, 1000);
             loop {
                 match catalog.next_ledger_id().await {
                     Ok(id) => return id,
@@ -388,7 +387,7 @@ fn new_ledger_ids(catalog: Catalog) -> NewLedgerId {
                         tracing::warn!(%error, "no ledger id: refusing all writers, retrying");
                     }
                 }
-                sleep(RETRY_PAUSE).await;
+                backoff.wait().await;
             }
         };
         next.boxed()

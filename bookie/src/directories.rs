@@ -14,7 +14,7 @@ use futures::future::join_all;
 use inkfast_disk::{Executor, MinFree, Space};
 use inkfast_protocol::gate::AddSource;
 use inkfast_protocol::{LedgerId, Refusal};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -151,7 +151,7 @@ impl LedgerDirectories {
         if self.is_single() {
             return Ok(self.ledger_store(0, None));
         }
-        let assignment = self.assignments().hold(ledger);
+        let assignment = self.0.assignments.lock().hold(ledger);
         let number = *assignment.get_or_try_init(|| self.find_or_choose(ledger)).await?;
         Ok(self.ledger_store(number, Some(assignment)))
     }
@@ -164,7 +164,7 @@ impl LedgerDirectories {
         if self.is_single() {
             return Ok(self.ledger_store(0, None));
         }
-        let assignment = self.assignments().get(ledger);
+        let assignment = self.0.assignments.lock().get(ledger);
         if let Some(assignment) = assignment
             && let Some(&number) = assignment.get()
         {
@@ -174,7 +174,7 @@ impl LedgerDirectories {
             return Ok(self.ledger_store(self.choose()?, None));
         };
         // So that the next request needs no lookup.
-        let assignment = self.assignments().hold(ledger);
+        let assignment = self.0.assignments.lock().hold(ledger);
         let _ = assignment.set(number);
         Ok(self.ledger_store(number, Some(assignment)))
     }
@@ -298,10 +298,6 @@ impl LedgerDirectories {
 
     fn ledger_store(&self, number: usize, assignment: Option<Arc<Assignment>>) -> LedgerStore {
         LedgerStore { directories: self.0.clone(), number, _assignment: assignment }
-    }
-
-    fn assignments(&self) -> MutexGuard<'_, Assignments> {
-        self.0.assignments.lock()
     }
 }
 

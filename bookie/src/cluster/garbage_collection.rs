@@ -16,7 +16,8 @@ use inkfast::catalog::subscription::Update;
 use inkfast::catalog::watch::DeletedLedger;
 use inkfast_metastore::{TRANSACTION_OPERATIONS_MAX, Version};
 use inkfast_protocol::{BookieId, LedgerId, Refusal};
-use tokio::time::{Instant, sleep, timeout};
+use inkfast_wire::Backoff;
+use tokio::time::{Instant, timeout};
 
 use crate::directories::LedgerDirectories;
 use crate::store::{Presence, Store};
@@ -26,8 +27,6 @@ use crate::store::{Presence, Store};
 const ROUND: Duration = Duration::from_secs(3600);
 /// How long after a deletion an entry may still arrive. Then no writer uses the ledger any more.
 const LATE_MAX: Duration = Duration::from_secs(1800);
-/// The pause after an error.
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// How long a store may take to answer which ledgers it has.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many ledgers are collected at once.
@@ -39,13 +38,14 @@ pub(crate) async fn run(catalog: Catalog, bookie: BookieId, directories: LedgerD
     let collector =
         Collector { catalog, bookie, directories, has_skipped_store: AtomicBool::new(false) };
     let mut collected = None;
+    let mut backoff = Backoff::from_millis(2000, 5000);
     loop {
         match timeout(ROUND, collector.collect_all(&mut collected)).await {
             // Begin the next round.
-            Err(_) => {}
+            Err(_) => backoff.reset(),
             Ok(Err(why)) => {
                 tracing::warn!(why, "garbage collection failed, retrying");
-                sleep(RETRY_PAUSE).await;
+                backoff.wait().await;
             }
         }
     }
@@ -201,6 +201,7 @@ mod tests {
     use inkfast_disk::{Disk, Executor, MemoryDisk};
     use inkfast_metastore::MemoryMetastore;
     use inkfast_protocol::{LedgerMetadata, Replication, WriterId};
+    use tokio::time::sleep;
     use uuid::Uuid;
 
     use super::*;

@@ -67,7 +67,7 @@ impl Registrar {
         let mut is_registered = Some(is_registered);
         let mut registered = None;
         loop {
-            let pause = match self.refresh(&mut registered).await {
+            let delay = match self.refresh(&mut registered).await {
                 Ok(()) if registered.is_some() => {
                     if let Some(is_registered) = is_registered.take() {
                         let _ = is_registered.send(());
@@ -83,7 +83,7 @@ impl Registrar {
                 }
             };
             tokio::select! {
-                () = sleep(pause) => {}
+                () = sleep(delay) => {}
                 Ok(()) = self.read_only.changed() => {}
                 _ = &mut stop => break,
             }
@@ -174,8 +174,8 @@ impl Registrar {
     }
 }
 
-/// Returns how often a lease is renewed, which is also the pause after an error: three times before it
-/// ends.
+/// Returns the interval between lease renewals, whether they succeed or fail: three attempts fit
+/// into one lease.
 fn keep_alive(lease: Duration) -> Duration {
     lease * 3 / 10
 }

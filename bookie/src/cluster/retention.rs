@@ -6,18 +6,18 @@ use inkfast::{Client, Error};
 use inkfast_protocol::BookieId;
 use tokio::time::sleep;
 
-/// How often the logs are looked at.
+/// How often retention is enforced.
 const INTERVAL: Duration = Duration::from_secs(60);
-/// When they are for the first time.
-const FIRST_PAUSE: Duration = Duration::from_secs(5);
+/// The delay before the first run.
+const FIRST_DELAY: Duration = Duration::from_secs(5);
 
-/// Looks after all logs if this is the running bookie with the lowest id. For a moment there may be two such
-/// bookies, which does no harm.
+/// Enforces the retention of all logs if this is the running bookie with the lowest id. Two bookies
+/// may briefly both do so, which is harmless.
 pub(crate) async fn run(client: Client, bookie: BookieId) {
-    let mut pause = FIRST_PAUSE;
+    let mut delay = FIRST_DELAY;
     loop {
-        sleep(pause).await;
-        pause = INTERVAL;
+        sleep(delay).await;
+        delay = INTERVAL;
         if let Err(error) = enforce(&client, bookie).await {
             tracing::warn!(%error, "retention of logs not enforced, retrying");
         }

@@ -11,7 +11,7 @@ use std::io;
 use inkfast_disk::{Disk, Executor, MinFree, Space, SpaceLevel, Watermarks};
 use inkfast_protocol::Refusal;
 use inkfast_protocol::gate::AddSource;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Duration, Instant};
 
@@ -64,11 +64,11 @@ impl SpaceGauge {
 
     /// Returns the space of the last measurement, zeros before the first.
     pub(super) fn space(&self) -> Space {
-        self.last().space
+        self.last.lock().space
     }
 
     pub(super) fn level(&self) -> SpaceLevel {
-        self.last().level
+        self.last.lock().level
     }
 
     /// Refuses to add this many bytes if too little space is free.
@@ -76,7 +76,7 @@ impl SpaceGauge {
     /// Bytes that were admitted since the last measurement count as written: a fast writer could
     /// fill a small disk before the next one, and leave no space for a tombstone.
     pub(super) fn admit(&self, source: &AddSource, bytes: usize) -> Result<(), Refusal> {
-        let mut last = self.last();
+        let mut last = self.last.lock();
         let watermarks = watermarks(self.min_free, last.space.capacity_bytes);
         let mut free = last.space.free_bytes.saturating_sub(last.admitted_bytes);
         if last.level.next(free, watermarks) != SpaceLevel::Plenty
@@ -102,7 +102,7 @@ impl SpaceGauge {
     }
 
     fn set(&self, space: Space) {
-        let mut last = self.last();
+        let mut last = self.last.lock();
         let watermarks = watermarks(self.min_free, space.capacity_bytes);
         let level = last.level.next(space.free_bytes, watermarks);
         if level != last.level {
@@ -120,10 +120,6 @@ impl SpaceGauge {
             bytes: space.free_bytes,
             is_low: space.free_bytes <= watermarks.plenty_above,
         });
-    }
-
-    fn last(&self) -> MutexGuard<'_, Measurement> {
-        self.last.lock()
     }
 }
 

@@ -208,7 +208,7 @@ async fn all_requests_before_the_first_record_get_the_same_store() {
         drop(stores);
         assert_eq!(world.disk_of(id).await, Some(first));
     }
-    let held = world.directories.assignments().len();
+    let held = world.directories.0.assignments.lock().len();
     assert!(held < 20, "{held} assignments are kept that no request holds");
 }
 
@@ -218,7 +218,7 @@ async fn request_that_is_dropped_after_its_record_was_sent_keeps_the_assignment(
     for id in 1..20 {
         let mut fence = Box::pin(world.fence(id));
         let is_assigned = || {
-            let assignment = world.directories.assignments().get(ledger(id));
+            let assignment = world.directories.0.assignments.lock().get(ledger(id));
             assignment.is_some_and(|assignment| assignment.get().is_some())
         };
         while !is_assigned() {

@@ -27,7 +27,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::{Buf, BufMut};
 use inkfast_disk::{BLOCK_BYTES, DiskFile};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use redb::StorageBackend;
 use uuid::Uuid;
 
@@ -147,7 +147,7 @@ impl Pages {
     /// Makes everything durable: first the pages with their checksums, then the header if it has
     /// changed.
     fn sync(&self, header: &mut FileHeader) -> io::Result<()> {
-        for (group, block) in self.checksums().take_changed() {
+        for (group, block) in self.checksums.lock().take_changed() {
             self.file.write_at(block_offset(checksums_block(group)), &block)?;
         }
         self.file.sync_data()?;
@@ -168,7 +168,7 @@ impl Pages {
             let out = &mut out[bytes];
             self.file.read_at(block_offset(block_of(page)), out)?;
             let expected = {
-                let checksums = self.checksums();
+                let checksums = self.checksums.lock();
                 let known = checksums.by_page.get(page..page + out.len() / BLOCK_BYTES);
                 known.map(<[u32]>::to_vec).unwrap_or_default()
             };
@@ -187,17 +187,9 @@ impl Pages {
         for (page, bytes) in split_by_group(offset, data.len())? {
             let data = &data[bytes];
             self.file.write_at(block_offset(block_of(page)), data)?;
-            self.checksums().set(page, &compute_checksums(page, data));
+            self.checksums.lock().set(page, &compute_checksums(page, data));
         }
         Ok(())
-    }
-
-    fn checksums(&self) -> MutexGuard<'_, Checksums> {
-        self.checksums.lock()
-    }
-
-    fn header(&self) -> MutexGuard<'_, FileHeader> {
-        self.header.lock()
     }
 }
 
@@ -278,14 +270,14 @@ pub(super) struct RedbBackend(pub(super) Arc<Pages>);
 
 impl StorageBackend for RedbBackend {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.header().len)
+        Ok(self.0.header.lock().len)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         if offset > 0 {
             return self.0.read_pages(offset, out);
         }
-        let header = self.0.header();
+        let header = self.0.header.lock();
         out.copy_from_slice(header.first_page.get(..out.len()).ok_or_else(not_whole_pages)?);
         Ok(())
     }
@@ -294,7 +286,7 @@ impl StorageBackend for RedbBackend {
         if offset > 0 {
             return self.0.write_pages(offset, data);
         }
-        let mut header = self.0.header();
+        let mut header = self.0.header.lock();
         let first_page = header.first_page.get_mut(..data.len()).ok_or_else(not_whole_pages)?;
         first_page.copy_from_slice(data);
         header.changed = true;
@@ -305,10 +297,10 @@ impl StorageBackend for RedbBackend {
     /// synced at once: if redb found the file longer than it expects, it would read all of it at
     /// the next start.
     fn set_len(&self, len: u64) -> io::Result<()> {
-        let mut header = self.0.header();
+        let mut header = self.0.header.lock();
         let is_shorter = len < header.len;
         header.len = len;
-        self.0.checksums().by_page.resize(count_pages(len), 0);
+        self.0.checksums.lock().by_page.resize(count_pages(len), 0);
         if is_shorter {
             header.changed = true;
             self.0.sync(&mut header)?;
@@ -317,7 +309,7 @@ impl StorageBackend for RedbBackend {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.0.sync(&mut self.0.header())
+        self.0.sync(&mut self.0.header.lock())
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 
 use super::append::{Append, DurableBatch};
@@ -31,7 +31,7 @@ impl<T> Appender<T> {
     pub async fn ready(&self) -> Result<(), JournalFailed> {
         loop {
             {
-                let state = self.0.state();
+                let state = self.0.state.lock();
                 if let Some(failed) = &state.failed {
                     return Err(failed.clone());
                 }
@@ -51,7 +51,7 @@ impl<T> Appender<T> {
     pub fn push(&self, append: Append<T>) {
         let bytes = append.stored_bytes();
         assert!(bytes <= APPEND_BYTES_MAX, "the payloads are too long");
-        let mut state = self.0.state();
+        let mut state = self.0.state.lock();
         if state.failed.is_none() {
             state.queued_bytes += bytes;
             state.queued.push_back(append);
@@ -65,7 +65,7 @@ impl<T> Appender<T> {
 
 impl<T> Drop for Appender<T> {
     fn drop(&mut self) {
-        self.0.state().closed = true;
+        self.0.state.lock().closed = true;
         self.0.pushed.notify_one();
     }
 }
@@ -93,7 +93,7 @@ impl<T> Completions<T> {
         if let Some(batch) = self.batches.recv().await {
             return Ok(Some(batch));
         }
-        self.queue.state().failed.clone().map_or(Ok(None), Err)
+        self.queue.state.lock().failed.clone().map_or(Ok(None), Err)
     }
 }
 
@@ -141,7 +141,7 @@ impl<T> Queue<T> {
                 return Some(batch);
             }
             if is_closed {
-                self.state().finished = true;
+                self.state.lock().finished = true;
                 return None;
             }
             self.pushed.notified().await;
@@ -150,7 +150,7 @@ impl<T> Queue<T> {
 
     /// Takes the next batch; `None` if the queue is empty.
     pub(super) fn take_batch(&self) -> Option<Vec<Append<T>>> {
-        let batch = self.state().take_batch();
+        let batch = self.state.lock().take_batch();
         if batch.is_empty() {
             return None;
         }
@@ -159,17 +159,17 @@ impl<T> Queue<T> {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.state().queued.is_empty()
+        self.state.lock().queued.is_empty()
     }
 
     /// Returns whether the appender was dropped.
     pub(super) fn is_closed(&self) -> bool {
-        self.state().closed
+        self.state.lock().closed
     }
 
     /// Fails the journal and drops the queued appends. The first error stays.
     pub(super) fn fail(&self, error: JournalError) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.failed.get_or_insert_with(|| JournalFailed(Arc::new(error)));
         state.queued.clear();
         self.taken.notify_one();
@@ -177,13 +177,9 @@ impl<T> Queue<T> {
 
     /// Fails the journal unless the writer has written everything.
     pub(super) fn fail_unless_finished(&self) {
-        if !self.state().finished {
+        if !self.state.lock().finished {
             self.fail(JournalError::Stopped);
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State<T>> {
-        self.state.lock()
     }
 }
 

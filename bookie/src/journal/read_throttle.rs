@@ -4,13 +4,13 @@
 //! at a time, and leave the disk alone for two thirds of the time: the three bookies of a ledger together still
 //! read as fast as one disk. Otherwise they run at full speed.
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::{Duration, Instant, sleep_until};
 
 /// How long the journal counts as being written after a batch.
 const WRITING: Duration = Duration::from_millis(100);
-/// The longest pause after a read. A disk that has hung must not also be left alone for that long.
-const PAUSE_MAX: Duration = Duration::from_millis(20);
+/// The longest delay after a read, so that a disk that stalled is not then left idle for as long.
+const READ_DELAY_MAX: Duration = Duration::from_millis(20);
 
 /// The throttle of one journal.
 #[derive(Default)]
@@ -23,12 +23,12 @@ pub(super) struct ReadThrottle {
 impl ReadThrottle {
     /// Notes that a batch of clients was written.
     pub(super) fn on_written(&self) {
-        *self.written_at() = Some(Instant::now());
+        *self.written_at.lock() = Some(Instant::now());
     }
 
     /// Runs a long read in its turn.
     pub(super) async fn run<T>(&self, read: impl Future<Output = T>) -> T {
-        if self.written_at().is_none_or(|at| at.elapsed() > WRITING) {
+        if self.written_at.lock().is_none_or(|at| at.elapsed() > WRITING) {
             return read.await;
         }
         let mut next_read_at = self.next_read_at.lock().await;
@@ -37,12 +37,8 @@ impl ReadThrottle {
         }
         let since = Instant::now();
         let read = read.await;
-        *next_read_at = Some(Instant::now() + (2 * since.elapsed()).min(PAUSE_MAX));
+        *next_read_at = Some(Instant::now() + (2 * since.elapsed()).min(READ_DELAY_MAX));
         read
-    }
-
-    fn written_at(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.written_at.lock()
     }
 }
 
@@ -67,6 +63,6 @@ mod tests {
         sleep(WRITING).await;
         assert_eq!(three_reads(quick).await, quick);
         throttle.on_written();
-        assert_eq!(three_reads(hung).await, 3 * hung + 2 * PAUSE_MAX);
+        assert_eq!(three_reads(hung).await, 3 * hung + 2 * READ_DELAY_MAX);
     }
 }

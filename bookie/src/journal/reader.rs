@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use inkfast_disk::{BLOCK_BYTES, Disk, Executor};
-use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
@@ -93,7 +93,7 @@ impl Reader {
 
     /// Reads the payload of a durable record. Does not wait for other reads.
     pub async fn read(&self, location: RecordLocation) -> Result<Bytes, ReadError> {
-        if let Some(payload) = self.tail_cache().find(location) {
+        if let Some(payload) = self.tail_cache.read().find(location) {
             return Ok(Bytes::copy_from_slice(payload));
         }
         let segments = Arc::clone(&self.segments);
@@ -138,7 +138,7 @@ impl Reader {
 
     /// Closes the file of a segment. Call it once the segment was dropped, to free its disk space.
     pub fn close_segment(&self, number: SegmentNumber) {
-        self.segments.open().remove(&number);
+        self.segments.open.lock().remove(&number);
     }
 
     /// Drops the first `bytes` of a segment from the page cache, if the system does so. Blocks.
@@ -177,15 +177,11 @@ impl Reader {
         locations: &[RecordLocation],
         headroom: usize,
     ) -> Vec<Option<Result<BytesMut, ReadError>>> {
-        let cache = self.tail_cache();
+        let cache = self.tail_cache.read();
         let cached: Vec<_> = locations.iter().map(|location| cache.find(*location)).collect();
         let lengths = cached.iter().flatten().map(|payload| payload.len());
         let mut buffer = PayloadBuffer::new(lengths, headroom);
         cached.into_iter().map(|payload| Some(Ok(buffer.copy(payload?)))).collect()
-    }
-
-    fn tail_cache(&self) -> RwLockReadGuard<'_, TailCache> {
-        self.tail_cache.read()
     }
 }
 
@@ -292,7 +288,7 @@ impl OpenSegments {
 
     /// Returns a segment, and opens it if necessary.
     fn get(&self, number: SegmentNumber) -> Result<Arc<Segment>, ReadError> {
-        if let Some(segment) = self.open().get(&number) {
+        if let Some(segment) = self.open.lock().get(&number) {
             return Ok(Arc::clone(segment));
         }
         match Segment::open(&*self.disk, self.journal, number) {
@@ -309,7 +305,7 @@ impl OpenSegments {
             Ok(None) => Err(corrupt(number, 0)),
             Ok(Some(segment)) => {
                 let segment = Arc::new(segment);
-                let mut open = self.open();
+                let mut open = self.open.lock();
                 if open.len() >= OPEN_SEGMENTS_MAX {
                     open.pop_first();
                 }
@@ -336,7 +332,7 @@ impl OpenSegments {
         let bytes = (end - start).next_multiple_of(BLOCK) as usize;
         let mut buffer = match bytes {
             ..=BUFFER_BYTES => {
-                let free = self.free_buffers().pop();
+                let free = self.free_buffers.lock().pop();
                 ReadBuffer::Reused(free.map_or_else(|| HugeBuffer::new(BUFFER_BYTES), Ok)?)
             }
             _ => ReadBuffer::Own(AlignedBuffer::zeros(bytes)),
@@ -349,7 +345,7 @@ impl OpenSegments {
     }
 
     fn recycle(&self, buffer: ReadBuffer) {
-        let mut free = self.free_buffers();
+        let mut free = self.free_buffers.lock();
         if let ReadBuffer::Reused(buffer) = buffer
             && free.len() < DISK_READS_MAX
         {
@@ -360,14 +356,6 @@ impl OpenSegments {
     fn is_missing(&self, number: SegmentNumber) -> bool {
         let opened = self.disk.open(&number.to_string());
         opened.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
-    }
-
-    fn open(&self) -> MutexGuard<'_, BTreeMap<SegmentNumber, Arc<Segment>>> {
-        self.open.lock()
-    }
-
-    fn free_buffers(&self) -> MutexGuard<'_, Vec<HugeBuffer>> {
-        self.free_buffers.lock()
     }
 }
 

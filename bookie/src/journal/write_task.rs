@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use inkfast_disk::Executor;
+use inkfast_wire::Backoff;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::time::sleep;
+use tokio::time::Instant;
 
 use crate::metrics::Timer;
 
@@ -14,10 +15,9 @@ use super::append::{Append, DurableBatch};
 use super::queue::{Appender, Completions, Queue};
 use super::segment_writer::{CommitOutcome, SegmentWriter};
 
-/// The pause before a batch is retried that could not be started.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// How often a batch is tried. Shortages of disk space, file descriptors or memory do not count.
-const TRIES_MAX: u32 = 60;
+/// How long a batch is retried. There is no limit while disk space, file descriptors or memory are
+/// short.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Durable batches that wait for [`Completions::next`]; beyond it the writer waits.
 const COMPLETIONS_MAX: usize = 8;
 /// The most batches in one job of the executor: other jobs may need its thread.
@@ -57,7 +57,9 @@ async fn write<T: Send + 'static>(
             }
         }
         let Some(mut appends) = queue.next_batch().await else { return };
-        for tries in 1.. {
+        let mut backoff = Backoff::from_millis(250, 1000);
+        let mut failing_since = None;
+        loop {
             // The job gets clones, so that the channel stays open if the job panics: its end would
             // look as if everything had been written.
             let job_queue = Arc::clone(&queue);
@@ -77,14 +79,15 @@ async fn write<T: Send + 'static>(
                 }
                 Some(CommitOutcome::Failed(error)) => return queue.fail(error),
                 Some(CommitOutcome::Unwritten(error, unwritten)) => {
-                    let is_last = tries >= TRIES_MAX && !error.is_shortage();
+                    let since = failing_since.get_or_insert_with(Instant::now);
+                    let is_last = since.elapsed() >= RETRY_TIMEOUT && !error.is_shortage();
                     // A bookie that stops does not wait for disk space.
                     if is_last || queue.is_closed() {
                         return queue.fail(error);
                     }
                     tracing::warn!(%error, "journal write delayed, retrying");
                     appends = unwritten;
-                    sleep(RETRY_PAUSE).await;
+                    backoff.wait().await;
                 }
             }
         }

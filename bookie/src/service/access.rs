@@ -12,7 +12,7 @@ use inkfast::catalog::guard::blocked;
 use inkfast::catalog::subscription::Subscription;
 use inkfast_protocol::{LedgerId, Refusal};
 use inkfast_wire::{PeerName, Role};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -148,7 +148,7 @@ impl Rules {
 
     /// Returns what a ledger belongs to.
     async fn subject(&self, ledger: LedgerId) -> Result<Arc<Subject>, Refusal> {
-        if let Some(subject) = self.subjects().get(&ledger) {
+        if let Some(subject) = self.subjects.lock().get(&ledger) {
             return Ok(Arc::clone(subject));
         }
         let found = timeout(LOOKUP_TIMEOUT, self.catalog.ledger(ledger)).await;
@@ -164,7 +164,7 @@ impl Rules {
                 return Err(Refusal::Unknown(why.to_owned()));
             }
         };
-        let mut subjects = self.subjects();
+        let mut subjects = self.subjects.lock();
         if subjects.len() >= SUBJECTS_MAX {
             subjects.clear();
         }
@@ -178,9 +178,5 @@ impl Rules {
             *current = rules;
             is_changed
         });
-    }
-
-    fn subjects(&self) -> MutexGuard<'_, HashMap<LedgerId, Arc<Subject>>> {
-        self.subjects.lock()
     }
 }

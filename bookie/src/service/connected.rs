@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// A set of what is connected, for example of the ledgers whose writers are. Clones are the same set.
 #[derive(Clone)]
@@ -18,21 +18,17 @@ pub(super) struct Connection<K: Ord + Clone> {
 
 impl<K: Ord + Clone> Connected<K> {
     pub(super) fn insert(&self, key: K) -> Connection<K> {
-        *self.lock().entry(key.clone()).or_default() += 1;
+        *self.0.lock().entry(key.clone()).or_default() += 1;
         Connection { key, all: self.clone() }
     }
 
     /// Returns the highest member in a range.
     pub(super) fn last_in(&self, range: RangeInclusive<K>) -> Option<K> {
-        self.lock().range(range).next_back().map(|(key, _)| key.clone())
+        self.0.lock().range(range).next_back().map(|(key, _)| key.clone())
     }
 
     pub(super) fn all(&self) -> Vec<K> {
-        self.lock().keys().cloned().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<K, usize>> {
-        self.0.lock()
+        self.0.lock().keys().cloned().collect()
     }
 }
 
@@ -44,7 +40,7 @@ impl<K: Ord + Clone> Default for Connected<K> {
 
 impl<K: Ord + Clone> Drop for Connection<K> {
     fn drop(&mut self) {
-        let mut all = self.all.lock();
+        let mut all = self.all.0.lock();
         if let Some(count) = all.get_mut(&self.key) {
             *count -= 1;
             if *count == 0 {

@@ -2,11 +2,10 @@
 //! index, which is then rebuilt from the journal.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use inkfast_disk::{Disk, Executor};
+use inkfast_wire::Backoff;
 use tokio::sync::{mpsc, watch};
-use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::commands::{Command, REOPENING, StatusSender};
@@ -18,8 +17,6 @@ use crate::journal::Reader;
 
 /// How often a store is opened at most: a disk that damages its index again and again is broken.
 const OPENS_MAX: usize = if cfg!(test) { 1000 } else { 10 };
-/// The pause before a store is opened again that was short of space or file descriptors.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Supervisor {
     pub(super) disk: Arc<dyn Disk>,
@@ -72,11 +69,12 @@ impl Supervisor {
             Index::remove(&*disk).map_err(IndexError::Io)?;
             replay::open(Arc::clone(&disk), journal, index_bytes)
         };
+        let mut backoff = Backoff::from_millis(250, 1000);
         loop {
             match self.executor.run(open.clone()).await {
                 Err(error) if error.is_shortage() => {
                     tracing::warn!(%error, "store cannot be reopened yet, retrying");
-                    sleep(RETRY_PAUSE).await;
+                    backoff.wait().await;
                 }
                 opened => return opened,
             }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use inkfast_disk::{Executor, is_full};
 use inkfast_protocol::{EntryId, LedgerId};
+use inkfast_wire::Backoff;
 use tokio::task::JoinSet;
-use tokio::time::{Duration, sleep};
 
 use crate::index::{Checkpoint, Index, IndexError, IndexGap, SegmentInfo};
 use crate::journal::{JournalPosition, RecordLocation, SegmentNumber};
@@ -27,8 +27,6 @@ pub(crate) const CHECKPOINT_ENTRIES: usize = if cfg!(test) { 40 } else { 500_000
 const CHECKPOINT_LEDGERS: usize = 100_000;
 /// With this many entries that no checkpoint has taken yet, the store takes no more commands.
 pub(crate) const RECENT_ENTRIES_MAX: usize = 4 * CHECKPOINT_ENTRIES;
-/// The pause before a checkpoint is tried again on a full disk.
-const FULL_PAUSE: Duration = Duration::from_secs(1);
 
 /// The journal as far as it is durable.
 pub(crate) struct DurableJournal {
@@ -209,13 +207,14 @@ impl StoreIndex {
         let index = self.index.clone();
         let executor = self.executor;
         self.running.spawn(async move {
+            let mut backoff = Backoff::from_millis(500, 1000);
             loop {
                 let index = index.clone();
                 let checkpoint = Arc::clone(&checkpoint);
                 match executor.run(move || index.commit(&checkpoint)).await {
                     Err(IndexError::Io(error)) if is_full(&error) => {
                         tracing::warn!(%error, "disk full: checkpoint delayed, retrying");
-                        sleep(FULL_PAUSE).await;
+                        backoff.wait().await;
                     }
                     committed => return Ok(Checkpointed { segments: committed?, growing }),
                 }

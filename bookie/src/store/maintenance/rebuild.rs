@@ -13,8 +13,9 @@ use std::time::Duration;
 use inkfast_disk::Executor;
 use inkfast_protocol::LedgerId;
 use inkfast_protocol::gate::Record;
+use inkfast_wire::Backoff;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::checkpoint::StoreIndex;
 use super::scrub;
@@ -25,12 +26,11 @@ use crate::store::ledgers::Ledgers;
 
 /// How much of a segment is read at once. Adds wait while the records of one part are applied.
 const PART_BYTES: u32 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
-/// The pause before the next try with a segment that could not be opened, or with an index that
-/// could not be read.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// How often a segment is tried before it counts as lost. While the process is short of file
-/// descriptors or the like, the tries have no end.
-const TRIES_MAX: u32 = 60;
+/// For a segment that cannot be opened, or an index that cannot be read.
+const BACKOFF: Backoff = Backoff::from_millis(250, 1000);
+/// How long a segment is retried before it counts as lost. There is no limit while file descriptors
+/// or other resources are short.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Reads the segments that an index lacks, one part at a time.
 pub(crate) struct Rebuild {
@@ -38,6 +38,7 @@ pub(crate) struct Rebuild {
     executor: Executor,
     /// The part that is being read, if there is one. Dropping the rebuild ends it.
     running: JoinSet<SegmentPart>,
+    index_backoff: Backoff,
 }
 
 #[derive(Clone, Copy)]
@@ -60,7 +61,7 @@ pub(crate) struct SegmentPart {
 
 impl Rebuild {
     pub(crate) fn new(reader: Reader, executor: Executor) -> Self {
-        Self { reader, executor, running: JoinSet::new() }
+        Self { reader, executor, running: JoinSet::new(), index_backoff: BACKOFF }
     }
 
     /// Begins to read the next segment that the index lacks. After the last one the index is
@@ -100,9 +101,11 @@ impl Rebuild {
         let Some(gap) = index.gap() else { return BTreeSet::new() };
         let changed: BTreeSet<LedgerId> = records.iter().map(|(ledger, ..)| *ledger).collect();
         if index.load(ledgers, changed.iter().copied()).await.is_err() {
-            self.begin(range, RETRY_PAUSE);
+            let delay = self.index_backoff.next_delay();
+            self.begin(range, delay);
             return BTreeSet::new();
         }
+        self.index_backoff.reset();
         for (ledger, record, location) in &records {
             ledgers.on_found(*ledger, record, *location);
         }
@@ -120,23 +123,24 @@ impl Rebuild {
         changed
     }
 
-    /// Begins to read a part, after a pause.
-    fn begin(&mut self, range: PartRange, pause: Duration) {
+    /// Begins to read a part, after a delay.
+    fn begin(&mut self, range: PartRange, delay: Duration) {
         let reader = self.reader.clone();
         let executor = self.executor;
         self.running.spawn(async move {
-            sleep(pause).await;
-            for tries in 1.. {
+            sleep(delay).await;
+            let (mut backoff, began) = (BACKOFF, Instant::now());
+            loop {
                 let reader = reader.clone();
                 match executor.run(move || SegmentPart::read(&reader, range)).await {
                     Ok(part) => return part,
-                    Err(error) if tries >= TRIES_MAX && !error.is_shortage() => {
+                    Err(error) if began.elapsed() >= RETRY_TIMEOUT && !error.is_shortage() => {
                         tracing::error!(segment = %range.segment, %error, "journal segment lost");
                         break;
                     }
                     Err(error) => {
                         tracing::warn!(%error, "index rebuild delayed by a segment, retrying");
-                        sleep(RETRY_PAUSE).await;
+                        backoff.wait().await;
                     }
                 }
             }
