@@ -1,6 +1,6 @@
-//! The bookie's part in the cluster: its registration, the wait for its process before, the collection of
-//! deleted ledgers and of unneeded copies, the repair of ledgers that have lost bookies, the retention of logs,
-//! and the check for directories that were rolled back.
+//! The bookie's work in the cluster: registration, waiting for a previous process, garbage
+//! collection, removal of obsolete replicas, re-replication, log retention, and detection of
+//! rolled-back directories.
 
 pub(crate) mod garbage_collection;
 pub(crate) mod own_replicas;

@@ -1,4 +1,4 @@
-//! The bookie as a process: starts its parts in order, and stops them.
+//! The bookie daemon: starts its components in order, and shuts them down.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -52,71 +52,74 @@ const REPAIR_BUDGET_BYTES: usize = 4 << 20;
 /// How long a stopping bookie waits for each of its tasks.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The settings of a bookie.
+/// The configuration of a bookie.
 #[derive(Clone)]
 pub struct Config {
-    /// The data directories, in any order. Missing ones are created. Empty ones become a new
-    /// bookie, or are added to the bookie of the others.
+    /// The data directories, in any order. Missing directories are created. Empty ones are added to
+    /// the bookie that owns the others, or formatted as a new bookie if all are empty.
     pub dirs: Vec<PathBuf>,
-    /// The bookie whose lost directories the empty ones among `dirs` replace. It gets the entries that it
-    /// has lost from the others. Without this, empty directories never get the id of an old bookie.
+    /// The bookie whose lost directories the empty ones in `dirs` replace. The lost entries are
+    /// re-replicated from other bookies. Without this, empty directories never reuse the id of a
+    /// lost bookie.
     pub rejoin_empty: Option<BookieId>,
-    /// Writers are refused while a directory has less free space. The default is 5 % of its file
-    /// system, and at most 16 GiB.
+    /// The free space below which a directory refuses writers. The default is 5 % of its file
+    /// system, up to 16 GiB.
     pub min_free: Option<MinFree>,
-    /// The memory budget in bytes, for entries in flight, recent entries and indexes. Connections,
-    /// and entries that no index has yet, take more. The default is 256 MiB, the minimum 32 MiB.
+    /// The memory budget in bytes for entries in flight, recent entries and index caches.
+    /// Connections and the locations of entries that are not checkpointed yet use additional
+    /// memory. The default is 256 MiB, and the minimum 32 MiB.
     pub memory_bytes: Option<u64>,
-    /// How fast the journal of each directory is verified in the background, in bytes per second. The
-    /// default is 8 MiB; 0 turns the verification off.
+    /// The rate at which the journal of each directory is verified in the background, in bytes per
+    /// second. The default is 8 MiB; 0 disables scrubbing.
     pub scrub_rate: Option<u64>,
-    /// The address to listen on, `host:port`. Port 0 lets the system choose.
+    /// The listen address, as `host:port`. With port 0, the system chooses a port.
     pub listen: String,
-    /// The addresses that clients connect to. By default, the address to listen on.
+    /// The addresses that clients connect to. The default is the listen address.
     pub advertise: Vec<String>,
     /// The addresses of the metastore's members.
     pub metastore: Vec<String>,
-    /// The certificate of the process.
+    /// The TLS certificate and key of the process.
     pub identity: Identity,
-    /// The rack of the machine, for the placement of ledgers.
+    /// The machine's rack, for rack-aware ledger placement.
     pub rack: Option<String>,
-    /// The source of sockets.
+    /// The network implementation: real or simulated sockets.
     pub net: Net,
-    /// The source of the data directories.
+    /// The disk implementation: real or simulated directories.
     pub disks: Disks,
 }
 
-/// Settings that few bookies need. There may be more of them later.
+/// Advanced settings of a bookie. Later releases may add fields.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Options {
-    /// How long the cluster counts the bookie as running after its last sign of life. 10 s by default; 1 s
-    /// to 24 h are useful. The shorter it is, the sooner new ledgers avoid a lost bookie, and the sooner a
-    /// bookie that only hangs has to register again.
+    /// How long the bookie stays registered after its last lease renewal. The default is 10 s, and
+    /// the useful range 1 s to 24 h. With a shorter lease, new ledgers avoid a failed bookie
+    /// sooner, but a bookie that only stalls also loses its registration sooner.
     pub lease: Duration,
-    /// Whether empty directories are refused while a bookie with the same name or address is away and has
-    /// ledgers: its disk may not be mounted. Off by default.
+    /// Whether to refuse empty directories while a bookie with the same name or address is down and
+    /// stores ledgers. This guards against a disk that is not mounted. Disabled by default.
     pub checks_place: bool,
-    /// How many clients are served at a time; 1024 by default. Bookies and admins have places of their own.
+    /// The maximum number of concurrent clients, 1024 by default. Bookies and admins do not count
+    /// towards this limit.
     pub max_clients: usize,
 }
 
 impl Options {
-    /// Sets how long the cluster counts the bookie as running after its last sign of life.
+    /// Sets [`lease`](Self::lease).
     #[must_use]
     pub const fn with_lease(mut self, lease: Duration) -> Self {
         self.lease = lease;
         self
     }
 
-    /// Sets whether empty directories are refused while a bookie with the same name or address is away.
+    /// Sets [`checks_place`](Self::checks_place).
     #[must_use]
     pub const fn with_checks_place(mut self, checks_place: bool) -> Self {
         self.checks_place = checks_place;
         self
     }
 
-    /// Sets how many clients are served at a time.
+    /// Sets [`max_clients`](Self::max_clients).
     #[must_use]
     pub const fn with_max_clients(mut self, max_clients: usize) -> Self {
         self.max_clients = max_clients;
@@ -130,8 +133,8 @@ impl Default for Options {
     }
 }
 
-/// A running bookie. Dropping it ends it at once, as a kill would. That loses no acknowledged
-/// entry.
+/// A running bookie. Dropping it stops the bookie immediately, as if its process were killed. No
+/// acknowledged entry is lost.
 pub struct Bookie {
     id: BookieId,
     address: SocketAddr,
@@ -151,19 +154,19 @@ pub struct Bookie {
 }
 
 impl Bookie {
-    /// Starts a bookie, and returns once it serves and is registered.
+    /// Starts a bookie, and returns once it is registered and serving requests.
     ///
-    /// Waits for the metastore as long as necessary, so the processes of a cluster may be started
-    /// in any order. Dropping the future ends the wait.
+    /// Waits indefinitely for the metastore, so the processes of a cluster can start in any order.
+    /// Drop the future to cancel the wait.
     ///
-    /// A directory that cannot be used is left out if there is another one; the bookie takes no new
-    /// ledgers then. Fails if no directory can be used; if one is in use, or belongs to another
-    /// program, cluster or bookie; if the bookie cannot listen; or if the metastore refuses it.
+    /// An unusable directory is skipped if another one is usable, but the bookie then accepts no
+    /// new ledgers. Fails if no directory is usable; if one is in use, or belongs to another
+    /// program, cluster or bookie; if the bookie cannot listen; or if the metastore rejects it.
     pub fn start(config: Config) -> BoxFuture<'static, Result<Self, Error>> {
         Self::start_with(config, Options::default())
     }
 
-    /// Does the same with more settings.
+    /// Like [`start`](Self::start), with advanced settings.
     pub fn start_with(config: Config, options: Options) -> BoxFuture<'static, Result<Self, Error>> {
         // Boxed, so that this large future is compiled once and not in every crate that awaits it.
         Self::start_all(config, options).boxed()
@@ -252,9 +255,9 @@ impl Bookie {
         self.id
     }
 
-    /// Waits until the bookie has ended by itself: another process has started with a copy of its
-    /// directories, or one of its tasks has ended, which is a bug. A failed disk does not end the bookie: it
-    /// still serves its entries.
+    /// Waits until the bookie fails: another process has started with a copy of its directories, or
+    /// one of its tasks has exited, which is a bug. A disk failure does not count, because the
+    /// bookie continues to serve reads.
     pub async fn failed(&mut self) -> Error {
         let tasks = self.stores.iter_mut().chain(&mut self.maintenance);
         let tasks = tasks.chain([&mut self.service, &mut self.registrar, &mut self.marks]);
@@ -268,13 +271,13 @@ impl Bookie {
         self.replaced.try_recv().unwrap_or(Error::Ended(ended))
     }
 
-    /// Stops the bookie: removes its registration, closes its connections and writes the adds that
-    /// it has admitted.
+    /// Shuts the bookie down gracefully: deregisters it, closes its connections, and writes the
+    /// entries that it has already accepted.
     pub async fn stop(self) {
         // It fails if the registrar has ended already.
         let _ = self.stop_registrar.send(());
         self.registrar.finish().await;
-        self.endpoint.close("the bookie stops").await;
+        self.endpoint.close("the bookie is shutting down").await;
         self.service.finish().await;
         // Nothing is acknowledged any more.
         let _ = self.stop_marks.send(());
@@ -284,12 +287,12 @@ impl Bookie {
         for task in self.stores {
             task.finish().await;
         }
-        self.metastore.close("the bookie stops").await;
+        self.metastore.close("the bookie is shutting down").await;
         tracing::info!(bookie = %self.id, "bookie stopped");
     }
 }
 
-/// Serves clients, as far as they have access.
+/// Serves clients, subject to the ACLs.
 async fn serve_clients(
     endpoint: Endpoint,
     directories: LedgerDirectories,
@@ -346,15 +349,15 @@ impl Drop for Task {
     }
 }
 
-/// Ends the bookie when a newer process with a copy of its directories has its place.
+/// Shuts the bookie down when a newer process has started with a copy of its directories.
 struct Newer {
     endpoint: Endpoint,
     error: mpsc::Sender<Error>,
 }
 
 impl Newer {
-    /// Starts a task that fails when it gets to know of the newer process. The bookie acknowledges nothing
-    /// from then on, not even what is on its disks.
+    /// Starts a task that fails when it detects the newer process. From then on the bookie
+    /// acknowledges nothing, not even durable entries.
     fn end_task(
         &self,
         name: &'static str,
@@ -366,7 +369,9 @@ impl Newer {
             if let Err(error) = task.await {
                 tracing::error!(%error, "bookie replaced by another process");
                 let _ = errors.try_send(error);
-                endpoint.close("another process has the place of this bookie").await;
+                endpoint
+                    .close("shutting down: a newer process has taken over this bookie id")
+                    .await;
             }
         };
         Task::new(name, tokio::spawn(task))
@@ -384,7 +389,7 @@ fn new_ledger_ids(catalog: Catalog) -> NewLedgerId {
                 match catalog.next_ledger_id().await {
                     Ok(id) => return id,
                     Err(error) => {
-                        tracing::warn!(%error, "no ledger id: refusing all writers, retrying");
+                        tracing::warn!(%error, "cannot get a ledger id: refusing writers, retrying");
                     }
                 }
                 backoff.wait().await;
@@ -448,9 +453,9 @@ fn start_repairs(
     let directories = directories.clone();
     let repairs = Repairs { client, repairer, catalog, bookie, directories, awaiting_end };
     [
-        Task::new("checks of replicas", tokio::spawn(checks)),
-        Task::new("replacement of corrupt entries", tokio::spawn(replicas.replace_corrupt())),
+        Task::new("replica checks", tokio::spawn(checks)),
+        Task::new("corrupt entry repair", tokio::spawn(replicas.replace_corrupt())),
         Task::new("repairs", tokio::spawn(repairs.run())),
-        Task::new("retention of logs", tokio::spawn(retention)),
+        Task::new("log retention", tokio::spawn(retention)),
     ]
 }

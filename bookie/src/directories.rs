@@ -1,7 +1,7 @@
-//! The ledger directories of a bookie, each with a store of its own.
+//! The data directories of a bookie, each with its own store.
 //!
-//! All records of a ledger are in one directory, so that the bookie can answer for the ledger from
-//! there alone. See `assignment` for how that directory is found or chosen.
+//! All records of a ledger are in one directory, so that directory alone can serve the ledger.
+//! `assignment` finds or chooses it.
 
 use std::convert::Infallible;
 use std::mem;
@@ -239,13 +239,13 @@ impl LedgerDirectories {
         why_read_only(&self.0.open, self.has_unavailable(), *self.0.by_operator.borrow())
     }
 
-    /// Returns what the operator should mend: directories that are full, damaged or missing.
+    /// Returns warnings for the operator about directories that are full, corrupt or missing.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = self.0.unavailable.clone();
         warnings.extend(self.0.open.iter().filter_map(OpenDirectory::warning));
         if self.0.has_lost_copies.load(Ordering::Relaxed) {
-            let why = "damaged entries could not be replaced by copies of other bookies yet: the log of \
-                       the bookie names them";
+            let why = "corrupt entries could not be repaired from other replicas yet; the \
+                       bookie's log lists them";
             warnings.push(why.to_owned());
         }
         warnings
@@ -290,7 +290,7 @@ impl LedgerDirectories {
         if self.has_unavailable() {
             let errors = self.0.unavailable.join("; ");
             return Err(Refusal::Unknown(format!(
-                "it may be in an unavailable directory: {errors}"
+                "the ledger may be in an unavailable directory: {errors}"
             )));
         }
         Ok(choose(&self.0.open))

@@ -1,13 +1,13 @@
-//! The doctor: examines the directory of a bookie that does not run.
+//! Offline inspection and repair of a stopped bookie's data directory.
 //!
-//! [`examine`], [`records`] and [`dump`] change nothing on disk. They open all files for reading
-//! only, so they also work on a disk that takes no writes; the repairs that the journal and the index
-//! make when they are opened happen in memory. The result is what a start of the bookie would find,
-//! but the doctor reads everything. Only [`rebuild_index`] writes.
+//! [`examine`], [`records`] and [`dump`] modify nothing on disk. They open all files read-only, so
+//! they also work on a read-only disk. The repairs that the journal and the index make when they
+//! are opened are applied in memory. The result is what the bookie would find at startup, except
+//! that the doctor reads everything. Only [`rebuild_index`] writes.
 //!
-//! All functions lock the directory, and refuse one that is in use. Their memory is bounded.
+//! All functions lock the directory, and fail if it is in use. Their memory use is bounded.
 //!
-//! Not here: the repair of a journal. Its lost entries have to be read from other bookies.
+//! The doctor cannot repair a journal: lost entries must be re-replicated from other bookies.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -37,13 +37,13 @@ pub use report::{IndexReport, Problem, Report, SegmentReport};
 pub struct RebuildReport {
     /// The number of ledgers in the new index.
     pub ledgers: u64,
-    /// The number of entries that the new index locates.
+    /// The number of entries in the new index.
     pub entries: u64,
     /// The number of problems in the journal.
     pub damages: usize,
 }
 
-/// Reads a whole directory and reports its contents and all problems. Blocks.
+/// Reads a whole data directory, and reports its contents and problems. Blocks.
 ///
 /// Fails if the directory is in use, or does not belong to a bookie.
 pub fn examine(dir: &Path) -> Result<Report, Error> {
@@ -51,11 +51,11 @@ pub fn examine(dir: &Path) -> Result<Report, Error> {
     Ok(examination::examine(&directory))
 }
 
-/// Removes the index and rebuilds it from the journal. Nothing else changes that a start of the bookie
-/// would not change.
+/// Deletes the index and rebuilds it from the journal. Any other change is one that starting the
+/// bookie would also make.
 ///
-/// Refuses if the journal is damaged and the index is readable: the index may know records that the journal
-/// has lost.
+/// Fails if the journal is corrupt and the index is intact, because the index may contain records
+/// that the journal has lost.
 pub async fn rebuild_index(dir: &Path) -> Result<RebuildReport, Error> {
     let report = examine(dir)?;
     if report.refused {
@@ -64,15 +64,12 @@ pub async fn rebuild_index(dir: &Path) -> Result<RebuildReport, Error> {
     }
     let damages = report.problems.iter().filter(|problem| problem.in_journal).count();
     if damages > 0 && matches!(report.index, IndexReport::Sound(_)) {
-        let why = "its journal is damaged and its index is not: the index knows more than could be \
-                   rebuilt from the journal, so it stays";
+        let why = "the journal is corrupt but the index is intact; the index is kept, because a \
+                   rebuild would lose information";
         return Err(Error::directory(dir, why));
     }
     if report.segments.is_empty() {
-        return Err(Error::directory(
-            dir,
-            "it has no journal from which an index could be rebuilt",
-        ));
+        return Err(Error::directory(dir, "there is no journal to rebuild the index from"));
     }
     let refused = |error: String| Error::directory(dir, error);
     let disk: Arc<dyn Disk> =

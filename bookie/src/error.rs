@@ -1,22 +1,22 @@
-//! The errors that end a bookie.
+//! Errors that prevent a bookie from starting, or shut it down.
 
 use std::path::{Path, PathBuf};
 
 use inkfast_protocol::BookieId;
 
-/// Why a bookie could not start, or has ended.
+/// An error that prevents a bookie from starting, or shuts it down.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The directory cannot be used.
-    #[error("the directory {} is refused: {why}", dir.display())]
+    /// A data directory cannot be used.
+    #[error("cannot use directory {}: {why}", dir.display())]
     Directory {
         /// The directory.
         dir: PathBuf,
-        /// Why it cannot be used.
+        /// The reason.
         why: String,
     },
-    /// No directory was given, or several and none can be used.
-    #[error("no directory can be used; {0}")]
+    /// No data directory was specified, or none of several is usable.
+    #[error("no usable data directory: {0}")]
     NoDirectory(String),
     /// The lost directories of a bookie cannot be replaced.
     #[error("bookie {bookie} cannot rejoin with an empty directory: {why}")]
@@ -26,13 +26,13 @@ pub enum Error {
         /// The reason.
         why: String,
     },
-    /// One of the bookie's tasks has ended, which is a bug.
-    #[error("the bookie's {0} has ended unexpectedly")]
+    /// One of the bookie's tasks exited unexpectedly, which is a bug.
+    #[error("bookie task '{0}' exited unexpectedly; this is a bug")]
     Ended(&'static str),
-    /// The bookie cannot listen, or its certificate is refused.
+    /// The bookie cannot listen on its address, or its certificate is rejected.
     #[error(transparent)]
     Network(#[from] inkfast_wire::Error),
-    /// The metastore cannot be used, or its data about ledgers and bookies.
+    /// A metastore request failed, or the cluster metadata does not allow the bookie to start.
     #[error(transparent)]
     Catalog(#[from] inkfast::Error),
 }
@@ -49,7 +49,7 @@ impl Error {
         }
         let errors: Vec<_> = unavailable.iter().map(ToString::to_string).collect();
         match errors.is_empty() {
-            true => Self::NoDirectory("none was given".to_owned()),
+            true => Self::NoDirectory("none was specified".to_owned()),
             false => Self::NoDirectory(errors.join("; ")),
         }
     }

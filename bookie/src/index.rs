@@ -115,7 +115,8 @@ impl Index {
             match rows::position(&meta)? {
                 Some(position) if checkpoint.position < position => {
                     let new = checkpoint.position;
-                    let why = format!("its position would go back, from {position:?} to {new:?}");
+                    let why =
+                        format!("the position would move backwards, from {position:?} to {new:?}");
                     return Err(IndexError::Refused(why));
                 }
                 _ => rows::set_position(&mut meta, checkpoint.position)?,
@@ -202,7 +203,7 @@ impl Index {
         ledger: LedgerId,
         entries: &[EntryId],
     ) -> Result<Vec<Option<RecordLocation>>, IndexError> {
-        assert!(entries.is_sorted(), "entries are asked for out of order");
+        assert!(entries.is_sorted(), "entries are requested out of order");
         self.0.read(|tables| {
             let runs = tables.open_table(RUNS)?;
             let mut locations = Vec::with_capacity(entries.len());

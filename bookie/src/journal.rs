@@ -1,39 +1,40 @@
 //! The write-ahead journal of a bookie: an append-only sequence of records in segment files.
 //!
-//! A record is a kind and a payload, both opaque to the journal. An append returns the
-//! [`RecordLocation`] of each of its records, from which [`Reader`] reads the payload again.
+//! A record consists of a kind and a payload, both opaque to the journal. An append returns the
+//! [`RecordLocation`] of each record, from which [`Reader`] reads the payload.
 //!
 //! # Writing
-//! [`SegmentWriter::start`] spawns the only task that writes. It commits in groups: all appends
-//! that are queued while one batch is written form the next batch. A batch is one write, past the
-//! page cache and durable when it returns; only then are its locations handed out. One batch is in
-//! flight at a time, so each batch is durable before the next one is written. Replay relies on it.
+//! [`SegmentWriter::start`] spawns the only task that writes. It uses group commit: all appends
+//! that are queued while one batch is being written form the next batch. A batch is one write that
+//! bypasses the page cache where possible and is durable when it returns. Only then are its
+//! locations reported. One batch is in flight at a time, so each batch is durable before the next
+//! one is written. Replay relies on this.
 //!
-//! A failed write or sync is final: it is unknown which of its bytes are on disk, so nothing is
-//! retried, and the journal takes no more records until it is opened again. Therefore the steps that
-//! can fail without harm come first: opening a file, reserving disk space. They are retried as long
-//! as the disk is full or the process lacks file descriptors or memory, and for a minute after any
-//! other error.
+//! A failed write or fsync is fatal. It is unknown which bytes reached the disk, so nothing is
+//! retried, and the journal accepts no more writes until it is reopened. The steps that can fail
+//! safely therefore come first: opening a file and reserving disk space. They are retried as long
+//! as the disk is full or the process is out of file descriptors or memory, and for a minute after
+//! any other error.
 //!
 //! # Reading
-//! The latest batches are in memory, as they were written. Older records are read from disk,
-//! adjacent ones with one access: small reads through the page cache, large ones past it, because a
-//! reader that catches up reads each record once. Scans of whole segments pass it by as well, since
-//! they test the disk. A record that fails its checksum is read again past the page cache before it
-//! counts as corrupt. [`Reader::read_many`] has few accesses in flight, each of a limited size: no
-//! more than these can delay a batch at the disk. While entries are written, long reads also take turns
-//! and pause.
+//! The latest batches are cached in memory. Older records are read from disk, adjacent ones in a
+//! single I/O operation. Small reads use the page cache. Large reads bypass it, because a catch-up
+//! reader reads each record once, and so do segment scans, which verify the disk. After a checksum
+//! mismatch, a record is read again with the page cache bypassed before it counts as corrupt.
+//! [`Reader::read_many`] limits the number and size of its reads in flight, which bounds how long
+//! they can delay a batch. While entries are being written, large reads are also serialized and
+//! throttled.
 //!
-//! # Opening
-//! [`open`] replays the journal: it shows the records in order, from the beginning or from a
-//! [`ReplayStart`]. An invalid record is one of two things:
-//! * *A torn tail*, if no later batch follows. Its batch was never acknowledged, and is cut off.
-//! * *Damage*, if a later batch follows: the batch was durable once. It is reported, and replay
-//!   continues with the next valid record. A journal with damage cannot tell which records it never had.
+//! # Replay
+//! [`open`] replays the records in order, from the beginning or from a [`ReplayStart`]. An invalid
+//! record is one of two things:
+//! * *A torn tail*, if no later batch follows. Its batch was never acknowledged, and is truncated.
+//! * *Corruption*, if a later batch follows, which proves that the batch was durable. It is
+//!   reported, and replay continues at the next valid record. A corrupt journal cannot prove that a
+//!   record never existed.
 //!
-//! Decay within the very last batch looks like a torn tail; nothing that is written before a power
-//! loss could tell them apart. Every record that `open` has shown survives a power loss from then
-//! on, acknowledged or not.
+//! Corruption within the very last batch is indistinguishable from a torn tail. Every record that
+//! `open` has replayed is durable from then on, whether or not it was acknowledged.
 //!
 //! # Format
 //! The journal is a directory with one file for each segment, `log-` and the segment's number in 16
@@ -73,7 +74,7 @@
 //! The checksum covers the record's address, which is not stored with it, and then the record: the
 //! journal's UUID (16 bytes), the segment's number (4), the record's offset (4), and the stored bytes
 //! from offset 4 up to the multiple of 8. So a copy of a record is invalid anywhere else. That is
-//! why a segment can take over a file without erasing it: records of the file's former segment,
+//! why a segment can reuse a file without erasing it: records of the file's former segment,
 //! which may follow the last batch, are invalid in this one.
 //!
 //! A record of kind 255 drops the segment whose number (4 bytes) is its payload: none of its
@@ -85,7 +86,7 @@
 //! segment end at the first invalid record that no later batch follows: a batch follows if a valid
 //! record begins at a later block, and says that its batch begins there too.
 //!
-//! Not here: the meaning of records, and an index over them.
+//! The journal neither interprets nor indexes records.
 
 mod append;
 mod batch_memory;

@@ -1,6 +1,6 @@
-//! What a bookie counts and measures, for each of its data directories.
+//! The bookie's metrics, per data directory.
 //!
-//! The crate `metrics` passes the numbers on to the process's recorder. Without one, they cost nothing.
+//! The `metrics` crate passes the values to the process's recorder, if one is installed.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -169,40 +169,43 @@ impl Drop for Timer {
 }
 
 fn describe() {
-    describe_counter!("inkfast_bookie_added_entries_total", "Entries that clients have sent");
+    describe_counter!("inkfast_bookie_added_entries_total", "Entries received from clients");
     describe_counter!(
         "inkfast_bookie_added_bytes_total",
         Unit::Bytes,
-        "Bytes that clients have sent"
+        "Bytes of entries received from clients"
     );
     describe_histogram!(
         "inkfast_bookie_add_seconds",
         Unit::Seconds,
-        "From the arrival of entries until they were acknowledged"
+        "Write latency, from the arrival of entries to their acknowledgement"
     );
     describe_histogram!(
         "inkfast_bookie_journal_write_seconds",
         Unit::Seconds,
-        "To write a batch of the journal and to sync it"
+        "Time to write and fsync one journal batch"
     );
-    describe_counter!("inkfast_bookie_read_entries_total", "Entries that were read for clients");
+    describe_counter!("inkfast_bookie_read_entries_total", "Entries read for clients");
     describe_counter!(
         "inkfast_bookie_read_bytes_total",
         Unit::Bytes,
-        "Bytes that were read for clients"
+        "Bytes of entries read for clients"
     );
     describe_histogram!(
         "inkfast_bookie_read_seconds",
         Unit::Seconds,
-        "To read entries that were requested together, 1 MiB at most"
+        "Read latency for one batch of entries, of up to about 1 MiB"
     );
     describe_gauge!(
         "inkfast_bookie_waiting_bytes",
         Unit::Bytes,
-        "Entries that are not acknowledged yet, as a part of the memory budget"
+        "Memory budget in use by entries that are not acknowledged yet"
     );
-    describe_gauge!("inkfast_bookie_damaged_entries", "Damaged entries that are not replaced yet");
-    describe_gauge!("inkfast_bookie_free_bytes", Unit::Bytes, "Free space of the file system");
-    describe_gauge!("inkfast_bookie_capacity_bytes", Unit::Bytes, "Size of the file system");
-    describe_gauge!("inkfast_bookie_writable", "1 if the directory takes entries of writers");
+    describe_gauge!("inkfast_bookie_damaged_entries", "Corrupt entries that are not repaired yet");
+    describe_gauge!("inkfast_bookie_free_bytes", Unit::Bytes, "Free space on the file system");
+    describe_gauge!("inkfast_bookie_capacity_bytes", Unit::Bytes, "Capacity of the file system");
+    describe_gauge!(
+        "inkfast_bookie_writable",
+        "1 if the directory has enough free space and has not failed, else 0"
+    );
 }

@@ -55,7 +55,9 @@ pub(crate) fn decode(kind: u8, payload: &[u8]) -> Result<(LedgerId, Record), Str
             let id = WriterId(Uuid::from_bytes(*id));
             Ok((ledger, Record::Writer { id, fragment: Bytes::copy_from_slice(fragment) }))
         }
-        _ => Err(format!("a record has kind {kind}, which a newer version wrote; upgrade")),
+        _ => {
+            Err(format!("unknown record kind {kind}, written by a newer version; upgrade Inkfast"))
+        }
     }
 }
 

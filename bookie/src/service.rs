@@ -1,6 +1,6 @@
-//! The service: answers the streams that clients open.
+//! The service, which handles the streams that clients open.
 //!
-//! The frames on a stream are described in [`inkfast_protocol::messages`].
+//! [`inkfast_protocol::messages`] describes the frames on a stream.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,7 +66,7 @@ impl Service for BookieService {
                 kind::GET_LOAD => bookie.serve_load(stream).await,
                 other => {
                     let refusal =
-                        bad_request(format!("no stream begins with a frame of kind {other}"));
+                        bad_request(format!("a stream cannot begin with a frame of kind {other}"));
                     refuse(&mut stream.sender, refusal).await
                 }
             },
@@ -75,7 +75,7 @@ impl Service for BookieService {
         };
         if let Err(error) = served {
             // Not a warning: clients may disconnect at any time.
-            tracing::debug!(peer = %peer.name.name, %error, "stream ended");
+            tracing::debug!(peer = %peer.name.name, %error, "stream failed");
         }
     }
 
@@ -144,7 +144,8 @@ impl BookieService {
 
 /// Sends frames, which the client has to read in time.
 async fn send(sender: &mut FrameSender, frames: &mut FrameBatch) -> Served {
-    let timed_out = |_| inkfast_wire::Error::TimedOut { what: "the client's reading".to_owned() };
+    let timed_out =
+        |_| inkfast_wire::Error::TimedOut { what: "waiting for the client to read".to_owned() };
     timeout(SEND_TIMEOUT, sender.send_encoded(&mut frames.take())).await.map_err(timed_out)?
 }
 

@@ -1,9 +1,9 @@
-//! The store: all ledgers of one data directory, with their gates, their index and their journal.
+//! The store: all ledgers of one data directory, with their gates, index and journal.
 //!
-//! One task owns them and takes commands in order, so that all callers see fences, adds and
-//! completed writes in the same order. The task waits for the journal and for commands, and for nothing
-//! that a client could delay. Reads mostly go past it: the task only returns the location of an
-//! entry, and the caller reads the journal.
+//! One task owns them and processes commands in order, so all callers observe fences, adds and
+//! completed writes in the same order. The task waits only for the journal and for commands, never
+//! for a client. Reads mostly bypass it: the task returns the location of an entry, and the caller
+//! reads the journal.
 
 use std::future::pending;
 use std::mem;
@@ -331,5 +331,5 @@ fn index_unreadable(error: IndexError) -> Refusal {
 }
 
 fn stopped() -> Refusal {
-    Refusal::Unknown("the store is stopping, or takes no more writes".to_owned())
+    Refusal::Unknown("the store is shutting down or has failed".to_owned())
 }

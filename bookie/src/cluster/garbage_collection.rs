@@ -1,8 +1,8 @@
-//! Garbage collection: deletes the records of deleted ledgers, and refuses late ones.
+//! Garbage collection: deletes the records of deleted ledgers, and refuses late adds.
 //!
-//! A ledger is collected only if the metastore, at one moment, has the record of its deletion and
-//! does not list the ledger. Either alone proves nothing: a metastore that was restored from a
-//! backup has forgotten ledgers, and a record may have been written by mistake.
+//! A ledger is collected only if, at a single revision, the metastore has a deletion record for it
+//! and does not list it. Either alone proves nothing: a metastore that was restored from a backup
+//! has forgotten ledgers, and a record may have been written by mistake.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -109,7 +109,7 @@ impl Collector {
             self.catalog.set_collected(self.bookie, upto).await?;
             let records = self.catalog.remove_collected_deletions().await?;
             if records > 0 {
-                tracing::info!(records, "removed deletion records that all bookies have collected");
+                tracing::info!(records, "removed deletion records that all bookies have processed");
             }
         }
         Ok(())
@@ -118,7 +118,7 @@ impl Collector {
     /// Fails if a store was skipped, after the others were collected.
     fn check_complete(&self) -> Result<(), String> {
         match self.has_skipped_store.swap(false, Ordering::Relaxed) {
-            true => Err("a data directory has failed or does not answer".to_owned()),
+            true => Err("a data directory has failed or timed out".to_owned()),
             false => Ok(()),
         }
     }
@@ -172,12 +172,12 @@ impl Collector {
             if !live.is_empty() {
                 try_join_all(live.iter().map(|ledger| store.delete(*ledger))).await?;
                 store.checkpoint().await?;
-                tracing::info!(ledgers = live.len(), "collected deleted ledgers");
+                tracing::info!(ledgers = live.len(), "garbage-collected deleted ledgers");
             }
         }
         for ledger in ledgers {
             if let Err(refusal) = self.refuse_late_adds(ledger).await {
-                tracing::debug!(%ledger, %refusal, "tombstone not written, retrying next round");
+                tracing::debug!(%ledger, %refusal, "cannot write a tombstone, retrying next round");
             }
         }
         Ok(())

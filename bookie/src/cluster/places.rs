@@ -1,5 +1,5 @@
-//! Keeps a new bookie from taking the place of another one by mistake: with an address that another one
-//! has, or with an empty directory where a disk is not mounted.
+//! Prevents a new bookie from replacing another one by mistake: by advertising the same address, or
+//! by formatting the empty mount point of its disk.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -38,7 +38,9 @@ impl NewPlace<'_> {
             let addresses = self.shared_addresses(&found);
             if !addresses.is_empty() && self.runs(bookie, addresses.clone()).await {
                 let at = addresses.join(", ");
-                let why = format!("bookie {bookie} runs at {at}: advertise another address");
+                let why = format!(
+                    "bookie {bookie} is already running at {at}; advertise another address"
+                );
                 return Err(CatalogError::Invalid(why).into());
             }
         }
@@ -82,12 +84,12 @@ impl NewPlace<'_> {
     fn refuse(&self, bookie: BookieId, last: &Registration) -> Error {
         let place = match last.addresses.is_empty() {
             true => format!("named '{}'", self.name),
-            false => format!("last at {}", last.addresses.join(", ")),
+            false => format!("last seen at {}", last.addresses.join(", ")),
         };
         let why = format!(
-            "it is empty, and bookie {bookie}, {place}, is away and has ledgers. If its disk is not \
-             mounted, mount it. If the disk is lost, use --rejoin-empty {bookie}. To start another \
-             bookie beside it, use --new-bookie"
+            "the directory is empty, but bookie {bookie} ({place}) is down and stores ledgers. If \
+             its disk is not mounted, mount it. If the disk is lost, use --rejoin-empty {bookie}. \
+             To start an additional bookie, use --new-bookie"
         );
         Error::directory(self.dir, why)
     }

@@ -1,11 +1,12 @@
-//! One process for each bookie: a start waits for the end of the process before it.
+//! Ensures that only one process serves a bookie: a new process waits for the previous one to exit.
 //!
-//! A data directory may have been copied while its bookie ran. Nothing in the copy tells it from the
-//! original, and if both served, each would call entries absent that only the other has confirmed. So a
-//! process serves nothing while another one of its bookie is registered. A restart in place does not wait:
-//! the directories show that the process before it has ended.
+//! A data directory may have been copied while its bookie was running. The copy is
+//! indistinguishable from the original, and if both served requests, each would report entries as
+//! absent that only the other has acknowledged. So a process serves nothing while another process
+//! is registered with its bookie id. A restart in place does not wait, because the directories show
+//! that the previous process has exited.
 //!
-//! The other way round, a process ends when it gets to know that a newer one has started, see
+//! Conversely, a process shuts down when it detects a newer one. See
 //! [`inkfast::catalog::processes`].
 
 use std::time::Duration;
@@ -50,7 +51,7 @@ impl Predecessor {
                 _ => {
                     tracing::warn!(
                         bookie = %self.bookie, addresses = found.addresses.join(", "),
-                        "bookie registered by another process, waiting until that has ended"
+                        "another process is registered with this bookie id, waiting for it to exit"
                     );
                     self.remote(&found)
                 }
@@ -60,7 +61,7 @@ impl Predecessor {
                 self.was_running = true;
                 tracing::warn!(
                     bookie = %self.bookie,
-                    "the data directories are copies: the bookie still runs with the original ones"
+                    "the data directories are copies: the bookie is still running on the originals"
                 );
             }
             sleep(INTERVAL).await;

@@ -91,7 +91,7 @@ impl Registrar {
         if let Some(Registered { lease, .. }) = registered
             && let Err(error) = self.metastore.end_lease(lease).await
         {
-            tracing::debug!(%error, "lease not ended, it will expire");
+            tracing::debug!(%error, "cannot revoke the lease, leaving it to expire");
         }
         Ok(())
     }
@@ -134,7 +134,7 @@ impl Registrar {
             free_bytes,
             read_only: self.read_only.borrow_and_update().then(|| {
                 // It may have ended just now. Then the next registration follows at once.
-                self.directories.why_read_only().unwrap_or("for a moment").to_owned()
+                self.directories.why_read_only().unwrap_or("temporarily").to_owned()
             }),
             process: self.process.to_string(),
             certificate: self.certificate.as_ref().map(|it| it.name().name.clone()),

@@ -1,4 +1,4 @@
-//! Deletes the records that logs need not keep any more.
+//! Enforces the retention policies of logs.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub(crate) async fn run(client: Client, bookie: BookieId) {
         sleep(delay).await;
         delay = INTERVAL;
         if let Err(error) = enforce(&client, bookie).await {
-            tracing::warn!(%error, "retention of logs not enforced, retrying");
+            tracing::warn!(%error, "cannot enforce log retention, retrying");
         }
     }
 }

@@ -1,16 +1,17 @@
-//! Notices stale data directories: a restored backup, the snapshot of a virtual machine, a journal that
-//! was cut short. Such a directory is sound in itself, and still lacks acknowledged entries and fences.
+//! Detects stale data directories: a restored backup, a VM snapshot, or a truncated journal. Such a
+//! directory is consistent, but acknowledged entries and fences are missing from it.
 //!
-//! The metastore has two numbers for each directory:
-//! * Its *incarnation*, which each start raises, in the directory and in the metastore. A directory
-//!   with a lower one was rolled back to an earlier start.
-//! * Its *durable mark*, the last batch of its journal that is known to be on disk. A directory whose journal
-//!   ends earlier has lost the rest.
+//! The metastore stores two numbers for each directory:
+//! * The *incarnation*, which each start increments in the directory and in the metastore. A
+//!   directory with a lower one was rolled back to an earlier start.
+//! * The *durable mark*, the last journal batch that is known to be durable. A directory whose
+//!   journal ends earlier has lost the rest.
 //!
-//! A stale directory is in *limbo*: it may lack records of every ledger that exists. Entries that it
-//! has are served, and all others are unknown, never absent. The metastore and the directory keep the first
-//! ledger id for which this does not hold, and the bookie's replicas below it are marked. The limbo ends when the bookie has
-//! completed them all. Lost fences are the concern of the [admission](inkfast_protocol::admission).
+//! A stale directory is in *limbo*: records of any existing ledger may be missing. The entries that
+//! it has are served, and all others are unknown, never absent. The metastore and the directory
+//! store the first ledger id that is unaffected, and the bookie's replicas below it are marked
+//! incomplete. Limbo ends when the bookie has refilled them all. Lost fences are handled by
+//! [admission](inkfast_protocol::admission).
 
 use std::path::Path;
 use std::time::Duration;
@@ -84,7 +85,7 @@ async fn check_one(
         let complete_from = catalog.next_ledger_id().await?;
         tracing::error!(
             dir = %directory.path().display(), %complete_from, incarnation, durable_batch, ?known, is_copy,
-            "data directory is older than its bookie: earlier ledgers may lack entries here"
+            "stale data directory: entries of existing ledgers may be missing"
         );
         state.incomplete_below = Some(complete_from.get());
         // Before the directory gets an incarnation with which it would look like the newest.
@@ -132,7 +133,7 @@ pub(crate) async fn publish_marks(
             match publish_mark(&catalog, bookie, directory, state).await {
                 Ok(Published::Replaced) => return Err(replaced(directory.path())),
                 Ok(Published::Yes) => {}
-                Err(error) => tracing::debug!(%error, "durable mark not published, retrying"),
+                Err(error) => tracing::debug!(%error, "cannot publish the durable mark, retrying"),
             }
         }
     }
@@ -142,8 +143,8 @@ pub(crate) async fn publish_marks(
 /// Returns the error of a process that must end because a newer one has started with a copy of this data
 /// directory.
 pub(crate) fn replaced(dir: &Path) -> crate::Error {
-    let why = "another process has started with a copy of it, and is the bookie now; keep only one of \
-               the two";
+    let why = "a newer process has taken over this bookie id with a copy of the directory; keep \
+               only one of the two";
     crate::Error::directory(dir, why)
 }
 

@@ -1,11 +1,11 @@
-//! Removes the entries of ledgers that were moved to other bookies while this one was away.
+//! Removes the replicas of ledgers that were moved to other bookies.
 //!
-//! That happens only at a start, before the bookie serves. Later, a repair may be copying entries here
-//! that the metadata does not name yet. A repair that has done so before the start is kept from naming
-//! them by [`Catalog::renounce_copies`].
+//! This happens only at startup, before the bookie serves requests. Later, a repair may be copying
+//! entries here that the metadata does not list yet. [`Catalog::renounce_copies`] prevents a repair
+//! that did so before the restart from committing them.
 //!
-//! Ledgers from before a restore of the metastore are left alone: the restored metadata may name bookies
-//! that have nothing of them any more.
+//! Ledgers from before a metastore restore are kept: the restored metadata may list bookies that no
+//! longer store them.
 
 use std::time::Duration;
 
@@ -33,13 +33,13 @@ pub(crate) async fn remove(catalog: &Catalog, bookie: BookieId, directories: &Le
     };
     let (first, needed) = match known.await {
         Ok(known) => known,
-        Err(error) => return tracing::warn!(%error, "unneeded copies not determined"),
+        Err(error) => return tracing::warn!(%error, "cannot determine obsolete replicas"),
     };
     let is_unneeded =
         |ledger: &LedgerId| Some(*ledger) >= first && needed.binary_search(ledger).is_err();
     for store in directories.stores() {
         if let Err(why) = remove_from(store, catalog, bookie, is_unneeded, began).await {
-            tracing::warn!(why, "unneeded copies not removed");
+            tracing::warn!(why, "cannot remove obsolete replicas");
         }
     }
 }
@@ -70,7 +70,7 @@ async fn remove_from(
         let count = ledgers.len();
         if count > 0 {
             store.remove_entries(ledgers).await.map_err(|refusal| refusal.to_string())?;
-            tracing::info!(ledgers = count, "removed entries that were moved to other bookies");
+            tracing::info!(ledgers = count, "removed replicas that were moved to other bookies");
         }
     }
     Ok(())

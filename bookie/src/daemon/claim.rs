@@ -1,5 +1,5 @@
-//! What a bookie settles before it serves: whose directories it has, whether another process has them too,
-//! and what they lack.
+//! Startup checks: which bookie owns the directories, whether another process uses them, and
+//! whether they are stale.
 
 use std::net::SocketAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -101,8 +101,9 @@ async fn find_metastore(
         Some(cluster) => Error::directory(
             &config.dirs[0],
             format!(
-                "it belongs to cluster {cluster}, and no metastore of that cluster accepts this bookie; \
-                 give the directory or the metastore that belong together: {error}"
+                "the directory belongs to cluster {cluster}, but no metastore of that cluster \
+                 accepts this bookie; specify a directory and a metastore of the same cluster: \
+                 {error}"
             ),
         ),
         None => inkfast::Error::from(error).into(),
@@ -124,17 +125,21 @@ async fn check_absent(catalog: &Catalog, bookie: BookieId, name: &str) -> Result
     let refused = |why| Err(Error::NotRejoined { bookie, why });
     match catalog.cookie(bookie).await? {
         None => {
-            return refused("there is none with this id; `inkfast status` lists them".to_owned());
+            return refused("no bookie has this id; `inkfast status` lists the ids".to_owned());
         }
         Some(cookie) if cookie.name != name => {
-            let why = format!("its name is '{}', and this certificate's '{name}'", cookie.name);
+            let why = format!(
+                "the bookie is named '{}', but the certificate is for '{name}'",
+                cookie.name
+            );
             return refused(why);
         }
         Some(_) => {}
     }
     match catalog.registration(bookie).await? {
         Some(found) => refused(format!(
-            "it runs at {}; stop it first, and wait for the end of its lease if it was killed, 10 s by default",
+            "the bookie is still registered at {}; stop it, or if it was killed, wait for its \
+             lease to expire (10 s by default)",
             found.addresses.join(", ")
         )),
         None => Ok(()),

@@ -1,19 +1,19 @@
-//! Decides in which directory a ledger is stored.
+//! Decides which directory stores a ledger.
 //!
-//! A ledger belongs to the directory that has its records. That is written nowhere else. For a
-//! ledger without records a directory is chosen, and the choice is kept in memory for as long as a
-//! request may write the first record. So all requests that come meanwhile use the same directory.
+//! A ledger belongs to the directory that has its records; the assignment is not stored separately.
+//! For a ledger without records, a directory is chosen, and the choice is kept in memory as long as
+//! a request may write the first record. Concurrent requests therefore use the same directory.
 //!
-//! No ledger may have records in two directories: one of them could miss the fence in the other. So
-//! a directory is only chosen if it is certain that no other has the ledger. That is not certain
-//! * while a directory is unavailable or does not answer: new ledgers are refused then;
-//! * for old ledgers, while the index of a store lacks a part of its journal: such a ledger goes to
-//!   that store, which applies its own rules to it, and is refused if there are two such stores.
+//! No ledger may have records in two directories, because one could miss a fence in the other. So a
+//! directory is chosen only if no other can have the ledger. This is uncertain in two cases:
+//! * A directory is unavailable or unresponsive. New ledgers are then refused.
+//! * The index of a store has a gap. An old ledger then goes to that store, which applies its own
+//!   rules, and is refused if there are two such stores.
 //!
-//! Directories that were rolled back have lost records for good. A ledger that is nowhere else goes to
-//! one of them, which does not call its entries absent.
+//! Rolled-back directories have lost records permanently. A ledger that is found nowhere else goes
+//! to one of them, which does not report its entries as absent.
 //!
-//! A store that has failed still knows its own ledgers, and the others take the new ones.
+//! A failed store still serves its own ledgers, and new ones go to the other stores.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -102,8 +102,8 @@ pub(super) async fn find_ledger(
         (None, []) => Ok(lost.into_iter().min().filter(|_| !has_unavailable)),
         (None, [only]) if !has_unavailable => Ok(Some(*only)),
         (None, _) => {
-            let why = "it may be in one of several directories whose indexes are incomplete; wait \
-                       until they are rebuilt, or read it from other bookies";
+            let why = "the ledger may be in any of several directories with incomplete indexes; \
+                       wait until they are rebuilt, or read from other bookies";
             Err(Refusal::Unknown(why.to_owned()))
         }
     }

@@ -94,7 +94,7 @@ impl SpaceGauge {
             (SpaceLevel::Low, AddSource::Writer { .. }) | (SpaceLevel::Full, _) => {
                 let dir = self.directory.path.display();
                 let why = format!(
-                    "the disk of {dir} is nearly full, with {free} bytes free: trim or delete logs"
+                    "the disk of {dir} is nearly full ({free} bytes free): trim or delete logs"
                 );
                 Err(Refusal::ReadOnly(why))
             }
@@ -109,7 +109,7 @@ impl SpaceGauge {
             let dir = self.directory.path.display();
             let free_bytes = space.free_bytes;
             let event = match level {
-                SpaceLevel::Plenty => "free disk space sufficient: admitting writers",
+                SpaceLevel::Plenty => "free disk space sufficient: accepting writers",
                 SpaceLevel::Low => "free disk space low: refusing writers",
                 SpaceLevel::Full => "disk nearly full: refusing writers and recoveries",
             };

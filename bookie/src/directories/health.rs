@@ -1,4 +1,4 @@
-//! Monitors the ledger directories: their free space, and whether they take new ledgers.
+//! Monitors the free space of the data directories, and whether they accept new ledgers.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -15,7 +15,7 @@ use super::free_space::{measure, total};
 use super::open_directory::OpenDirectory;
 
 /// The reason that writers get from a bookie that an operator has drained or made read-only.
-pub(crate) const BY_OPERATOR: &str = "an operator has made it read-only, or drains it";
+pub(crate) const BY_OPERATOR: &str = "an operator has made the bookie read-only or is draining it";
 /// How often the directories are checked.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -107,13 +107,13 @@ pub(super) fn why_read_only(
     } else if by_operator {
         Some(BY_OPERATOR)
     } else if directories.iter().any(OpenDirectory::may_have_any_ledger) {
-        Some("an index lacks records, or a disk does not answer")
+        Some("an index is incomplete, or a disk is unresponsive")
     } else if !directories.iter().all(OpenDirectory::is_read_only) {
         None
     } else if directories.iter().any(OpenDirectory::is_low_on_space) {
-        Some("its disk is nearly full: trim or delete logs")
+        Some("the disk is nearly full: trim or delete logs")
     } else {
-        Some("its disk has failed")
+        Some("the disk has failed")
     }
 }
 

@@ -96,7 +96,7 @@ pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<DirectoryIdenti
     };
     let dir = dir.display();
     if let Some(damage) = damage {
-        tracing::warn!(%dir, damage, "identity file damaged, rewriting it from its copy");
+        tracing::warn!(%dir, damage, "identity file unusable, restoring it from its copy");
     }
     if let Some(name) = outdated
         && let Err(error) = write_file(disk, name, &encode(&identity))
@@ -108,13 +108,15 @@ pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<DirectoryIdenti
 
 /// Reads the identity files of a directory. Returns none if it was never formatted. Blocks.
 pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<IdentityFiles>, Error> {
-    let refused = |name, why| Err(Error::directory(dir, format!("its file '{name}' {why}")));
+    let refused = |name, why| Err(Error::directory(dir, format!("the file '{name}' {why}")));
     match (read_file(disk, FILE), read_file(disk, COPY)) {
         (Ok(identity), copy) => {
             let outdated = copy.as_ref().ok().is_none_or(|copy| *copy != identity).then_some(COPY);
             let damage = match copy {
                 Err(Unusable::Damaged(why)) => Some(format!("the file '{COPY}' {why}")),
-                Err(Unusable::Unreadable(error)) => Some(format!("the file '{COPY}': {error}")),
+                Err(Unusable::Unreadable(error)) => {
+                    Some(format!("the file '{COPY}' cannot be read: {error}"))
+                }
                 _ => None,
             };
             Ok(Some(IdentityFiles { identity, damage, outdated }))
@@ -135,7 +137,7 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<IdentityFiles>,
         }
         (Err(Unusable::Damaged(why)), Err(_)) => refused(
             FILE,
-            format!("{why}, and so is '{COPY}' or it is missing; restore one of them"),
+            format!("{why}, and '{COPY}' is missing or unusable too; restore one of them"),
         ),
         (Err(_), Err(Unusable::Damaged(why) | Unusable::Refused(why))) => refused(COPY, why),
     }
@@ -172,7 +174,10 @@ pub(crate) fn check_empty(disk: &dyn Disk, dir: &Path) -> Result<(), Error> {
     let is_left_over = |name: &str| is_of_journal(name) || name == NEW_FILE;
     let names = disk.list().map_err(|error| unusable(dir, &error))?;
     if let Some(name) = names.iter().find(|name| !is_left_over(name) && !is_of_system(name)) {
-        let why = format!("it holds '{name}' and is not a bookie's; give an empty directory");
+        let why = format!(
+            "the directory contains '{name}' and does not belong to a bookie; \
+                           specify an empty directory"
+        );
         return Err(Error::directory(dir, why));
     }
     Ok(())
@@ -259,19 +264,20 @@ fn decode(contents: &[u8]) -> Result<DirectoryIdentity, Unusable> {
     let (header, message) =
         contents.split_at_checked(HEADER_BYTES).ok_or_else(|| damaged("is too short"))?;
     if &header[..MAGIC.len()] != MAGIC {
-        return Err(damaged("is not of a bookie"));
+        return Err(damaged("is not a bookie identity file"));
     }
     if crc32c::crc32c(message).to_le_bytes() != header[MAGIC.len()..] {
-        return Err(damaged("is damaged"));
+        return Err(damaged("is corrupt"));
     }
-    let message = proto::Identity::decode(message).map_err(|_| damaged("is damaged"))?;
+    let message = proto::Identity::decode(message).map_err(|_| damaged("is corrupt"))?;
     if message.usable_from > FORMAT_VERSION {
         return Err(Unusable::Refused(format!(
-            "is of format version {}, and this program knows {FORMAT_VERSION}; upgrade it",
+            "has format version {}, but this release supports up to {FORMAT_VERSION}; upgrade \
+             Inkfast",
             message.usable_from
         )));
     }
-    message.into_identity().ok_or_else(|| damaged("is damaged"))
+    message.into_identity().ok_or_else(|| damaged("is corrupt"))
 }
 
 impl proto::Identity {
@@ -294,7 +300,7 @@ impl proto::Identity {
 
 /// Makes the error of a directory whose disk fails.
 pub(super) fn unusable(dir: &Path, error: &io::Error) -> Error {
-    Error::directory(dir, format!("it cannot be used: {}", inkfast_disk::describe(error)))
+    Error::directory(dir, inkfast_disk::describe(error))
 }
 
 #[cfg(test)]
@@ -395,7 +401,7 @@ mod tests {
                 assert_eq!(load(&disk, dir).unwrap(), Some(identity([3, 4])), "{bad}, {number}");
                 disk.flip_bit(FILE, 50, 1);
                 disk.flip_bit(COPY, 50, 1);
-                assert!(load(&disk, dir).unwrap_err().to_string().contains("is damaged"));
+                assert!(load(&disk, dir).unwrap_err().to_string().contains("is corrupt"));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! One ledger directory that is in use, with its store.
+//! An open data directory and its store.
 
 use std::io;
 use std::path::Path;
@@ -95,18 +95,20 @@ impl OpenDirectory {
         let write = move || incarnation::write(&*disk, incarnation, process);
         let written = self.executor.run(write).await;
         if let Err(error) = &written {
-            tracing::warn!(dir = %self.path().display(), %error, "incarnation not written");
+            tracing::warn!(dir = %self.path().display(), %error, "cannot write the incarnation");
         }
         written.is_ok()
     }
 
-    /// Remembers a generation of the metastore on disk. If that fails, on a full disk for example, only the
-    /// journal says so: it matters when the bookie restarts while members from before a restore run.
+    /// Persists a generation of the metastore. A failure, on a full disk for example, is only
+    /// logged: it matters only if the bookie restarts while members from before a restore are
+    /// running.
     pub(crate) async fn remember_generation(&self, generation: u64) {
         let disk = self.directory.disk.clone();
         let remember = move || GENERATION.raise(&*disk, generation);
         if let Err(error) = self.executor.run(remember).await {
-            tracing::warn!(dir = %self.path().display(), %error, "generation of the metastore not written");
+            let dir = self.path().display();
+            tracing::warn!(%dir, %error, "cannot write the metastore generation");
         }
     }
 
@@ -128,7 +130,7 @@ impl OpenDirectory {
         self.store.enter_limbo(end);
         let disk = self.directory.disk.clone();
         if let Err(error) = self.executor.run(move || LIMBO_END.raise(&*disk, end.get())).await {
-            tracing::warn!(dir = %self.path().display(), %error, "limbo not recorded in the directory");
+            tracing::warn!(dir = %self.path().display(), %error, "cannot write the limbo state");
         }
     }
 
@@ -144,7 +146,7 @@ impl OpenDirectory {
 
     /// Asks the store whether it has records of a ledger.
     pub(super) async fn presence(&self, ledger: LedgerId) -> Result<Presence, Refusal> {
-        let timed_out = |_| Err(Refusal::Unknown("a disk does not answer".to_owned()));
+        let timed_out = |_| Err(Refusal::Unknown("a disk is unresponsive".to_owned()));
         let answer = timeout(ANSWER_TIMEOUT, self.store.presence(ledger)).await;
         let answer = answer.unwrap_or_else(timed_out);
         self.set_unanswered(answer.is_err().then_some(ledger));
@@ -175,7 +177,7 @@ impl OpenDirectory {
         self.gauge.level() != SpaceLevel::Plenty
     }
 
-    /// Returns what the operator should mend here; none if the directory is sound.
+    /// Returns a warning for the operator, or `None` if the directory is healthy.
     pub(super) fn warning(&self) -> Option<String> {
         let gap = *self.store.gap().borrow();
         let has_failed =
@@ -183,13 +185,13 @@ impl OpenDirectory {
         let dir = self.path().display();
         if has_failed {
             Some(format!(
-                "the data directory {dir} takes no more writes: its disk has failed, or it was removed or \
-                 replaced; the log of the bookie says which"
+                "the data directory {dir} is not writable: its disk has failed, or it was removed \
+                 or replaced; see the bookie's log"
             ))
         } else if gap.is_some_and(|gap| gap.damaged) {
             Some(format!(
-                "the journal in {dir} is damaged: replace the disk as if it were lost, and start the bookie \
-                 with --rejoin-empty"
+                "the journal in {dir} is corrupt: replace the disk as if it were lost, and start \
+                 the bookie with --rejoin-empty"
             ))
         } else if self.is_low_on_space() {
             Some(format!("the disk of {dir} is nearly full: trim or delete logs"))
@@ -223,8 +225,8 @@ impl OpenDirectory {
         };
         if is_removed {
             self.store.fail(format!(
-                "its data directory {path} was removed or replaced while the bookie ran; stop the \
-                 bookie, and start it when the directory is back"
+                "the data directory {path} was removed or replaced while in use; stop the bookie, \
+                 and start it when the directory is back"
             ));
         }
     }
@@ -254,7 +256,7 @@ async fn settle(store: &Store, report: &ReplayReport, directory: &Directory) {
         tracing::info!(%dir, ?torn_tail, "journal truncated after its last complete batch");
     }
     for damage in &report.damages {
-        tracing::error!(%dir, %damage, "journal damaged");
+        tracing::error!(%dir, %damage, "journal corrupt");
     }
     // The gap is bounded by a new ledger id. The metastore has just answered, so it will be there
     // soon, and the bookie does not begin as read-only.

@@ -79,8 +79,8 @@ impl CheckedDirectories {
             return Error::no_directory(Vec::new());
         };
         let why = format!(
-            "it belongs to the bookie named '{}', and this process's certificate says '{name}': if it was \
-             renamed, accept it with `inkfast bookie accept {} {name}`",
+            "the directory belongs to the bookie named '{}', but the certificate is for '{name}'; \
+             if the bookie was renamed, run `inkfast bookie accept {} {name}`",
             bookie.name, bookie.id
         );
         Error::directory(&dir.path, why)
@@ -117,7 +117,11 @@ pub(crate) fn open(disks: &Disks, paths: &[PathBuf]) -> Result<GivenDirectories,
                     resolved[0].is_some() && resolved[0] == resolved[1]
                 };
                 let is_twice = given.opened.iter().any(is_same);
-                let why = if is_twice { "it is given twice".to_owned() } else { error.to_string() };
+                let why = if is_twice {
+                    "the directory is specified twice".to_owned()
+                } else {
+                    error.to_string()
+                };
                 return Err(Error::directory(path, why));
             }
             Err(error) => given.unavailable.push(identity::unusable(path, &error)),
@@ -136,7 +140,7 @@ fn lock(disk: Arc<dyn Disk>) -> io::Result<Arc<dyn Disk>> {
     match disk.lock_file(LOCK_FILE) {
         Err(error) if error.kind() == io::ErrorKind::ResourceBusy => Err(error),
         Err(error) => {
-            tracing::debug!(%error, "lock file not locked");
+            tracing::debug!(%error, "cannot lock the lock file");
             Ok(disk)
         }
         Ok(()) => Ok(disk),
@@ -174,8 +178,8 @@ pub(crate) fn check(
         None => unavailable.extend(missing_journals(&formatted)),
     }
     if !unavailable.is_empty() {
-        let why = "it is empty, and none is added while a journal of the bookie is missing or a \
-                   directory cannot be used; if it is a mount point, mount its disk";
+        let why = "the directory is empty, and is not formatted while another of the bookie's \
+                   directories is missing or unusable; if it is a mount point, mount its disk";
         unavailable.extend(empty.drain(..).map(|dir| Error::directory(&dir.path, why)));
     }
     if formatted.is_empty() && empty.is_empty() {
@@ -198,12 +202,15 @@ fn check_rejoined(
     }
     match formatted.first() {
         Some((dir, identity)) if identity.bookie.id != bookie => {
-            let why = format!("it is of bookie {}, not of bookie {bookie}", identity.bookie.id);
+            let why = format!(
+                "the directory belongs to bookie {}, not to bookie {bookie}",
+                identity.bookie.id
+            );
             Err(Error::directory(&dir.path, why))
         }
         Some((dir, _)) if empty.is_empty() => {
-            let why = "it is not empty, so nothing can replace a lost directory: start the bookie \
-                       without --rejoin-empty, or give an empty directory too";
+            let why = "the directory is not empty, so it cannot replace a lost one; start the \
+                       bookie without --rejoin-empty, or add an empty directory";
             Err(Error::directory(&dir.path, why))
         }
         _ => Ok(()),
@@ -223,8 +230,8 @@ pub(crate) fn claim(
     let bookie = match formatted.first() {
         Some((dir, DirectoryIdentity { bookie, .. })) if bookie.cluster != cluster => {
             let why = format!(
-                "it belongs to cluster {}, and the metastore is that of cluster {cluster}; give \
-                 the directory or the metastore that belong together",
+                "the directory belongs to cluster {}, but the metastore to cluster {cluster}; \
+                 specify a directory and a metastore of the same cluster",
                 bookie.cluster
             );
             return Err(Error::directory(&dir.path, why));
@@ -236,7 +243,7 @@ pub(crate) fn claim(
         }
     };
     if rejoined.is_some() {
-        // The lost ones are given up.
+        // Forget the lost journals.
         let journals: BTreeSet<Uuid> =
             formatted.iter().map(|(_, identity)| identity.journal).collect();
         formatted.iter_mut().for_each(|(_, identity)| identity.journals.clone_from(&journals));
@@ -255,14 +262,13 @@ fn check_same_bookie(formatted: &[(Directory, DirectoryIdentity)]) -> Result<(),
             let other = other.path.display();
             if identity.bookie.id != bookie.id {
                 return refused(format!(
-                    "it is of bookie {}, and {other} of bookie {}; each needs a process of its own",
+                    "the directory belongs to bookie {}, but {other} to bookie {}; run a separate \
+                     process for each",
                     bookie.id, identity.bookie.id
                 ));
             }
             if identity.journal == *journal {
-                return refused(format!(
-                    "it has journal {journal}, as {other} has; one of them is a copy"
-                ));
+                return refused(format!("{other} has the same journal, {journal}; one is a copy"));
             }
         }
     }
@@ -279,8 +285,8 @@ fn missing_journals(formatted: &[(Directory, DirectoryIdentity)]) -> Vec<Error> 
             identity.journals.difference(&present).filter(|journal| missing.insert(**journal))
         {
             let why = format!(
-                "its file '{}' names journal {journal} of the same bookie, whose directory is not given or \
-                 cannot be used",
+                "the file '{}' lists another journal of this bookie, {journal}, whose directory \
+                 is not specified or is unusable",
                 identity::FILE
             );
             errors.push(Error::directory(&dir.path, why));
@@ -391,9 +397,9 @@ mod tests {
             claim(check(given(disks), Some(bookie))?, CLUSTER, "b1")
         };
         let not_empty = error(rejoin(&[&a], bookie));
-        assert!(not_empty.contains("it is not empty"), "{not_empty}");
+        assert!(not_empty.contains("directory is not empty"), "{not_empty}");
         let other = error(rejoin(&[&a, &empty], BookieId(Uuid::from_u128(5))));
-        assert!(other.contains("not of bookie"), "{other}");
+        assert!(other.contains("not to bookie"), "{other}");
         assert_eq!(rejoin(&[&a, &empty], bookie).unwrap().usable.len(), 2);
         assert_eq!(journals(&[&a, &empty])[0], two[0]);
 
@@ -421,7 +427,7 @@ mod tests {
         journals(&[&a]);
         journals(&[&b]);
         let other_bookie = error(claim_all(&[&a, &b]));
-        assert!(other_bookie.contains("of bookie"), "{other_bookie}");
+        assert!(other_bookie.contains("belongs to bookie"), "{other_bookie}");
         let copied = error(claim_all(&[&a, &a.copy()]));
         assert!(copied.contains("is a copy"), "{copied}");
         let checked = check(given(&[&a]), None).unwrap();
@@ -432,7 +438,7 @@ mod tests {
         assert!(checked.renamed("b2").is_some());
         let other_name = checked.other_name("b2").to_string();
         assert!(other_name.contains("'b2'") && other_name.contains("accept"), "{other_name}");
-        assert!(error(claim_all(&[])).contains("none was given"));
+        assert!(error(claim_all(&[])).contains("none was specified"));
     }
 
     #[test]

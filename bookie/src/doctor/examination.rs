@@ -40,10 +40,10 @@ pub(super) fn examine(directory: &OfflineDirectory) -> Report {
         indexed_segments: BTreeMap::new(),
         lookups: Vec::new(),
         located_bytes: BTreeMap::new(),
-        unindexed: Problem::new("the journal has entries that the index does not find"),
+        unindexed: Problem::new("the journal has entries that are missing from the index"),
     };
     if let Some(damage) = &directory.label_damage {
-        let description = format!("{damage}; the next start rewrites it from its copy");
+        let description = format!("{damage}; the next start restores it from its copy");
         examination.add_problem(Problem::new(description));
     }
     examination.open_index(directory);
@@ -90,7 +90,7 @@ impl Examination {
             Err(error) => return self.on_index_failed(&error),
         };
         if gap.is_some_and(|gap| gap.unread_before.is_some()) {
-            let why = "its rebuild is not complete; the next start of the bookie continues it";
+            let why = "a rebuild was interrupted, and resumes when the bookie starts";
             return self.on_index_failed(&IndexError::Damaged(why.to_owned()));
         }
         self.report.index = IndexReport::Sound(start.as_ref().map(|start| start.position));
@@ -98,7 +98,7 @@ impl Examination {
             self.indexed = start.position;
         }
         if gap.is_some() {
-            let description = "according to the index, the journal has lost records before";
+            let description = "the index records an earlier loss of journal records";
             self.add_problem(Problem::of_journal(description));
         }
         self.indexed_segments = segments;
@@ -208,7 +208,7 @@ impl Examination {
             _ => ("has a writer", stored.writer.is_some()),
         };
         if !is_known && !stored.deleted {
-            let description = format!("the index does not know that ledger {ledger} {state}");
+            let description = format!("the index does not record that ledger {ledger} {state}");
             self.add_problem(Problem::new(description));
         }
     }
@@ -226,14 +226,14 @@ impl Examination {
                 is_whole: false,
             };
             self.report.segments.insert(number, report);
-            let description = format!("{number} is missing, and the index knows records in it");
+            let description = format!("{number} is missing, but the index refers to records in it");
             self.add_problem(Problem::of_journal(description));
         }
         if self.indexed.segment == end.segment && self.indexed.offset > end.offset {
             let JournalPosition { segment, offset, .. } = end;
             let description = format!(
-                "{segment} ends at offset {offset}, and the index knows records up to offset {}: \
-                 the rest is lost",
+                "{segment} ends at offset {offset}, but the index refers to records up to offset \
+                 {}: the rest is lost",
                 self.indexed.offset
             );
             self.mark_damaged(segment);
@@ -286,7 +286,7 @@ impl Examination {
             JournalDamage::Range { segment, offset, .. } => {
                 self.mark_damaged(segment);
                 if (segment, offset) >= (self.indexed.segment, self.indexed.offset) {
-                    description.push_str("; the index does not know the records there yet");
+                    description.push_str("; these records are not indexed yet");
                 }
             }
             JournalDamage::Missing { first, last } => {

@@ -17,16 +17,16 @@ use crate::record;
 /// The length of one step of a scan.
 const STEP_BYTES: u32 = 1 << 20;
 
-/// A record of a journal, or a damaged part of it.
+/// A journal record, or a corrupt range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListedRecord {
-    /// The segment that holds it.
+    /// The segment that contains the record.
     pub segment: SegmentNumber,
-    /// The offset at which it begins.
+    /// The offset in the segment.
     pub offset: u32,
-    /// The length of the record's payload, or of the damaged part.
+    /// The length of the record's payload, or of the corrupt range.
     pub bytes: u32,
-    /// Its content.
+    /// The content of the record.
     pub content: RecordContent,
 }
 
@@ -62,11 +62,11 @@ impl RecordContent {
     }
 }
 
-/// Visits the records of a directory's journal in order, until `visit` breaks off: of one segment or of
-/// all, of one ledger or of all. Blocks.
+/// Visits the records of a directory's journal in order, until `visit` returns `Break`. `segment`
+/// and `ledger` are optional filters. Blocks.
 ///
-/// The bytes after the last record of the last segment are not shown. Fails if the directory is in
-/// use, or if the segment does not exist.
+/// Bytes after the last record of the last segment are skipped. Fails if the directory is in use,
+/// or if the segment does not exist.
 pub fn records(
     dir: &Path,
     segment: Option<u32>,
@@ -100,10 +100,10 @@ pub fn entries_on(
     Ok(directory.label.bookie.id)
 }
 
-/// Returns the payload of an entry, also if its ledger was deleted; none if the directory has no
-/// valid copy. Blocks.
+/// Returns the payload of an entry, even if its ledger was deleted, or `None` if the directory has
+/// no valid record of it. Blocks.
 ///
-/// Reads the whole journal if the index does not locate the entry. Fails if the directory is in use.
+/// Scans the whole journal if the entry is not in the index. Fails if the directory is in use.
 pub fn dump(dir: &Path, ledger: LedgerId, entry: EntryId) -> Result<Option<Bytes>, Error> {
     let directory = OfflineDirectory::open(dir)?;
     let payload_of = |item: &ScanItem<'_>| {
@@ -176,7 +176,7 @@ fn scan(
     if let Some(only) = only {
         extents.retain(|number, _| *number == only);
         if extents.is_empty() {
-            return Err(refused(format!("it has no {only}")));
+            return Err(refused(format!("segment {only} does not exist")));
         }
     }
     let reader = Reader::new(directory.disk(), journal, Executor::Inline, 0);

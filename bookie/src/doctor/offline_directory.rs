@@ -1,4 +1,4 @@
-//! The directory of a bookie that does not run.
+//! The data directory of a stopped bookie.
 
 use std::fs;
 use std::io;
@@ -26,7 +26,7 @@ impl OfflineDirectory {
     pub(super) fn open(dir: &Path) -> Result<Self, Error> {
         let refused = |why: String| Error::directory(dir, why);
         if !fs::metadata(dir).is_ok_and(|it| it.is_dir()) {
-            return Err(refused("there is no such directory".to_owned()));
+            return Err(refused("no such directory".to_owned()));
         }
         let disk = OsDisk::open_to_read(dir).map_err(|error| refused(error.to_string()))?;
         Self::new(Arc::new(disk), dir)
@@ -35,8 +35,10 @@ impl OfflineDirectory {
     pub(super) fn new(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self, Error> {
         let disk = Arc::new(Overlay::new(disk));
         let found = identity::read(&*disk, dir)?.ok_or_else(|| {
-            let why =
-                format!("it has no file '{}', so it does not belong to a bookie", identity::FILE);
+            let why = format!(
+                "the file '{}' is missing, so this is not a bookie's data directory",
+                identity::FILE
+            );
             Error::directory(dir, why)
         })?;
         Ok(Self { disk, label: found.identity, label_damage: found.damage })

@@ -28,18 +28,18 @@ pub struct Report {
     pub segments: BTreeMap<SegmentNumber, SegmentReport>,
     /// The number of spare files.
     pub spares: usize,
-    /// The number of valid entries in the journal. An entry that was moved counts twice as long as both
-    /// copies exist.
+    /// The number of valid entries in the journal. An entry that compaction has moved counts twice
+    /// until its old segment is dropped.
     pub entries: u64,
     /// The number of records that the next start will add to the index.
     pub unindexed: u64,
     /// The state of the index.
     pub index: IndexReport,
-    /// The batch that was being written when the bookie stopped. The next start cuts it off. It was
-    /// never acknowledged, so this is no problem.
+    /// The batch that was being written when the bookie stopped. The next start truncates it. This
+    /// is harmless, because the batch was never acknowledged.
     pub torn_tail: Option<TornTail>,
-    /// Whether a file of the journal or the index is intact, but must not be used by this program, such as one
-    /// of a newer release. Then nothing is known of the entries.
+    /// Whether a journal or index file is intact but must not be used, for example because a newer
+    /// release wrote it. The entries were not checked in that case.
     pub refused: bool,
     /// All problems, up to a limit.
     pub problems: Vec<Problem>,
@@ -48,36 +48,37 @@ pub struct Report {
 /// The state of a segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SegmentReport {
-    /// The offset at which its records end, as far as is known.
+    /// The offset at which the records end, as far as it is known.
     pub bytes: u32,
-    /// The bytes of the entries that the index locates in it; none if the index is unreadable.
+    /// The size of the indexed entries in the segment, or `None` if the index is unreadable.
     pub live_bytes: Option<u32>,
-    /// When a running bookie last read it and found it sound, in milliseconds since 1970.
+    /// When a running bookie last verified the segment, in Unix milliseconds.
     pub verified_at_ms: Option<u64>,
-    /// Whether it is complete and sound.
+    /// Whether the segment is complete and intact.
     pub is_whole: bool,
 }
 
 /// The state of the index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IndexReport {
-    /// It is readable, and knows the journal up to this position; none if it is new.
+    /// The index is intact, and covers the journal up to this position. A new index has no
+    /// position.
     Sound(Option<JournalPosition>),
-    /// There is none.
+    /// The index file does not exist.
     Missing,
-    /// It is unreadable, for this reason.
+    /// The index is unreadable, for this reason.
     Damaged(String),
 }
 
 /// A problem in a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// Whether the journal has lost records. Otherwise a rebuild of the index, or a start of the
-    /// bookie, solves the problem.
+    /// Whether the journal has lost records. If not, rebuilding the index or starting the bookie
+    /// fixes the problem.
     pub in_journal: bool,
     /// The description of the problem.
     pub description: String,
-    /// The affected entries, as far as the index knows them. At most a hundred.
+    /// Up to 100 affected entries, as far as the index identifies them.
     pub entries: Vec<(LedgerId, EntryId)>,
     /// The number of further affected entries.
     pub more_entries: u64,

@@ -144,7 +144,7 @@ async fn flipped_bits_are_reported_with_their_entries() {
         let RecordLocation { segment, offset, .. } = locations[&key];
         assert!(!report.segments[&segment].is_whole);
         let named = format!("{segment} is corrupt: ");
-        let at = format!("from offset {offset} on");
+        let at = format!("bytes at offset {offset}");
         assert!(descriptions(&report).contains(&named) && descriptions(&report).contains(&at));
     }
 }
@@ -224,7 +224,10 @@ async fn entries_that_the_index_lacks_are_reported() {
     drop(index);
     let report = examine(&disk);
     let [problem] = &report.problems[..] else { panic!("{}", descriptions(&report)) };
-    assert!(!problem.in_journal && problem.description.contains("does not find"), "{problem:?}");
+    assert!(
+        !problem.in_journal && problem.description.contains("missing from the index"),
+        "{problem:?}"
+    );
     assert_eq!(problem.entries.len() as u64, ENTRIES.div_ceil(3));
 }
 
@@ -262,7 +265,7 @@ async fn a_journal_of_a_newer_format_is_refused_and_not_called_lost() {
     assert!(report.refused);
     assert_eq!(lost_entries(&report), BTreeSet::new(), "{}", descriptions(&report));
     let [problem] = &report.problems[..] else { panic!("{}", descriptions(&report)) };
-    assert!(problem.description.contains("has format 9"), "{problem:?}");
+    assert!(problem.description.contains("format version 9"), "{problem:?}");
 }
 
 #[tokio::test]
@@ -272,7 +275,7 @@ async fn a_damaged_identity_file_is_reported_and_the_rest_is_examined() {
     let report = examine(&disk);
     let [problem] = &report.problems[..] else { panic!("{}", descriptions(&report)) };
     assert!(
-        !problem.in_journal && problem.description.contains("'bookie' is damaged"),
+        !problem.in_journal && problem.description.contains("'bookie' is corrupt"),
         "{problem:?}"
     );
     assert_eq!(report.entries, ENTRIES);

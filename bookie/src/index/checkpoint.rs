@@ -15,7 +15,7 @@ pub(crate) struct Checkpoint {
     pub(crate) position: JournalPosition,
     /// All segments that exist at the position, each with the offset at which its records end.
     pub(crate) segments: BTreeMap<SegmentNumber, u32>,
-    /// Segments that were read and found sound, with the time in milliseconds since 1970.
+    /// Segments that were read and found sound, with the time in Unix milliseconds.
     pub(crate) verified: BTreeMap<SegmentNumber, u64>,
     /// The records before the position that the index will lack.
     pub(crate) gap: Option<IndexGap>,
@@ -39,7 +39,7 @@ pub(crate) struct SegmentInfo {
     /// Other reasons to keep the segment: one for each ledger whose state (writer, fence, deletion)
     /// has a record there, and one each time that damage was found there which the index lacks.
     pub(crate) pins: u32,
-    /// When the whole segment was last read and found sound, in milliseconds since 1970.
+    /// When the whole segment was last read and found sound, in Unix milliseconds.
     pub(crate) verified_at_ms: Option<u64>,
 }
 
@@ -73,7 +73,8 @@ pub(crate) struct StoredLedger {
 impl StoredLedger {
     /// Returns the answer for an entry that is not here, if the ledger's state says why.
     pub(crate) fn missing_entry(&self) -> Option<Refusal> {
-        let moved = || Refusal::Unknown("its entries were moved to other bookies".to_owned());
+        let moved =
+            || Refusal::Unknown("the ledger's entries were moved to other bookies".to_owned());
         if self.deleted { Some(Refusal::Deleted) } else { self.moved.then(moved) }
     }
 }

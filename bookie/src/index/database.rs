@@ -1,4 +1,4 @@
-//! The redb database of the index. It is opened again after an error of the disk.
+//! The redb database of the index, which is reopened after an I/O error.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -139,5 +139,5 @@ pub(super) fn decode_row<M: Message + Default>(
     name: impl Display,
 ) -> Result<M, IndexError> {
     let row = strip_checksum(key, row).and_then(|row| M::decode(row).ok());
-    row.ok_or_else(|| IndexError::Damaged(format!("the row of {name} fails its checksum")))
+    row.ok_or_else(|| IndexError::Damaged(format!("checksum mismatch in the row of {name}")))
 }

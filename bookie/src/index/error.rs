@@ -1,4 +1,4 @@
-//! Why the index could not be opened, read or written.
+//! Errors of the index.
 
 use std::io;
 
@@ -8,10 +8,10 @@ use super::FILE;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum IndexError {
     /// The file has changed since it was written. It has to be removed, and rebuilt from the journal.
-    #[error("the index ({FILE}) is damaged: {0}")]
+    #[error("the index ({FILE}) is corrupt: {0}")]
     Damaged(String),
     /// The file belongs to another journal or a newer program, or the checkpoint is invalid.
-    #[error("the index ({FILE}) is refused: {0}")]
+    #[error("cannot use the index ({FILE}): {0}")]
     Refused(String),
     /// The disk returned an error.
     #[error("cannot read or write the index ({FILE}): {0}")]
@@ -20,7 +20,7 @@ pub(crate) enum IndexError {
 
 /// Returns the error of a call after an error of the disk, and before the database is opened again.
 pub(super) fn failed_before() -> IndexError {
-    IndexError::Io(io::Error::other("an earlier access failed"))
+    IndexError::Io(io::Error::other("an earlier I/O operation failed"))
 }
 
 impl From<redb::Error> for IndexError {

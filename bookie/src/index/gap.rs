@@ -1,4 +1,4 @@
-//! The records that the index lacks although they are before its position in the journal.
+//! The records that are missing from the index although they precede its journal position.
 
 use std::fmt;
 
@@ -51,7 +51,7 @@ impl fmt::Display for IndexGap {
             Some(_) => {
                 "the index is being rebuilt, and a fence or entries of the ledger may not be found yet"
             }
-            None => "the journal is damaged, and a fence or entries of the ledger may be lost",
+            None => "the journal is corrupt, and a fence or entries of the ledger may be lost",
         })
     }
 }

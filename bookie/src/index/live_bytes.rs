@@ -51,7 +51,7 @@ impl LiveBytesDelta {
         let delta = self.0.get(&number).copied().unwrap_or_default();
         let sum = |now: u32, delta: i64| {
             u32::try_from(i64::from(now) + delta).map_err(|_| {
-                IndexError::Damaged(format!("the live bytes of {number} were counted wrong"))
+                IndexError::Damaged(format!("the live byte count of {number} is inconsistent"))
             })
         };
         info.live_bytes = sum(info.live_bytes, delta.live_bytes)?;

@@ -107,7 +107,7 @@ impl Pages {
         }
         let newest = copies.iter().flatten().max_by_key(|copy| copy.sequence).cloned();
         let header = newest.ok_or_else(|| {
-            IndexError::Damaged("both copies of the file's header are damaged".to_owned())
+            IndexError::Damaged("both copies of the file header are corrupt".to_owned())
         })?;
         if file_bytes < file_bytes_for(header.len) {
             return Err(IndexError::Damaged("the file is truncated".to_owned()));
@@ -175,7 +175,7 @@ impl Pages {
             let computed = compute_checksums(page, out);
             if computed != expected {
                 let sound = computed.iter().zip(&expected).take_while(|(a, b)| a == b).count();
-                let damage = format!("page {} fails its checksum", page + sound);
+                let damage = format!("page {} has a checksum mismatch", page + sound);
                 self.damage.get_or_init(|| damage.clone());
                 return Err(io::Error::new(io::ErrorKind::InvalidData, damage));
             }
@@ -245,7 +245,8 @@ impl FileHeader {
         let format = rest.get_u32_le();
         if !FORMATS.contains(&format) {
             return Err(IndexError::Refused(format!(
-                "it has format {format}, and this program reads {FORMATS:?}; start a newer program"
+                "the file has format version {format}, but this release reads {FORMATS:?}; start \
+                 a newer release"
             )));
         }
         let mut owner = [0; 16];
@@ -253,7 +254,8 @@ impl FileHeader {
         let owner = Uuid::from_bytes(owner);
         if owner != journal {
             return Err(IndexError::Refused(format!(
-                "it belongs to the journal {owner}, not to {journal}: it was copied from another directory"
+                "the file belongs to journal {owner}, not to {journal}: it was copied from \
+                 another directory"
             )));
         }
         let sequence = rest.get_u64_le();
@@ -339,7 +341,7 @@ fn split_by_group(offset: u64, bytes: usize) -> io::Result<Vec<(usize, Range<usi
 }
 
 fn not_whole_pages() -> io::Error {
-    io::Error::other("redb does not access its file by whole pages; this is a bug of the bookie")
+    io::Error::other("redb accessed a partial page; this is a bug in the bookie")
 }
 
 fn compute_checksums(first: usize, pages: &[u8]) -> Vec<u32> {

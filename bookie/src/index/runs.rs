@@ -124,7 +124,7 @@ impl LocationRun {
         let entries = strip_checksum(&key_bytes(key), row).and_then(decode);
         let entries = entries.ok_or_else(|| {
             IndexError::Damaged(format!(
-                "the row of ledger {} up to entry {} fails its checksum",
+                "checksum mismatch in the row of ledger {} up to entry {}",
                 key.0, key.1
             ))
         })?;

@@ -11,27 +11,27 @@ use super::record::{self, KIND_DROPPED};
 pub struct Append<T> {
     /// The kind of all payloads; opaque to the journal.
     pub kind: u8,
-    /// One payload for each record. Several take at most
-    /// [`APPEND_BYTES_MAX`](super::APPEND_BYTES_MAX) in the journal; a single one has at most
+    /// One payload per record. Together they may occupy at most
+    /// [`APPEND_BYTES_MAX`](super::APPEND_BYTES_MAX) in the journal, and each is limited to
     /// [`PAYLOAD_BYTES_MAX`](super::PAYLOAD_BYTES_MAX).
     ///
-    /// An append without payloads writes nothing. It completes once all appends before it are
-    /// durable.
+    /// An append without payloads is a barrier: it writes nothing, and completes once all earlier
+    /// appends are durable.
     pub payloads: SmallVec<[Bytes; 1]>,
     /// Returned together with the records' locations.
     pub token: T,
 }
 
 impl<T> Append<T> {
-    /// Creates the append that drops a segment. No record in it may be needed any more: once the
-    /// append is durable, the file is removed or becomes another segment.
+    /// Creates an append that drops a segment, which must have no live records. Once the append is
+    /// durable, the file is deleted or reused.
     pub fn drop_segment(number: SegmentNumber, token: T) -> Self {
         let payload = Bytes::copy_from_slice(&number.0.to_le_bytes());
         Self { kind: KIND_DROPPED, payloads: smallvec![payload], token }
     }
 
-    /// Creates the append that ends the growing segment, so that it can be dropped: all records
-    /// that are pushed after this append go to later segments. Writes no record.
+    /// Creates an append that seals the active segment, so that it can be dropped. Records pushed
+    /// afterwards go to later segments. Writes no record.
     pub fn end_segment(token: T) -> Self {
         Self { kind: KIND_DROPPED, payloads: SmallVec::new(), token }
     }
@@ -47,7 +47,7 @@ impl<T> Append<T> {
     }
 }
 
-/// A batch that is on disk.
+/// A durable batch.
 #[derive(Debug, PartialEq, Eq)]
 pub struct DurableBatch<T> {
     /// The appends, in the order in which they were pushed.
@@ -58,7 +58,7 @@ pub struct DurableBatch<T> {
     pub(crate) bytes: Bytes,
 }
 
-/// An append whose records are on disk.
+/// An append whose records are durable.
 #[derive(Debug, PartialEq, Eq)]
 pub struct DurableAppend<T> {
     /// The token of the append.

@@ -1,4 +1,4 @@
-//! The memory in which batches are encoded, and from which the disk takes them.
+//! Reusable buffers in which batches are encoded and written.
 
 use std::io;
 use std::sync::Arc;

@@ -1,34 +1,34 @@
-//! The damage that is found when a journal is opened.
+//! The corruption and torn writes that a replay finds.
 
 use super::position::SegmentNumber;
 
 /// The report of a replay.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ReplayReport {
-    /// The torn tail that was cut off: records that were never acknowledged. None if there was
-    /// none, or if its bytes look like former contents of the file.
+    /// The torn tail that was truncated, whose records were never acknowledged. `None` if there was
+    /// none, or if its bytes look like earlier contents of a reused file.
     pub torn_tail: Option<TornTail>,
-    /// Durable bytes that are unreadable. With any damage, the journal cannot tell which records it
-    /// never had.
+    /// Ranges that were durable and are now unreadable. If there are any, the journal cannot prove
+    /// that a record never existed.
     pub damages: Vec<JournalDamage>,
 }
 
-/// A batch at the end of the journal that was not written completely.
+/// A partially written batch at the end of the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TornTail {
-    /// The segment that was cut.
+    /// The truncated segment.
     pub segment: SegmentNumber,
-    /// The length of the segment after the cut.
+    /// The length of the segment after truncation.
     pub offset: u32,
-    /// The number of bytes that were cut off.
+    /// The number of bytes removed.
     pub bytes: u32,
 }
 
-/// A part of the journal that was durable once and is unreadable.
+/// A part of the journal that was durable and is now unreadable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JournalDamage {
     /// Corrupt bytes within a segment.
-    #[error("{segment} is corrupt: {bytes} bytes from offset {offset} on")]
+    #[error("{segment} is corrupt: {bytes} bytes at offset {offset}")]
     Range {
         /// The segment.
         segment: SegmentNumber,
@@ -38,7 +38,7 @@ pub enum JournalDamage {
         bytes: u32,
     },
     /// Missing segment files.
-    #[error("segment files are missing: from {first} to {last}")]
+    #[error("segment files are missing: {first} to {last}")]
     Missing {
         /// The first missing segment.
         first: SegmentNumber,

@@ -1,36 +1,36 @@
-//! Why the journal could not be created, opened or written.
+//! Errors of the journal.
 
 use std::fmt;
 use std::io;
 
 use inkfast_disk::is_shortage;
 
-/// Why the journal could not be created, opened or written.
+/// An error while creating, opening or writing the journal.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
-    /// The disk returned an error.
+    /// An I/O operation failed.
     #[error("cannot {doing} {file}: {source}")]
     Io {
         /// The operation that failed, as a verb.
         doing: &'static str,
-        /// The file that it failed on.
+        /// The affected file.
         file: String,
-        /// The error of the disk.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A file exists that this journal, or this version of the program, must not touch.
-    #[error("{file} is refused: {why}")]
+    /// A file belongs to another journal or format version, or must not be used for another reason.
+    #[error("cannot use {file}: {why}")]
     Refused {
         /// The file.
         file: String,
-        /// Why it is refused.
+        /// The reason.
         why: String,
     },
-    /// The directory holds no segment.
-    #[error("the journal has no segment file (log-...): the data of this directory is lost")]
+    /// The directory contains no segment.
+    #[error("the journal has no segment file (log-...): the data in this directory is lost")]
     NoSegment,
-    /// The task that writes ended before its time.
-    #[error("the journal's writer stopped unexpectedly")]
+    /// The write task exited unexpectedly.
+    #[error("the journal writer stopped unexpectedly")]
     Stopped,
 }
 

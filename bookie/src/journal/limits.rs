@@ -4,14 +4,14 @@ use inkfast_disk::{BLOCK_BYTES, Space};
 
 use super::record::{self, PAYLOAD_BYTES_MAX};
 
-/// The most bytes that the records of one append take in the journal.
+/// The maximum size of one append in the journal, including record headers.
 pub const APPEND_BYTES_MAX: usize = record::HEADER_BYTES + PAYLOAD_BYTES_MAX;
-/// A batch takes appends until their records reach this length.
+/// Appends are added to a batch until it reaches this size.
 pub const BATCH_BYTES_MAX: usize = 4 << 20;
-/// The queue is full once its appends reach this length.
+/// The queue is full once its appends reach this size.
 pub const QUEUE_BYTES_MAX: usize = 8 << 20;
 
-/// The length of a full segment.
+/// The size of a full segment. Small disks use smaller segments.
 pub const SEGMENT_BYTES_MAX: u32 = 256 << 20;
 /// The length of a full segment on the smallest disk.
 const SEGMENT_BYTES_LEAST: u32 = 8 << 20;

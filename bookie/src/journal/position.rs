@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// Numbers a segment of a journal, from 1. No two segments ever have the same number.
+/// The number of a journal segment, starting at 1. Numbers are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SegmentNumber(pub(crate) u32);
 
@@ -24,7 +24,7 @@ impl SegmentNumber {
     }
 
     pub(super) fn next(self) -> Self {
-        assert!(self <= Self::MAX, "segment numbers are used up");
+        assert!(self <= Self::MAX, "segment numbers are exhausted");
         Self(self.0 + 1)
     }
 }

@@ -1,4 +1,4 @@
-//! The queue between the store, which appends, and the task that writes.
+//! The queue between the store and the write task.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,13 +10,13 @@ use super::append::{Append, DurableBatch};
 use super::error::JournalError;
 use super::limits::{APPEND_BYTES_MAX, BATCH_BYTES_MAX, QUEUE_BYTES_MAX};
 
-/// Why the journal takes no more records. Appends that were queued or in flight may or may not be found
-/// when the journal is opened again.
+/// The error after which the journal accepts no more writes. Appends that were queued or in flight
+/// may or may not be present when the journal is reopened.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("the journal takes no more records until it is opened again: {0}")]
+#[error("the journal accepts no more writes until it is reopened: {0}")]
 pub struct JournalFailed(pub Arc<JournalError>);
 
-/// The sending end of a journal's queue. Dropping it ends the writer once all appends are written.
+/// The sending end of a journal's queue. Dropping it stops the writer once all appends are written.
 pub struct Appender<T>(Arc<Queue<T>>);
 
 impl<T> Appender<T> {

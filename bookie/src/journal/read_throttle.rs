@@ -1,8 +1,8 @@
-//! Lets readers that catch up give way to writers.
+//! Throttles catch-up reads in favor of writes.
 //!
-//! A sync waits at the disk behind all reads that came before it. So while entries are written, long reads go one
-//! at a time, and leave the disk alone for two thirds of the time: the three bookies of a ledger together still
-//! read as fast as one disk. Otherwise they run at full speed.
+//! An fsync queues at the disk behind all earlier reads. So while entries are being written, large
+//! reads run one at a time and leave the disk idle for two thirds of the time. The three bookies of
+//! a ledger together still read as fast as one disk. Without writes, reads run at full speed.
 
 use parking_lot::Mutex;
 use tokio::time::{Duration, Instant, sleep_until};

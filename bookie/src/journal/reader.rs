@@ -53,10 +53,10 @@ pub struct Reader {
     throttle: Arc<ReadThrottle>,
 }
 
-/// Why a record could not be read. None of these errors says that the record never existed.
+/// An error while reading a record. None of these errors means that the record never existed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The bytes on disk are not the record, and were read past the page cache.
+    /// The record fails verification, even when read with the page cache bypassed.
     #[error("{file} is corrupt at offset {offset}")]
     Corrupt {
         /// The segment's file.
@@ -76,8 +76,8 @@ pub enum ReadError {
 }
 
 impl Reader {
-    /// Creates a reader of the journal with this UUID. The latest batches take up to `cache_bytes` of
-    /// memory.
+    /// Creates a reader for the journal with this UUID. The latest batches are cached in up to
+    /// `cache_bytes` of memory.
     pub fn new(disk: Arc<dyn Disk>, journal: Uuid, executor: Executor, cache_bytes: usize) -> Self {
         let segments =
             OpenSegments { disk, journal, open: Mutex::default(), free_buffers: Mutex::default() };
@@ -101,11 +101,10 @@ impl Reader {
         read.pop().expect("each location has a result").map(BytesMut::freeze)
     }
 
-    /// Reads the payloads of many durable records, and returns a result for each location, in
-    /// order.
+    /// Reads the payloads of many durable records, and returns one result per location, in order.
     ///
-    /// Each payload is preceded by `headroom` zeros, which the caller may overwrite. The caller
-    /// bounds the length of all payloads together.
+    /// Each payload is preceded by `headroom` zero bytes, which the caller may overwrite. The
+    /// caller must limit the total size of the payloads.
     pub async fn read_many(
         &self,
         locations: Vec<RecordLocation>,

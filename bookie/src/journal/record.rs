@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use super::position::{RecordLocation, SegmentNumber};
 
-/// The longest payload of a record.
+/// The maximum size of a record's payload.
 pub const PAYLOAD_BYTES_MAX: usize = 17 << 20;
 
 pub(super) const HEADER_BYTES: usize = 24;

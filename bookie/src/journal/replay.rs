@@ -1,4 +1,5 @@
-//! Opens a journal: replays its records, tells a torn tail from damage, and cuts the torn tail off.
+//! Opens a journal: replays its records, distinguishes a torn tail from corruption, and truncates
+//! the torn tail.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,21 +18,21 @@ use super::segment_header::SegmentEnds;
 use super::segment_writer::{JournalSettings, SegmentWriter};
 use super::spares;
 
-/// Where a replay starts, because the records before are known from the index.
+/// The starting point of a replay. Earlier records are already in the index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplayStart {
-    /// The position up to which all records are known.
+    /// The position up to which all records are indexed.
     pub position: JournalPosition,
     /// The segments that existed at that position, each with the offset at which its records end.
     pub segments: SegmentEnds,
 }
 
-/// Receives each replayed record: its location, kind and payload. An error ends the replay, with
-/// the reason.
+/// A callback that receives the location, kind and payload of each replayed record. Returning an
+/// error aborts the replay.
 pub type VisitRecord<'a> = dyn FnMut(RecordLocation, u8, &[u8]) -> Result<(), String> + 'a;
 
-/// Returns the latest start of a replay that needs no index: the beginning of the newest segment
-/// whose header and first record are valid. Returns none if the journal has no valid record. Blocks.
+/// Returns the latest replay start that requires no index: the beginning of the newest segment
+/// whose header and first record are valid. Returns `None` if there is no such segment. Blocks.
 pub fn newest_readable_segment(
     disk: &dyn Disk,
     journal: Uuid,
@@ -50,12 +51,12 @@ pub fn newest_readable_segment(
     Ok(None)
 }
 
-/// Opens a journal, and shows its records in the order in which they were written: all records, or only
-/// the ones after `start`. Blocks.
+/// Opens a journal, and passes its records to `visit` in write order: all of them, or only those
+/// after `start`. Blocks.
 ///
-/// The records that were shown are durable when this returns. Damage is reported and is not an
-/// error. Errors are a segment of another journal or of a newer format, and a disk that cannot be read.
-/// Nothing on disk is changed before the replay reaches the end of the journal.
+/// The visited records are durable when this returns. Corruption is reported, and is not an error.
+/// Fails on an I/O error, or if a segment belongs to another journal or has a newer format. Nothing
+/// is modified before the replay reaches the end of the journal.
 pub fn open(
     disk: Arc<dyn Disk>,
     settings: JournalSettings,
@@ -262,7 +263,7 @@ impl Replay<'_, '_> {
         let location = RecordLocation { segment, offset, payload_bytes };
         let shown = match SegmentNumber::decode(record.payload) {
             _ if flags & !FLAG_LAST != 0 => {
-                Err(format!("it has flags {flags:#04x} of a newer format; start a newer program"))
+                Err(format!("unknown flags {flags:#04x} of a newer format; start a newer release"))
             }
             Some(dropped) if kind == KIND_DROPPED => {
                 self.segments.remove(&dropped);
@@ -328,6 +329,6 @@ impl ReplayedEnd {
             segment.file.sync_data()?;
             disk.sync_names()
         };
-        settle().map_err(JournalError::io("settle the end of", segment.number))
+        settle().map_err(JournalError::io("truncate and sync", segment.number))
     }
 }

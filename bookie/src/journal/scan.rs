@@ -1,4 +1,4 @@
-//! Reads a segment record by record, and finds the damaged parts between valid records.
+//! Reads a segment record by record, and finds the corrupt ranges between valid records.
 
 use std::io;
 use std::ops::Range;
@@ -22,19 +22,19 @@ pub enum ScanItem<'a> {
     Record(RecordLocation, u8, &'a [u8]),
     /// Bytes without a valid record.
     Damage {
-        /// The offset at which they begin.
+        /// The offset of the corrupt range.
         offset: u32,
-        /// Their number.
+        /// The length of the corrupt range.
         bytes: u32,
     },
 }
 
 impl Reader {
-    /// Scans a step of a durable segment: at least one item, and about `step_bytes`. Returns the
-    /// offset at which the next step begins; none at the end. Blocks.
+    /// Scans about `step_bytes` of a durable segment, and at least one item. Returns the offset of
+    /// the next step, or `None` at the end. Blocks.
     ///
-    /// `range` is from the offset of this step, first 0, to the end of the segment's records. The
-    /// scan tests the disk: it reads past the page cache, and leaves nothing there.
+    /// `range` extends from the offset of this step, initially 0, to the end of the segment's
+    /// records. The scan bypasses the page cache, so that it verifies what is on disk.
     pub fn scan(
         &self,
         number: SegmentNumber,

@@ -35,14 +35,15 @@ pub(super) enum PrepareError {
     Final(JournalError),
 }
 
-/// Creates a journal with an empty first segment, durably. Blocks.
+/// Durably creates a journal with an empty first segment. Blocks.
 ///
-/// Refuses a directory that holds records. Replaces the remains of an interrupted attempt.
+/// Fails if the directory already contains records. Replaces the files of an interrupted attempt.
 pub fn create(disk: &dyn Disk, journal: Uuid) -> Result<(), JournalError> {
     for number in list(disk)? {
         let file = disk.open(&number.to_string()).map_err(JournalError::io("open", number))?;
         if file_bytes(&*file, number)? as usize > BLOCK_BYTES {
-            let why = "it holds records, so no new journal is created in its directory";
+            let why =
+                "the segment holds records, so no new journal can be created in its directory";
             return Err(JournalError::refused(number, why));
         }
         disk.remove(&number.to_string()).map_err(JournalError::io("remove", number))?;
@@ -64,7 +65,7 @@ impl Segment {
     ) -> Result<Self, PrepareError> {
         let header = SegmentHeader { journal, number, earlier: earlier.clone() };
         let encoded = header.encode().ok_or_else(|| {
-            let why = "the journal has too many segments and takes no more records";
+            let why = "the journal has too many segments, and accepts no more writes";
             PrepareError::Final(JournalError::refused(number, why))
         })?;
         let retry = |error| PrepareError::Retry(JournalError::io("create", number)(error));
@@ -113,8 +114,8 @@ impl Segment {
             ParsedHeader::Damaged => return Ok(None),
             ParsedHeader::UnknownFormat(format) => {
                 let why = format!(
-                    "it has format {format}, and this program reads {FORMATS:?}; start the version \
-                     that wrote it"
+                    "the segment has format version {format}, but this release reads {FORMATS:?}; \
+                     start the release that wrote it"
                 );
                 return Err(JournalError::refused(number, why));
             }
@@ -122,11 +123,11 @@ impl Segment {
         };
         let why = if header.journal != journal {
             format!(
-                "it belongs to the journal {}, but this directory's journal is {journal}",
+                "the segment belongs to the journal {}, but this directory's journal is {journal}",
                 header.journal
             )
         } else if header.number != number {
-            format!("it was written as {}; rename it back", header.number)
+            format!("the segment was written as {}; restore that file name", header.number)
         } else {
             return Ok(Some(Self::new(header, file, record::length(&bytes))));
         };
@@ -195,7 +196,7 @@ pub(super) fn file_bytes(file: &dyn DiskFile, number: SegmentNumber) -> Result<u
     u32::try_from(bytes).ok().filter(|bytes| *bytes <= LONGEST).ok_or_else(|| {
         JournalError::refused(
             number,
-            format!("it is {bytes} bytes long, more than a segment can be"),
+            format!("the file has {bytes} bytes, which is too large for a segment"),
         )
     })
 }

@@ -22,7 +22,7 @@ use super::spares;
 /// Disk space is reserved in steps of this length.
 const RESERVED_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 16 << 20 };
 
-/// How a journal is opened.
+/// The settings with which a journal is opened.
 #[derive(Clone, Copy, Debug)]
 pub struct JournalSettings {
     /// The UUID that the journal was created with.
@@ -127,7 +127,7 @@ impl SegmentWriter {
         let buffer = match self.memory.take(bytes) {
             Ok(buffer) => buffer,
             Err(error) => {
-                let error = JournalError::io("get memory for", self.position.segment)(error);
+                let error = JournalError::io("allocate memory for", self.position.segment)(error);
                 return CommitOutcome::Unwritten(error, appends);
             }
         };

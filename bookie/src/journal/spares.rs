@@ -80,7 +80,7 @@ pub(super) fn free_surplus(disk: &dyn Disk) -> io::Result<bool> {
     match shorten() {
         Ok(true) => return Ok(true),
         Ok(false) => {}
-        Err(error) => tracing::warn!(%name, %error, "cannot shorten a spare, removing it at once"),
+        Err(error) => tracing::warn!(%name, %error, "cannot truncate a spare segment, removing it"),
     }
     match disk.remove(name) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

@@ -1,5 +1,4 @@
-//! The latest batches in memory. They were written past the page cache, and readers that follow a
-//! ledger ask for them next.
+//! Caches the latest batches, which bypassed the page cache and which tailing readers request next.
 
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! The task that writes: takes batches from the queue and commits them, one at a time.
+//! The write task: takes batches from the queue and commits them, one at a time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +24,8 @@ const COMPLETIONS_MAX: usize = 8;
 const JOB_BATCHES_MAX: u32 = 64;
 
 impl SegmentWriter {
-    /// Spawns the task that writes. It ends once the appender is dropped and everything is written,
-    /// or when the journal fails.
+    /// Spawns the write task. The task exits when the appender has been dropped and everything is
+    /// written, or when the journal fails.
     pub fn start<T: Send + 'static>(self, executor: Executor) -> (Appender<T>, Completions<T>) {
         let queue = Arc::new(Queue::default());
         let (completions, batches) = mpsc::channel(COMPLETIONS_MAX);

@@ -1,4 +1,4 @@
-//! Which clients may use which ledgers.
+//! Authorization: enforces the ACLs on ledgers.
 
 use std::collections::HashMap;
 use std::future::pending;
@@ -119,7 +119,7 @@ async fn next_rules(subscription: &mut Subscription<AccessRules>) -> AccessRules
     loop {
         match subscription.next().await {
             Ok(rules) => return rules,
-            Err(error) => tracing::warn!(%error, "access rules not read, retrying"),
+            Err(error) => tracing::warn!(%error, "cannot read the ACLs, retrying"),
         }
     }
 }
@@ -156,11 +156,11 @@ impl Rules {
             Ok(Ok(found)) => Arc::new(Subject::of(&found.value)),
             Ok(Err(CatalogError::LedgerDeleted(_))) => return Err(Refusal::Deleted),
             Ok(Err(CatalogError::LedgerNotFound(_))) => {
-                return Err(bad_request(format!("there is no ledger {ledger}")));
+                return Err(bad_request(format!("ledger {ledger} does not exist")));
             }
             Ok(Err(error)) => return Err(Refusal::Unknown(error.to_string())),
             Err(_) => {
-                let why = "the metastore does not answer, which knows who may use the ledger";
+                let why = "cannot check permissions: the metastore timed out";
                 return Err(Refusal::Unknown(why.to_owned()));
             }
         };

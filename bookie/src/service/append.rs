@@ -206,7 +206,9 @@ impl AddStream {
                 }
             }
             other => {
-                return Err(bad_request(format!("no frame of kind {other} goes with adds")));
+                return Err(bad_request(format!(
+                    "unexpected frame of kind {other} on an add stream"
+                )));
             }
         }
         Ok(())
@@ -233,7 +235,7 @@ impl AddStream {
             self.on_store_found(session, store).await?;
         }
         if self.sessions.len() >= SESSIONS_MAX {
-            let why = format!("a stream may have {SESSIONS_MAX} add sessions at a time");
+            let why = format!("a stream is limited to {SESSIONS_MAX} concurrent add sessions");
             return Err(bad_request(why));
         }
         self.next_session = number + 1;
@@ -382,7 +384,7 @@ impl AddStream {
                 // hold up the stream for that long again.
                 let deadline = self.stalled_until.entry(number);
                 let deadline = *deadline.or_insert_with(|| Instant::now() + STALL_TIMEOUT);
-                let why = "the disk does not keep up with the adds";
+                let why = "the disk cannot keep up with the writes";
                 let timed_out = |_| Refusal::Unknown(why.to_owned());
                 timeout_at(deadline, adding).await.map_err(timed_out)?
             }
@@ -421,5 +423,5 @@ impl AddStream {
 }
 
 fn session_number(frame: &Frame) -> Result<u32, Refusal> {
-    decode_session(&frame.body).ok_or_else(|| bad_request("the number of a session is too short"))
+    decode_session(&frame.body).ok_or_else(|| bad_request("a session number is too short"))
 }

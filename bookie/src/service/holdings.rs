@@ -1,4 +1,4 @@
-//! Lists what the bookie has.
+//! Lists the ledgers that the bookie stores.
 
 use inkfast_protocol::messages::{Holdings, ListHoldings, kind};
 use inkfast_protocol::{LedgerId, Refusal};

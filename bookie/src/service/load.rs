@@ -1,4 +1,4 @@
-//! Tells how much the bookie does.
+//! Reports the bookie's load.
 
 use inkfast_protocol::messages::{Load, kind};
 use inkfast_wire::{Frame, Stream};

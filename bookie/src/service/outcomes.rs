@@ -47,7 +47,7 @@ pub(super) async fn send_outcomes(
                 count @ 1.. = outcomes.recv_many(&mut received, OUTCOMES_MAX) => {
                     unread += count;
                     if unread > UNREAD_MAX {
-                        let why = "the client does not read the acknowledgements of its entries";
+                        let why = "the client does not read its acknowledgements";
                         return Err(Error::Lost { why: why.to_owned() });
                     }
                     encode_and_free(&mut received, &mut next);

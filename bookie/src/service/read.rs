@@ -1,4 +1,4 @@
-//! Streams of reads.
+//! Read streams.
 
 use bytes::BytesMut;
 use inkfast_protocol::messages::{Read, kind};
@@ -99,7 +99,7 @@ impl BookieService {
 
     async fn locate(&self, request: &Frame) -> Result<LocatedRead, Refusal> {
         if request.kind != kind::READ {
-            return Err(bad_request("only reads use a stream of reads"));
+            return Err(bad_request("a read stream accepts only read requests"));
         }
         let request: Read = request.decode().map_err(|error| bad_request(error.to_string()))?;
         let ledger = request.parse()?;

@@ -1,4 +1,4 @@
-//! Reports how much of some replicas the bookie has.
+//! Reports how complete the bookie's replicas are.
 
 use std::time::Duration;
 

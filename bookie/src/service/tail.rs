@@ -57,7 +57,7 @@ impl BookieService {
             }
             tokio::select! {
                 changed = progress.changed() => if changed.is_err() {
-                    let stopping = Refusal::Unknown("the bookie is stopping".to_owned());
+                    let stopping = Refusal::Unknown("the bookie is shutting down".to_owned());
                     return refuse(&mut sender, stopping).await;
                 },
                 frame = receiver.next() => match frame? {
@@ -180,10 +180,10 @@ impl Tail {
 
     fn on_credit(&mut self, frame: &Frame) -> Result<(), Refusal> {
         if frame.kind != kind::CREDIT {
-            return Err(bad_request("only credit goes with a tail"));
+            return Err(bad_request("a tail stream accepts only credit frames"));
         }
         let bytes =
-            decode_number(&frame.body).ok_or_else(|| bad_request("a credit is too short"))?;
+            decode_number(&frame.body).ok_or_else(|| bad_request("a credit frame is too short"))?;
         self.granted_bytes = self.granted_bytes.saturating_add(bytes);
         Ok(())
     }

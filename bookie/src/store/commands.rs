@@ -16,8 +16,7 @@ use crate::journal::RecordLocation;
 use crate::metrics::DirectoryMetrics;
 
 /// Why requests are refused while a store is being reopened.
-pub(super) const REOPENING: &str =
-    "the index is damaged: the store is being reopened with a new one";
+pub(super) const REOPENING: &str = "the index is corrupt: reopening the store with a new index";
 /// Why a store in limbo does not know an entry.
 pub(super) const IN_LIMBO: &str =
     "the data directory was replaced or rolled back, and may have lost entries of the ledger";

@@ -1,4 +1,5 @@
-//! Carries out the decisions of the ledgers' gates: records go to the journal, answers to the callers.
+//! Executes the decisions of the ledgers' gates: records go to the journal, and responses to the
+//! callers.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! The ledgers in memory, which were used lately. All others are only in the index.
+//! The recently used ledgers, which are kept in memory. All others are only in the index.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;

@@ -1,7 +1,7 @@
-//! Keeps a store in order: its index up to date, its journal small and sound.
+//! Background maintenance of a store: keeps the index current, and the journal small and intact.
 //!
-//! `compaction` and `scrub` run beside the store's task, and send it `requests` through a handle.
-//! `checkpoint`, `rebuild` and `commands` are parts of that task.
+//! `compaction` and `scrub` run alongside the store's task, and send it `requests` through a
+//! handle. `checkpoint`, `rebuild` and `commands` are part of that task.
 
 pub(super) mod checkpoint;
 pub(super) mod commands;

@@ -1,4 +1,4 @@
-//! Tells tailing readers how far the ledgers have come that they follow.
+//! Notifies tailing readers of the progress of their ledgers.
 
 use std::collections::BTreeMap;
 use std::mem;

@@ -101,7 +101,7 @@ impl Store {
                     }
                     read
                 }
-                Ok((_, None)) => Err(Refusal::Unknown("the copy was not read".to_owned())),
+                Ok((_, None)) => Err(Refusal::Unknown("the entry was not read".to_owned())),
                 Err(refusal) => Err(refusal),
             });
         }

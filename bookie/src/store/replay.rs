@@ -1,4 +1,4 @@
-//! Opens a store: replays the records of the journal that the index lacks.
+//! Opens a store: replays the journal records that are not indexed yet.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,7 +49,7 @@ pub(super) fn open(
 ) -> Result<OpenedStore, StoreError> {
     match open_with_index(disk.clone(), journal, index_bytes) {
         Err(StoreError::Index(IndexError::Damaged(why))) => {
-            tracing::error!(why, "index damaged, rebuilding it from the journal");
+            tracing::error!(why, "index corrupt, rebuilding it from the journal");
             Index::remove(&*disk).map_err(IndexError::Io)?;
             open_with_index(disk, journal, index_bytes)
         }

@@ -1,5 +1,5 @@
-//! Keeps a store open. When its index turns out to be damaged, the store is reopened with an empty
-//! index, which is then rebuilt from the journal.
+//! Keeps a store open. If its index is corrupt, reopens the store with an empty index, which is
+//! then rebuilt from the journal.
 
 use std::sync::Arc;
 
@@ -48,15 +48,15 @@ impl Supervisor {
             match reopened {
                 Ok(reopened) => opened = reopened,
                 Err(error) => {
-                    tracing::error!(%error, "store not reopened; restart on a sound disk");
+                    tracing::error!(%error, "cannot reopen the store; restart on a healthy disk");
                     return refuse_all(&mut commands).await;
                 }
             }
             for damage in &opened.report.damages {
-                tracing::error!(%damage, "journal damaged");
+                tracing::error!(%damage, "journal corrupt");
             }
         }
-        tracing::error!("index damaged again and again; replace the disk");
+        tracing::error!("index repeatedly corrupted; replace the disk");
         refuse_all(&mut commands).await;
     }
 
@@ -73,7 +73,7 @@ impl Supervisor {
         loop {
             match self.executor.run(open.clone()).await {
                 Err(error) if error.is_shortage() => {
-                    tracing::warn!(%error, "store cannot be reopened yet, retrying");
+                    tracing::warn!(%error, "cannot reopen the store, retrying");
                     backoff.wait().await;
                 }
                 opened => return opened,

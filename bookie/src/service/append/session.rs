@@ -81,9 +81,9 @@ impl AddSession {
         // For the request that follows.
         Footprint::of_arc(&self.source).prefetch();
         let entry = Entry::decode(bytes)
-            .map_err(|error| Refusal::Corrupt(format!("as it arrived: {error}")))?;
+            .map_err(|error| Refusal::Corrupt(format!("invalid entry received: {error}")))?;
         if entry.header().ledger != self.ledger {
-            return Err(bad_request("the entry is of another ledger than its add session"));
+            return Err(bad_request("the entry belongs to another ledger than its add session"));
         }
         // Acknowledgements cover all entries of the session between two ids.
         if Some(entry.id()) <= self.last {

@@ -318,6 +318,6 @@ async fn stalled_disk_does_not_hold_up_the_ledgers_of_another() {
         }
     }
     let why = refused.unwrap();
-    assert!(why.contains("does not keep up"), "{why}");
+    assert!(why.contains("cannot keep up"), "{why}");
     stalled.set_capacity_bytes(None);
 }

@@ -82,7 +82,7 @@ pub(crate) struct StoreIndex {
     journal_bytes: u64,
     /// The running checkpoint, if there is one. Dropping the store's task ends it.
     running: JoinSet<Result<Checkpointed, IndexError>>,
-    /// When segments were verified, in milliseconds since 1970; for the next checkpoint.
+    /// When segments were verified, in Unix milliseconds; for the next checkpoint.
     verified: BTreeMap<SegmentNumber, u64>,
 }
 
@@ -170,7 +170,7 @@ impl StoreIndex {
         self.journal.segments.remove(&segment);
     }
 
-    /// Notes when a segment was read and found sound, in milliseconds since 1970.
+    /// Notes when a segment was read and found sound, in Unix milliseconds.
     pub(crate) fn on_verified(&mut self, segment: SegmentNumber, at_ms: u64) {
         self.verified.insert(segment, at_ms);
     }

@@ -86,7 +86,7 @@ pub(crate) async fn end_growing_segment(store: &Store, free: FreeSpace) -> Resul
     let Some((segments, growing)) = store.segments().await? else { return Ok(()) };
     let is_worth = |info: &SegmentInfo| info.bytes >= END_EARLY_BYTES_MIN && is_worth(info, free);
     if free.is_low && segments.get(&growing).is_some_and(is_worth) {
-        tracing::info!(segment = %growing, "free disk space low: ending a journal segment early");
+        tracing::info!(segment = %growing, "free disk space low: sealing a journal segment early");
         store.end_segment().await?;
         store.checkpoint().await?;
     }
@@ -113,7 +113,7 @@ pub(crate) async fn free_segment(
     let reader = store.reader.clone();
     store.executor.run(move || reader.drop_from_page_cache(segment, info.bytes)).await;
     if let Err(refusal) = copied {
-        tracing::warn!(%segment, %refusal, "journal segment cannot be compacted");
+        tracing::warn!(%segment, %refusal, "cannot compact a journal segment");
         stuck.insert(segment);
         return Ok(true);
     }
@@ -238,7 +238,7 @@ impl Compaction<'_> {
 /// is kept for it: the entry must not become absent.
 fn readable(read: Result<BytesMut, ReadError>) -> Option<Bytes> {
     let read = read.map(BytesMut::freeze);
-    read.inspect_err(|error| tracing::error!(%error, "entry unreadable, not copied")).ok()
+    read.inspect_err(|error| tracing::error!(%error, "compaction skipped an unreadable entry")).ok()
 }
 
 impl LiveRecords {

@@ -1,4 +1,4 @@
-//! The damaged parts of a segment, and the entries in them.
+//! The corrupt ranges of a segment, and the entries in them.
 
 use std::fmt;
 use std::ops::Range;

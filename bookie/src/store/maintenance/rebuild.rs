@@ -139,7 +139,7 @@ impl Rebuild {
                         break;
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "index rebuild delayed by a segment, retrying");
+                        tracing::warn!(%error, "index rebuild cannot open a segment, retrying");
                         backoff.wait().await;
                     }
                 }
@@ -161,7 +161,7 @@ impl SegmentPart {
                     Err(why) => (location.offset, why),
                 },
                 ScanItem::Damage { offset, bytes } => {
-                    (offset, format!("{bytes} bytes are damaged"))
+                    (offset, format!("{bytes} bytes are corrupt"))
                 }
             };
             tracing::error!(%segment, offset, why, "journal records lost");

@@ -109,7 +109,7 @@ impl Store {
         self.checkpoint().await
     }
 
-    /// Notes that a segment was read and found sound, in milliseconds since 1970. The next
+    /// Notes that a segment was read and found sound, in Unix milliseconds. The next
     /// checkpoint writes it to the index.
     pub(super) async fn set_verified(
         &self,

@@ -1,5 +1,5 @@
-//! Scrub: reads the whole journal about once a week, so that damage is found while other bookies still
-//! have copies.
+//! Scrubbing: verifies the whole journal about once a week, so that corruption is found while other
+//! bookies still have intact replicas.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -38,7 +38,7 @@ pub(crate) async fn run(store: Store, bytes_per_second: NonZeroU64) {
             Ok(true) => {}
             Ok(false) => sleep(INTERVAL).await,
             Err(refusal) => {
-                tracing::warn!(%refusal, "journal segment cannot be verified, retrying");
+                tracing::warn!(%refusal, "cannot scrub a journal segment, retrying");
                 sleep(INTERVAL).await;
             }
         }
@@ -114,7 +114,7 @@ pub(crate) struct Scrub {
     store: Store,
     bytes_per_second: NonZeroU64,
     began: Instant,
-    /// The same moment, in milliseconds since 1970.
+    /// The same moment, in Unix milliseconds.
     began_ms: u64,
     /// When this process has read each segment, or has first seen that it ended after being written
     /// here. The index only knows the sound ones, and only after a checkpoint.
@@ -204,10 +204,10 @@ impl Scrub {
         }
         for Range { start, end } in damage.ranges() {
             let bytes = end - start;
-            tracing::error!(%segment, offset = start, bytes, "journal damaged");
+            tracing::error!(%segment, offset = start, bytes, "journal corrupt");
         }
         let damaged = self.find_entries(segment, damage).await?;
-        tracing::error!(%segment, %damaged, "entries damaged; other bookies may have copies");
+        tracing::error!(%segment, %damaged, "entries corrupt; other bookies may have replicas");
         self.store.damage.lock().insert(segment, damaged);
         Ok(())
     }

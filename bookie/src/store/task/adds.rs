@@ -1,4 +1,4 @@
-//! Takes adds to the gates of their ledgers.
+//! Passes adds to the gates of their ledgers.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

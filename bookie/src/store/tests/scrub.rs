@@ -10,7 +10,7 @@ use crate::journal::SegmentNumber;
 use crate::store::maintenance::damage::DamagedEntries;
 use crate::store::maintenance::scrub::Scrub;
 
-/// A moment in 2026, in milliseconds since 1970.
+/// A moment in 2026, in Unix milliseconds.
 const NOW_MS: u64 = 1_790_000_000_000;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const BYTES_PER_SECOND: u64 = 10_000;
