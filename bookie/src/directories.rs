@@ -42,8 +42,8 @@ pub(crate) mod ownership;
 #[cfg(test)]
 mod tests;
 
-/// How long a store may take to answer whether it has a ledger: less than a client waits for an
-/// add.
+/// The timeout for asking a store whether it has a ledger. It is shorter than the add timeout of
+/// clients.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A handle to the ledger directories of a bookie. Clones are handles to the same ones.
@@ -54,7 +54,7 @@ struct Shared {
     open: Arc<[OpenDirectory]>,
     /// Why each of the other directories cannot be used, and which are missing.
     unavailable: Vec<String>,
-    /// Whether some damaged entries could not be replaced by copies of other bookies.
+    /// Whether some corrupt entries could not be repaired from other replicas.
     has_lost_copies: AtomicBool,
     assignments: Mutex<Assignments>,
     /// Whether an operator wants the bookie to refuse writers.
@@ -234,7 +234,7 @@ impl LedgerDirectories {
         self.0.by_operator.subscribe()
     }
 
-    /// Returns why the bookie takes no new ledgers; none if it takes them.
+    /// Returns why the bookie is read-only, or `None` if it is writable.
     pub(crate) fn why_read_only(&self) -> Option<&'static str> {
         why_read_only(&self.0.open, self.has_unavailable(), *self.0.by_operator.borrow())
     }
@@ -251,12 +251,12 @@ impl LedgerDirectories {
         warnings
     }
 
-    /// Notes whether some damaged entries could not be replaced by copies of other bookies.
+    /// Records whether some corrupt entries could not be repaired from other replicas.
     pub(crate) fn set_has_lost_copies(&self, has_lost_copies: bool) {
         self.0.has_lost_copies.store(has_lost_copies, Ordering::Relaxed);
     }
 
-    /// Watches whether the bookie takes no new ledgers.
+    /// Watches whether the bookie is read-only.
     pub(crate) fn read_only(&self) -> watch::Receiver<bool> {
         self.0.read_only.clone()
     }

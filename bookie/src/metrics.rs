@@ -32,7 +32,7 @@ pub(crate) struct DirectoryMetrics {
     writable: Gauge,
 }
 
-/// What clients can ask for, also without a recorder.
+/// The counters that clients can request, even without a recorder.
 #[derive(Default)]
 struct LoadCounts {
     added_entries: AtomicU64,
@@ -42,7 +42,7 @@ struct LoadCounts {
     read_bytes: AtomicU64,
 }
 
-/// What changes by itself, and is published every second.
+/// The gauges of a directory, which are published every second.
 pub(crate) struct DirectoryState {
     pub(crate) waiting_bytes: usize,
     pub(crate) damaged_entries: u64,

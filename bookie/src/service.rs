@@ -86,7 +86,7 @@ impl Service for BookieService {
     }
 }
 
-/// The end of a stream. The error is that of the connection; a refusal is an answer to the client.
+/// The result of serving a stream. Errors are connection errors: a refusal is a response.
 type Served = Result<(), inkfast_wire::Error>;
 
 impl BookieService {

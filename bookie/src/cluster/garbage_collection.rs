@@ -27,7 +27,7 @@ use crate::store::{Presence, Store};
 const ROUND: Duration = Duration::from_secs(3600);
 /// How long after a deletion an entry may still arrive. Then no writer uses the ledger any more.
 const LATE_MAX: Duration = Duration::from_secs(1800);
-/// How long a store may take to answer which ledgers it has.
+/// The timeout for asking a store which ledgers it has.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many ledgers are collected at once.
 const LEDGERS_MAX: usize = 256;
@@ -55,7 +55,7 @@ struct Collector {
     catalog: Catalog,
     bookie: BookieId,
     directories: LedgerDirectories,
-    /// Whether a store did not answer, so that the round has to be repeated.
+    /// Whether a store failed or timed out, so that the round must be repeated.
     has_skipped_store: AtomicBool,
 }
 

@@ -11,7 +11,7 @@ use inkfast_wire::{Endpoint, Remote, Role, Target};
 
 use crate::Error;
 
-/// The place of a bookie that is about to be formatted.
+/// The name, addresses and directory of a bookie that is about to be formatted.
 pub(crate) struct NewPlace<'a> {
     pub(crate) catalog: &'a Catalog,
     /// Connects to other bookies.
@@ -25,8 +25,8 @@ pub(crate) struct NewPlace<'a> {
 }
 
 impl NewPlace<'_> {
-    /// Fails if another bookie runs there. With `is_away_checked`, also if one that is away has its place
-    /// there.
+    /// Fails if another bookie is running at one of the addresses. With `is_away_checked`, also
+    /// fails if a bookie with this name or address is down.
     pub(crate) async fn check(&self, is_away_checked: bool) -> Result<(), Error> {
         self.check_running().await?;
         if is_away_checked { self.check_away().await } else { Ok(()) }
@@ -74,8 +74,8 @@ impl NewPlace<'_> {
         Ok(())
     }
 
-    /// Returns whether a bookie answers at one of these addresses. The registration of a killed one stays
-    /// for some seconds.
+    /// Returns whether a bookie responds at one of these addresses. A killed bookie stays
+    /// registered until its lease expires.
     async fn runs(&self, bookie: BookieId, addresses: Vec<String>) -> bool {
         let target = Target { role: Role::Bookie, instance: Some(bookie.0), addresses };
         Remote::new(self.endpoint, target).connection().await.is_ok()

@@ -22,16 +22,16 @@ use uuid::Uuid;
 /// How often the registration is read while another process has it.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The process of a bookie before this one.
+/// The previous process of a bookie.
 pub(crate) struct Predecessor {
     pub(crate) catalog: Catalog,
     /// Connects to it.
     pub(crate) endpoint: Endpoint,
     pub(crate) bookie: BookieId,
-    /// The processes that have certainly ended.
+    /// The processes that are known to have exited.
     pub(crate) ended: Vec<Uuid>,
-    /// Whether it has answered while this process had the data directories. So they are copies, and may lack
-    /// what it has acknowledged since.
+    /// Whether it responded while this process had the directories locked. If so, they are copies,
+    /// and may be missing entries that it has acknowledged since.
     pub(crate) was_running: bool,
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct Registrar {
     pub(crate) certificate: Option<Identity>,
     pub(crate) directories: LedgerDirectories,
     pub(crate) space: watch::Receiver<Space>,
-    /// Whether the bookie takes no new ledgers.
+    /// Whether the bookie is read-only.
     pub(crate) read_only: watch::Receiver<bool>,
     /// How long the registration outlives the bookie.
     pub(crate) lease: Duration,
@@ -167,8 +167,8 @@ impl Registrar {
         Ok(())
     }
 
-    /// Returns whether this process has made the registration. Bookies of older versions also register when
-    /// a newer process has their place.
+    /// Returns whether this process wrote the registration. Older releases register even after a
+    /// newer process has replaced them.
     fn is_own(&self, found: Option<Registration>) -> bool {
         found.is_some_and(|found| found.process == self.process.to_string())
     }

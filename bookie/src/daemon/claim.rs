@@ -160,9 +160,9 @@ async fn wait_until_ended(
     }
 }
 
-/// Determines what the directories may lack because they, or the metastore, are older than the bookie.
-/// Records that this process uses them now, and returns their states, and which writers it may accept.
-/// Waits for the metastore.
+/// Determines which records may be missing because the directories or the metastore were rolled
+/// back, and records that this process now uses the directories. Returns their states, and the
+/// writers that may be admitted. Waits for the metastore.
 pub(super) async fn check_history(
     metastore: &RemoteMetastore,
     mut predecessor: Predecessor,

@@ -109,7 +109,7 @@ pub(super) async fn find_ledger(
     }
 }
 
-/// Chooses the directory for a new ledger: one that takes writes, with the most free space.
+/// Chooses the directory for a new ledger: the writable one with the most free space.
 pub(super) fn choose(directories: &[OpenDirectory]) -> usize {
     let spaces: Vec<_> = directories.iter().map(|directory| directory.gauge.space()).collect();
     let largest = spaces.iter().map(|space| space.capacity_bytes).max().unwrap_or_default();

@@ -42,7 +42,7 @@ impl HealthMonitor {
         Self { directories, has_unavailable, by_operator, executor, read_only, space }
     }
 
-    /// Watches whether the bookie takes no new ledgers.
+    /// Watches whether the bookie is read-only.
     pub(super) fn read_only(&self) -> watch::Receiver<bool> {
         self.read_only.subscribe()
     }
@@ -96,7 +96,7 @@ impl HealthMonitor {
     }
 }
 
-/// Returns why a bookie with these directories takes no new ledgers; none if it takes them.
+/// Returns why a bookie with these directories is read-only, or `None` if it is writable.
 pub(super) fn why_read_only(
     directories: &[OpenDirectory],
     has_unavailable: bool,

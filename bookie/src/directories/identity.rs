@@ -390,7 +390,7 @@ mod tests {
                 let disk = MemoryDisk::new();
                 format(&disk, dir, &identity([3, 4])).unwrap();
                 damage(&disk);
-                // A missing copy is no damage: older programs write none.
+                // A missing copy is not corruption: older releases write none.
                 let is_expected = bad == COPY && number == 3;
                 let found = read(&disk, dir).unwrap().unwrap().damage;
                 let is_found = found.is_some_and(|found| found.contains(bad));

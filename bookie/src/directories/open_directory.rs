@@ -30,7 +30,7 @@ pub(crate) struct OpenDirectory {
     executor: Executor,
     /// Identifies the directory's identity file as it was when the store was opened.
     identity_file: Option<u64>,
-    /// A ledger that the store was asked for, without an answer.
+    /// A ledger whose lookup failed or timed out.
     unanswered: Mutex<Option<LedgerId>>,
     /// How many new ledgers this process has assigned to the directory.
     new_ledgers: AtomicU64,
@@ -153,7 +153,7 @@ impl OpenDirectory {
         answer
     }
 
-    /// Asks the store again if it did not answer the last time.
+    /// Repeats the last lookup if it failed or timed out.
     pub(super) async fn ask_again(&self) {
         if let Some(ledger) = self.unanswered() {
             let _ = self.presence(ledger).await;

@@ -22,7 +22,7 @@ pub(crate) struct IndexGap {
     pub(crate) complete_from: Option<LedgerId>,
     /// During a rebuild, the segments before this one are still to be read.
     pub(crate) unread_before: Option<SegmentNumber>,
-    /// The journal is damaged in a part that the index did not know.
+    /// The journal is corrupt in a part that was not indexed.
     pub(crate) damaged: bool,
 }
 

@@ -37,7 +37,7 @@ impl LiveBytesDelta {
         to.difference(from).for_each(|segment| self.of(*segment).pins += 1);
     }
 
-    /// Pins a damaged segment for good, so that the next rebuild finds the damage again.
+    /// Pins a corrupt segment permanently, so that the next rebuild finds the corruption again.
     pub(super) fn pin_damaged(&mut self, segment: SegmentNumber) {
         self.of(segment).pins += 1;
     }

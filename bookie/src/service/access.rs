@@ -42,7 +42,8 @@ struct Rules {
 }
 
 impl LedgerAccess {
-    /// Reads what clients may do, once the metastore answers. Returns it with a task that follows the changes.
+    /// Loads the ACLs, waiting for the metastore if necessary. Also returns a task that keeps them
+    /// current.
     pub(crate) async fn load(catalog: Catalog) -> (Self, impl Future<Output = ()> + Send) {
         let mut subscription = catalog.subscribe_to_access();
         let current = watch::Sender::new(next_rules(&mut subscription).await);
@@ -82,7 +83,7 @@ impl LedgerAccess {
         if let (Some(rules), Some(_)) = (&self.rules, &self.client)
             && !is_known.await
             && let Err(refusal) = rules.subject(ledger).await
-            // New ledgers can be written although the metastore does not answer.
+            // New ledgers can be written while the metastore is unavailable.
             && !refusal.is_temporary()
         {
             return Err(refusal);

@@ -49,7 +49,7 @@ pub(super) struct StoreTask {
     maintenance: Maintenance,
     rebuild: Rebuild,
     status: StatusSender,
-    /// Why the store takes no more writes. Records in flight at that moment may be on disk or not.
+    /// Why the store has failed. Records in flight at that moment may be on disk or not.
     failed: Option<String>,
     /// When the last checkpoint ended.
     checkpointed_at: Instant,

@@ -59,7 +59,7 @@ impl DamagedRanges {
     }
 }
 
-/// Entries whose copy on this bookie is damaged.
+/// Entries whose replica on this bookie is corrupt.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DamagedEntries {
     /// At most a hundred thousand.

@@ -99,7 +99,7 @@ pub(super) fn scan(
         Err(ReadError::Log(error @ JournalError::Io { doing: "open", .. })) => return Err(error),
         Err(error) => error,
     };
-    // A segment that was dropped in the meantime is no damage. The caller finds that out.
+    // A segment that was dropped in the meantime is not corrupt. The caller detects that.
     if !matches!(error, ReadError::Missing { .. }) {
         tracing::error!(%error, offset = from, "part of a journal segment unreadable");
     }
@@ -187,7 +187,7 @@ impl Scrub {
             };
             let next;
             (next, damage) = self.store.executor.run(work).await;
-            // A file that cannot be opened now is no damage.
+            // A file that cannot be opened now is not corrupt.
             from = next.map_err(|error| Refusal::Unknown(error.to_string()))?;
             let bytes = u64::from(from.unwrap_or(end) - offset);
             sleep_until(began + Duration::from_millis(bytes * 1000 / self.bytes_per_second)).await;

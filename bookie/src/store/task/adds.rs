@@ -121,7 +121,7 @@ impl StoreTask {
                         gate.on_add(request, &source, entries, Stored::Nothing);
                     });
                 }
-                // Some entries are on disk already, so the gate decides on each one by itself.
+                // Some entries are on disk already, so the gate decides on each one separately.
                 Ok(stored) => {
                     for (entry, stored) in entries.entries().iter().zip(stored) {
                         let entry = EntryBatch::from(entry.clone());
