@@ -65,9 +65,10 @@ pub struct Config {
     /// The free space below which a directory refuses writers. The default is 5 % of its file
     /// system, up to 16 GiB.
     pub min_free: Option<MinFree>,
-    /// The memory budget in bytes for entries in flight, recent entries and index caches.
-    /// Connections and the locations of entries that are not checkpointed yet use additional
-    /// memory. The default is 256 MiB, and the minimum 32 MiB.
+    /// The memory budget in bytes. Up to about two thirds hold entries in flight, recent entries
+    /// and index caches, and the rest is headroom. It is not a hard limit: connections and the
+    /// locations of entries that are not checkpointed yet are not counted. The default is 256 MiB,
+    /// and the minimum 32 MiB.
     pub memory_bytes: Option<u64>,
     /// The rate at which the journal of each directory is verified in the background, in bytes per
     /// second. The default is 8 MiB; 0 disables scrubbing.
@@ -389,7 +390,7 @@ fn new_ledger_ids(catalog: Catalog) -> NewLedgerId {
                 match catalog.next_ledger_id().await {
                     Ok(id) => return id,
                     Err(error) => {
-                        tracing::warn!(%error, "cannot get a ledger id: refusing writers, retrying");
+                        tracing::warn!(%error, "cannot get a ledger id: read-only, retrying");
                     }
                 }
                 backoff.wait().await;
