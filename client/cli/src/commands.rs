@@ -27,15 +27,15 @@ pub(crate) mod status;
 
 /// Inkfast: a replicated log store
 ///
-/// A log is a sequence of records with one writer at a time, replicated to several servers, the
-/// bookies. See it at work with `inkfast demo`.
+/// A log is a sequence of records with one writer at a time, replicated across storage servers
+/// called bookies. Run `inkfast demo` to see a failover.
 #[derive(Parser)]
 #[command(name = "inkfast", version)]
 pub(crate) struct Arguments {
-    /// The configuration file. Client commands also find it through INKFAST_CONFIG
+    /// The configuration file. Client commands default to the file named by INKFAST_CONFIG
     #[arg(long, global = true, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The format of the log on standard error
+    /// The format of log messages on standard error
     #[arg(long, global = true, value_name = "FORMAT", value_enum, default_value_t = LogFormat::Text)]
     pub(crate) log: LogFormat,
     #[command(subcommand)]
@@ -44,51 +44,51 @@ pub(crate) struct Arguments {
 
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum LogFormat {
-    /// Lines for people
+    /// Human-readable lines
     Text,
-    /// A JSON object for each line, for programs
+    /// One JSON object per line
     Json,
 }
 
 #[derive(Subcommand)]
 enum Command {
-    /// Shows a takeover: writes a file, loses the writer, takes the log over and compares
+    /// Demonstrates a failover: writes a file to a log, drops the writer, takes over the log and
+    /// verifies it
     Demo(demo::DemoArgs),
     /// Starts servers, which run until SIGTERM or Ctrl-C
     #[command(subcommand)]
     Start(start::StartCommand),
-    /// Creates, shows and renews the certificates of a cluster
+    /// Creates, lists and renews a cluster's TLS certificates, and rotates its CA
     #[command(subcommand)]
     Certs(certs::CertsCommand),
-    /// Decides which clients may use which logs, and blocks clients
+    /// Manages client permissions (ACLs), and blocks clients
     #[command(subcommand)]
     Access(access::AccessCommand),
-    /// Prints the state of the whole cluster: metastore, bookies, and ledgers that lack copies
+    /// Checks cluster health: metastore members, bookies and under-replicated ledgers
     ///
-    /// The exit status is 1 while something is to be mended, and standard error says what.
+    /// Exits with 1 if the cluster is unhealthy, and prints one line per problem on standard error.
     Status(status::StatusArgs),
-    /// Takes bookies out of the cluster, and sets how the ledgers of lost ones are repaired
+    /// Lists, drains and decommissions bookies, and configures re-replication
     #[command(subcommand)]
     Bookie(bookie::BookieCommand),
-    /// Writes, reads, follows, trims, shows, lists and deletes logs
+    /// Writes, reads, tails, trims, shows, lists and deletes logs
     #[command(subcommand)]
     Log(log::LogCommand),
-    /// Writes, reads, recovers, shows, lists and deletes ledgers, which logs are made of
+    /// Writes, reads, recovers, shows, lists and deletes ledgers, the segments of logs
     #[command(subcommand)]
     Ledger(ledger::LedgerCommand),
-    /// Shows and changes the members of the metastore, makes backups and restores them
+    /// Manages the metastore's Raft membership, backups and restores
     #[command(subcommand)]
     Metastore(metastore::MetastoreCommand),
-    /// Examines the directories of a stopped bookie
+    /// Checks the data directories of a stopped bookie for corruption
     #[command(subcommand)]
     Doctor(doctor::DoctorCommand),
-    /// Measures appends, reads, the metastore, or this machine. Starts a cluster of its own if none
-    /// is configured
+    /// Measures throughput and latency. Starts a temporary cluster if none is configured
     #[command(subcommand)]
     Bench(bench::BenchCommand),
-    /// Prints the completions of a shell, for example `inkfast completions bash`
+    /// Prints a shell completion script, for example `inkfast completions bash`
     Completions(manual::CompletionsArgs),
-    /// Writes manual pages, one for each command
+    /// Generates a man page for each command
     Man(manual::ManArgs),
 }
 
@@ -149,19 +149,21 @@ impl Arguments {
 /// Rejects `--config` for a command that would ignore it.
 fn reject_config(config: Option<&Path>, command: &str) -> Result<(), CommandError> {
     match config {
-        Some(_) => {
-            Err(CommandError::Usage(format!("`{command}` takes no configuration: omit --config")))
-        }
+        Some(_) => Err(CommandError::Usage(format!(
+            "`{command}` does not use a configuration file: omit \
+                                             --config"
+        ))),
         None => Ok(()),
     }
 }
 
-/// Rejects text that would change the lines and colours of the terminals that it is printed on.
+/// Rejects control characters, which could alter the terminal that the text is printed on.
 pub(crate) fn check_text(option: &str, text: Option<&String>) -> Result<(), CommandError> {
     match text.filter(|text| text.contains(char::is_control)) {
-        Some(text) => {
-            Err(CommandError::Usage(format!("{option} {text:?} has control characters: omit them")))
-        }
+        Some(text) => Err(CommandError::Usage(format!(
+            "{option} {text:?} contains control characters: \
+                                             remove them"
+        ))),
         None => Ok(()),
     }
 }
@@ -185,13 +187,13 @@ pub(crate) struct ReplicationArgs {
     /// The number of bookies that the ledger is striped over
     #[arg(long, value_name = "E", default_value_t = Replication::DEFAULT.ensemble())]
     ensemble: usize,
-    /// The number of bookies that each entry is sent to
+    /// The number of replicas of each entry (the replication factor)
     #[arg(long, value_name = "QW", default_value_t = Replication::DEFAULT.write_quorum())]
     write_quorum: usize,
-    /// The number of bookies that must have an entry on disk before it is confirmed
+    /// The number of replicas that must be durable before an entry is confirmed
     #[arg(long, value_name = "QA", default_value_t = Replication::DEFAULT.ack_quorum())]
     ack_quorum: usize,
-    /// Requires copies of each entry in two racks. Without it, they are only preferred
+    /// Requires replicas of each entry in at least two racks. By default, this is best effort
     #[arg(long)]
     strict_racks: bool,
 }
@@ -215,7 +217,7 @@ mod tests {
 
     use super::*;
 
-    /// clap would panic, because it takes both for the same argument.
+    /// clap would treat both as the same argument, and panic.
     #[test]
     fn no_argument_of_a_command_has_the_name_of_a_global_option() {
         let root = Arguments::command();

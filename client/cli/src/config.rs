@@ -1,4 +1,4 @@
-//! The configuration of the cluster that a command uses.
+//! Loads the client configuration, and connects to the cluster.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use crate::error::CommandError;
 
-/// Who uses the cluster. Each has a certificate of its own.
+/// The role in which a command connects. Each role has its own certificate.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum User {
     Client,

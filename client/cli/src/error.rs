@@ -1,4 +1,4 @@
-//! Errors of the command, and the exit status.
+//! Command errors and their exit statuses.
 
 use std::io;
 
@@ -8,10 +8,10 @@ use inkfast_wire::IdentityError;
 /// The reason why a command failed, in one line, with the next step where there is one.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CommandError {
-    /// The arguments or the configuration are invalid. No server was asked.
+    /// The arguments or the configuration are invalid. No server was contacted.
     #[error("{0}")]
     Usage(String),
-    /// The command failed for a reason that only its text tells.
+    /// Any other failure, described by its message.
     #[error("{0}")]
     Failed(String),
     /// A request of the client library failed.
@@ -34,7 +34,7 @@ pub(crate) enum CommandError {
     Output(#[from] io::Error),
 }
 
-/// Takes it for a success that the reader of the output has closed it, as `head` does.
+/// Treats a broken output pipe, as caused by `head`, as success.
 pub(crate) fn ignore_closed_output(result: Result<(), CommandError>) -> Result<(), CommandError> {
     match result {
         Err(CommandError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
@@ -61,11 +61,12 @@ fn next_step(error: &inkfast::Error) -> &'static str {
         Error::LedgerNotFound(_) => "; `inkfast ledger list` shows the existing ledgers",
         Error::BeyondEnd { .. } => "; choose a lower --from or --to",
         Error::NotConfirmed { .. } => {
-            "; try again later, or close the ledger with `inkfast ledger recover` if its writer died"
+            "; retry later, or close the ledger with `inkfast ledger recover` if its writer has \
+             crashed"
         }
         Error::LogNotFound(_) => "; `inkfast log list` shows the existing logs",
         Error::Metastore(_) | Error::Network(_) if error.is_retryable() => {
-            "; check that the cluster runs, and its addresses in the configuration file"
+            "; check that the cluster is running and that the configured addresses are correct"
         }
         _ => "",
     }
@@ -80,9 +81,9 @@ mod tests {
     #[test]
     fn only_an_unreachable_cluster_is_suspected_to_be_down() {
         let text = |error| CommandError::Client(inkfast::Error::from(error)).to_string();
-        let unreachable = text(MetastoreError::unavailable("no answer"));
-        assert!(unreachable.contains("check that the cluster runs"), "{unreachable}");
+        let unreachable = text(MetastoreError::unavailable("no response"));
+        assert!(unreachable.contains("check that the cluster is running"), "{unreachable}");
         let conflict = text(MetastoreError::Conflict { key: "key".into(), found: None });
-        assert!(!conflict.contains("check that the cluster runs"), "{conflict}");
+        assert!(!conflict.contains("check that the cluster is running"), "{conflict}");
     }
 }

@@ -1,4 +1,4 @@
-//! Standard input: entries, and confirmations.
+//! Standard input: splitting it into entries, and confirmation prompts.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -10,7 +10,7 @@ use tokio::time::{Duration, timeout};
 use crate::error::CommandError;
 
 const BUFFER_BYTES: usize = 64 << 10;
-/// How long to wait for the end of a line that is too long, to tell its size.
+/// How long to read an oversized line in order to report its size.
 const LINE_END_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prints what a command is about to do, and asks for a confirmation unless it was given in advance.
@@ -27,7 +27,7 @@ pub(crate) fn confirm(what: impl fmt::Display, yes: bool) -> Result<(), CommandE
     if answer.trim() == "yes" {
         return Ok(());
     }
-    let why = "not confirmed, so nothing was changed; --yes confirms in advance";
+    let why = "not confirmed, so nothing was changed; pass --yes to skip the prompt";
     Err(CommandError::Failed(why.to_owned()))
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct InputEntries<R> {
 
 impl<R: AsyncRead + Unpin> InputEntries<R> {
     /// Splits after each newline, and inside of lines longer than `bytes_max`. The newline belongs
-    /// to the entry. The last line may lack it.
+    /// to the entry. The last line need not have one.
     pub(crate) fn lines(input: R, bytes_max: usize) -> Self {
         Self { by_line: true, ..Self::chunks(input, bytes_max) }
     }
@@ -83,7 +83,7 @@ impl<R: AsyncRead + Unpin> InputEntries<R> {
         Ok((!entry.is_empty()).then(|| entry.into()))
     }
 
-    /// Makes sure that a line ends which has `bytes_max` bytes without a newline.
+    /// Fails if a line continues after `bytes_max` bytes without a newline.
     async fn check_line_end(&mut self) -> io::Result<()> {
         if self.input.fill_buf().await?.is_empty() {
             return Ok(());
@@ -101,7 +101,7 @@ impl<R: AsyncRead + Unpin> InputEntries<R> {
         )))
     }
 
-    /// Reads to the end of the line. Returns how many bytes that were.
+    /// Skips the rest of the line, and returns its length.
     async fn skip_line(&mut self) -> io::Result<u64> {
         let mut bytes = 0;
         loop {

@@ -1,4 +1,4 @@
-//! Standard output: lines for people, JSON for programs.
+//! Command output: text, tables and JSON.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -8,7 +8,7 @@ use serde::Serialize;
 use time::OffsetDateTime;
 use tokio::time::{Duration, sleep};
 
-/// A command says what it waits for if that takes longer.
+/// How long a command waits before it reports what it is waiting for.
 const LONG: Duration = Duration::from_secs(2);
 
 #[derive(Clone, clap::Args)]
@@ -20,9 +20,9 @@ pub(crate) struct Output {
 
 #[derive(Clone, Copy, clap::ValueEnum)]
 pub(crate) enum Format {
-    /// Text for people
+    /// Human-readable text
     Table,
-    /// JSON for programs
+    /// Machine-readable JSON
     Json,
 }
 
@@ -65,7 +65,12 @@ pub(crate) fn table<const N: usize>(
     [heads].into_iter().chain(rows).map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// Returns the date and the time of day, in UTC, of a time in milliseconds since 1970.
+/// Formats a count with a noun that has a regular plural, such as `1 ledger` or `2 ledgers`.
+pub(crate) fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// Formats a Unix time in milliseconds as a UTC date and time.
 pub(crate) fn date(unix_time_ms: u64) -> String {
     let seconds = i64::try_from(unix_time_ms / 1000).unwrap_or(i64::MAX);
     match OffsetDateTime::from_unix_timestamp(seconds) {
@@ -74,7 +79,7 @@ pub(crate) fn date(unix_time_ms: u64) -> String {
     }
 }
 
-/// Waits for something, and says so on standard error if it takes longer than 2 s.
+/// Awaits `work`, and prints `what` on standard error if it takes longer than 2 s.
 pub(crate) async fn say_if_long<F: Future>(what: &str, work: F) -> F::Output {
     let mut work = pin!(work);
     tokio::select! {
@@ -84,14 +89,14 @@ pub(crate) async fn say_if_long<F: Future>(what: &str, work: F) -> F::Output {
     work.await
 }
 
-/// Prints a line for people on standard error.
+/// Prints a diagnostic line on standard error.
 pub(crate) fn note(line: impl fmt::Display) {
     // The command does not depend on it.
     let _ = writeln!(io::stderr(), "{line}");
 }
 
-/// Prints a line about the work of a command, or its answer. If the reader of the output has gone, as `head`
-/// does, the command continues without it, so that its work and its exit status stay the same.
+/// Prints a line of progress or results. Ignores a broken pipe, as caused by `head`, so that the
+/// command's effect and exit status stay the same.
 pub(crate) fn print_line(line: impl fmt::Display) -> io::Result<()> {
     match write_line(line) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
@@ -99,8 +104,7 @@ pub(crate) fn print_line(line: impl fmt::Display) -> io::Result<()> {
     }
 }
 
-/// Writes a line and flushes it, so that a program that reads the output sees it at once. For commands that
-/// only print, and so end when their reader has gone.
+/// Writes and flushes a line. For commands that only print, and therefore exit on a broken pipe.
 pub(crate) fn write_line(line: impl fmt::Display) -> io::Result<()> {
     let mut stdout = io::stdout().lock();
     writeln!(stdout, "{line}")?;

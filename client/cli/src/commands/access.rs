@@ -1,4 +1,4 @@
-//! `inkfast access`: which clients may use which logs.
+//! `inkfast access`: client permissions (ACLs) and blocks.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,40 +16,40 @@ use crate::output::{Output, print_line, table};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum AccessCommand {
-    /// Allows a client to read, write or delete logs
+    /// Grants a client permission to read, write or delete logs
     Grant(GrantArgs),
-    /// Takes back what was granted to a client: for one name, or everything
+    /// Revokes one of a client's grants, or all of them
     Revoke {
         #[command(flatten)]
         client: ClientArg,
-        /// The name of the grant, as `list` prints it
+        /// The log name or pattern of the grant, as printed by `list` [default: all grants]
         #[arg(value_name = "LOG")]
         pattern: Option<String>,
     },
-    /// Lists what is granted to clients, and which of them are blocked
+    /// Lists all grants and blocked clients
     List(Output),
-    /// Prints what a client may do with a log
+    /// Prints a client's effective permissions on a log
     Check {
         #[command(flatten)]
         client: ClientArg,
         /// The name of the log
         #[arg(value_name = "LOG")]
         name: String,
-        /// Takes the name as that of a namespace of ledgers
+        /// Treats LOG as a ledger namespace
         #[arg(long)]
         namespace: bool,
     },
-    /// Refuses a client everywhere from now on, and ends its connections
+    /// Blocks a client: all servers refuse it and close its connections
     Block(ClientArg),
-    /// Accepts a blocked client again
+    /// Unblocks a client
     Unblock(ClientArg),
-    /// Lets clients do everything, whatever is granted. This is the default
+    /// Allows all access regardless of grants, except to blocked clients. This is the default
     Open,
-    /// Lets clients do only what is granted
+    /// Denies access by default: clients have only the permissions granted to them
     ///
-    /// Fails if clients are connected to which nothing is granted, and names them.
+    /// Fails if any connected client has no grants, and names those clients.
     Close {
-        /// Does it even if that shuts connected clients out
+        /// Proceeds even if connected clients would lose access
         #[arg(long)]
         force: bool,
     },
@@ -66,19 +66,19 @@ pub(crate) struct ClientArg {
 pub(crate) struct GrantArgs {
     #[command(flatten)]
     client: ClientArg,
-    /// The name of the log. A * at its end stands for any characters
+    /// The name of the log. A trailing * matches any suffix
     #[arg(value_name = "LOG")]
     pattern: String,
-    /// Takes the name as that of a namespace of ledgers that belong to no log
+    /// Treats LOG as a namespace of ledgers that are not part of a log
     #[arg(long)]
     namespace: bool,
-    /// Allows to read and follow
+    /// Allows reading and tailing
     #[arg(long, required_unless_present_any = ["write", "delete"])]
     read: bool,
-    /// Allows to create, take over and append, and so to read
+    /// Allows creating, taking over and appending. Implies --read
     #[arg(long)]
     write: bool,
-    /// Allows to trim and delete
+    /// Allows trimming, deleting and setting the retention policy
     #[arg(long)]
     delete: bool,
 }
@@ -112,7 +112,7 @@ impl AccessCommand {
                 let before = catalog.access_rules().await?;
                 let granted = before.clients().get(&client).map(|access| &access.grants[..]);
                 if granted.unwrap_or_default().iter().all(is_kept) {
-                    let why = "that is not granted; `inkfast access list` prints what is";
+                    let why = "no matching grant; `inkfast access list` shows the existing grants";
                     return Err(CommandError::Failed(why.to_owned()));
                 }
                 let revoke = |access: &mut ClientAccess| access.grants.retain(is_kept);
@@ -129,7 +129,7 @@ impl AccessCommand {
             }
             Self::Block(ClientArg { client }) => {
                 if client == ALL_CLIENTS {
-                    let why = "name one client: * cannot be blocked";
+                    let why = "* cannot be blocked: name a single client";
                     return Err(CommandError::Usage(why.to_owned()));
                 }
                 catalog.change_access(&client, |access| access.is_blocked = true).await?;
@@ -141,14 +141,14 @@ impl AccessCommand {
             }
             Self::Open => {
                 catalog.change_access(ALL_CLIENTS, |all| all.needs_grants = false).await?;
-                Ok(print_line("clients may do everything")?)
+                Ok(print_line("access is allowed by default")?)
             }
             Self::Close { force } => {
                 if !force {
                     check_connected(&catalog, config).await?;
                 }
                 catalog.change_access(ALL_CLIENTS, |all| all.needs_grants = true).await?;
-                Ok(print_line("clients may do only what is granted")?)
+                Ok(print_line("access is denied by default")?)
             }
         }
     }
@@ -161,7 +161,7 @@ impl GrantArgs {
     }
 }
 
-/// Fails if clients are connected to which nothing is granted.
+/// Fails if any connected client has no grants.
 async fn check_connected(catalog: &Catalog, config: Option<&Path>) -> Result<(), CommandError> {
     let rules = catalog.access_rules().await?;
     let client = config::connect(User::Admin, config).await?;
@@ -169,8 +169,8 @@ async fn check_connected(catalog: &Catalog, config: Option<&Path>) -> Result<(),
     for (bookie, _) in catalog.registrations().await? {
         let load = client.bookie_load(bookie).await.map_err(|why| {
             CommandError::Failed(format!(
-                "bookie {bookie} does not say which clients are connected: {why}; try again, or close \
-                 nevertheless with --force"
+                "cannot list the clients connected to bookie {bookie}: {why}; retry, or pass \
+                 --force to skip this check"
             ))
         })?;
         shut_out.extend(load.clients.into_iter().filter(|client| !rules.has_grants(client)));
@@ -180,8 +180,8 @@ async fn check_connected(catalog: &Catalog, config: Option<&Path>) -> Result<(),
     }
     let names = shut_out.into_iter().collect::<Vec<_>>().join(", ");
     Err(CommandError::Failed(format!(
-        "connected clients would be shut out, because nothing is granted to them: {names}; use `inkfast access \
-         grant`, or close nevertheless with --force"
+        "connected clients have no grants and would lose access: {names}; run `inkfast access \
+         grant`, or pass --force"
     )))
 }
 
@@ -189,7 +189,7 @@ fn is_for_same(one: &Grant, other: &Grant) -> bool {
     (&one.pattern, one.is_namespace) == (&other.pattern, other.is_namespace)
 }
 
-/// Says what a client may do.
+/// Describes a client's effective permissions.
 fn check(rules: &AccessRules, client: &str, subject: &Subject) -> String {
     if rules.is_blocked(client) {
         return format!("client {client} is blocked");
@@ -198,7 +198,7 @@ fn check(rules: &AccessRules, client: &str, subject: &Subject) -> String {
     let allowed = all.into_iter().filter(|right| rules.check(client, *right, subject).is_ok());
     let allowed: Vec<_> = allowed.map(|right| right.to_string()).collect();
     match allowed.is_empty() {
-        true => format!("client {client} may do nothing with {subject}"),
+        true => format!("client {client} has no permissions on {subject}"),
         false => format!("client {client} may {} {subject}", allowed.join(", ")),
     }
 }
@@ -213,10 +213,10 @@ fn describe(grant: &Grant) -> String {
     format!("{} {kind} {}", rights(grant).join(", "), grant.pattern)
 }
 
-/// What clients may do, for people and programs.
+/// The ACLs. The field names are part of the JSON output.
 #[derive(Serialize)]
 struct AccessView {
-    /// Whether clients may do only what is granted.
+    /// Whether access is denied by default.
     needs_grants: bool,
     clients: Vec<ClientView>,
 }
@@ -257,8 +257,8 @@ impl AccessView {
 impl fmt::Display for AccessView {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self.needs_grants {
-            true => "clients may do only what is granted",
-            false => "clients may do everything (`inkfast access close` changes that)",
+            true => "access is denied by default",
+            false => "access is allowed by default (`inkfast access close` enforces the ACLs)",
         })?;
         let rows = self.clients.iter().flat_map(|client| {
             let blocked = client.is_blocked.then(|| "blocked".to_owned());

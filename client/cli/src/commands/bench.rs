@@ -44,37 +44,38 @@ const CONCURRENT_LEDGERS_MAX: usize = 64;
 pub(crate) enum BenchCommand {
     #[command(flatten)]
     Entries(EntriesCommand),
-    /// Measures how fast logs are opened, and what their writers cost while they append nothing
+    /// Measures how fast logs are opened, and the CPU usage of idle writers
     Idle(idle::IdleArgs),
-    /// Measures the metastore: compare-and-set, creation and reads of keys
+    /// Measures the metastore: compare-and-set, key creation and reads
     Metastore(metastore::MetastoreArgs),
-    /// Measures the disk and the loopback network of this machine, without a cluster
+    /// Measures this machine's disk and loopback network, without a cluster
     Baseline(baseline::BaselineArgs),
 }
 
 #[derive(clap::Subcommand)]
 pub(crate) enum EntriesCommand {
-    /// Measures appends. The latency is the time until the confirmation
+    /// Measures appends. Latency is the time until confirmation
     Append {
         #[command(flatten)]
         load: LoadArgs,
-        /// Also prints when appends reach each stage. Use it with `--window 1`: it slows them down
+        /// Also prints the latency of each stage. Tracing slows appends down: use it with `--window
+        /// 1`
         #[arg(long)]
         trace: bool,
     },
-    /// Measures reads, of new or existing ledgers. The latency is that of one run of entries
+    /// Measures reads of new or existing ledgers. Latency is per batch of consecutive entries
     Read(read::ReadArgs),
-    /// Measures tails. The latency is the time from the confirmation to the delivery of an entry
+    /// Measures tailing reads. Latency is the time from an entry's confirmation to its delivery
     Tail(LoadArgs),
 }
 
 /// The load on the cluster, and the baseline to compare it with.
 #[derive(Clone, clap::Args)]
 pub(crate) struct LoadArgs {
-    /// The payload of each entry, in bytes
+    /// The payload size of each entry, in bytes
     #[arg(long, value_name = "N", default_value_t = 1024)]
     entry_bytes: usize,
-    /// The maximum number of operations in flight, over all ledgers
+    /// The maximum number of operations in flight, across all ledgers
     #[arg(long, value_name = "N", default_value_t = 1000)]
     window: usize,
     /// Operations per second [default: as many as the window allows; 1000 for `tail`]
@@ -83,14 +84,14 @@ pub(crate) struct LoadArgs {
     /// The number of new ledgers, which are deleted at the end
     #[arg(long, value_name = "N", default_value_t = 1)]
     ledgers: usize,
-    /// The duration of the measurement
+    /// The duration of the measurement, in seconds
     #[arg(long, value_name = "N", default_value_t = 10,
         value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
-    /// A directory on the disk to measure for the baseline [default: that of temporary files]
+    /// A directory on the disk to use for the baseline [default: the temporary directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Skips the baseline, a measurement of the machine for a second before `append` and `read`
+    /// Skips the one-second baseline measurement of this machine before `append` and `read`
     #[arg(long)]
     no_baseline: bool,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `inkfast bookie`: shows bookies, takes them out of the cluster, and sets when lost ones are replaced.
+//! `inkfast bookie`: lists, drains and decommissions bookies, and configures re-replication.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -28,43 +28,45 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(clap::Subcommand)]
 pub(crate) enum BookieCommand {
-    /// Lists the bookies that run or have ledgers
-    List(Output),
-    /// Prints a bookie with its data directories
-    Show(ShowArgs),
-    /// Prints which ledgers could not be read or recovered while bookies are away
+    /// Lists the bookies that are running or have ledgers
     ///
-    /// Use it before you stop machines. The exit status is 1 if there are such ledgers.
+    /// The state `away` means that a bookie is down.
+    List(Output),
+    /// Prints a bookie's state, free space and data directories
+    Show(ShowArgs),
+    /// Lists the ledgers that could not be read or recovered if these bookies were down
+    ///
+    /// Run it before you stop machines. Exits with 1 if there are such ledgers.
     CheckImpact {
-        /// The bookies' ids, or addresses if they run
+        /// The bookies' ids, addresses or names
         #[arg(value_name = "ID-OR-ADDR", required = true)]
         bookies: Vec<String>,
         #[command(flatten)]
         output: Output,
     },
-    /// Makes a bookie refuse new entries, or take them again. It still serves its entries
+    /// Makes a bookie read-only, or writable again. A read-only bookie still serves reads
     ReadOnly {
-        /// The bookie's id, or its address if it runs
+        /// The bookie's id, address or name
         #[arg(value_name = "ID-OR-ADDR")]
         bookie: String,
-        /// Whether it refuses new entries
+        /// Whether the bookie is read-only
         #[arg(value_enum)]
         state: Switch,
         #[command(flatten)]
         force: Force,
     },
-    /// Moves all ledgers of a bookie to others, and prints the progress until it has none
+    /// Moves all ledgers off a bookie, and shows the progress until none are left
     ///
-    /// The bookie may run or not. It takes no new entries meanwhile, and still serves its entries. The
-    /// drain continues if this command is stopped; call it again to see the progress.
+    /// The bookie may be running or down. During the drain, it refuses writes but still serves
+    /// reads. The drain continues if you interrupt this command; run it again to see the progress.
     Drain(LeavingArgs),
-    /// Stops a drain: the bookie takes new entries again
+    /// Cancels a drain, so that the bookie accepts writes again
     StopDrain(BookieArgs),
     /// Drains a bookie, and then removes it from the cluster
     ///
-    /// If the bookie runs, stop it once it is drained, and repeat the command.
+    /// If the bookie is running, stop it once it is drained, and repeat the command.
     Decommission(LeavingArgs),
-    /// Lets processes with another certificate be a bookie, after its certificate was renamed
+    /// Binds a bookie to a certificate with a different name
     Accept {
         /// The bookie's id, address or name
         #[arg(value_name = "ID-OR-ADDR")]
@@ -72,13 +74,13 @@ pub(crate) enum BookieCommand {
         /// The name in the new certificate
         name: String,
     },
-    /// Prints or changes when and how fast the ledgers of lost bookies are repaired
+    /// Prints or sets the delay and rate of re-replication
     Repairs {
-        /// How long a bookie may be away before the others make new copies of its entries. It should
-        /// be longer than a restart takes
+        /// How long a bookie may be down before its entries are re-replicated. Choose longer than a
+        /// restart takes
         #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
         delay: Option<Duration>,
-        /// How many MiB of entries each bookie copies a second at most
+        /// The maximum re-replication rate of each bookie, in MiB/s
         #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..))]
         rate: Option<u32>,
     },
@@ -101,7 +103,8 @@ pub(crate) struct LeavingArgs {
 
 #[derive(Clone, Copy, clap::Args)]
 pub(crate) struct Force {
-    /// Does it even if too few bookies are left that take entries for new logs
+    /// Proceeds even if too few writable bookies would remain for new logs. If standard input is
+    /// not a terminal, the command proceeds anyway, with a warning
     #[arg(long)]
     force: bool,
 }
@@ -153,8 +156,8 @@ impl BookieCommand {
                 output.print(&impact)?;
                 match impact.is_harmful() {
                     true => Err(CommandError::Failed(
-                        "ledgers would become unavailable: drain the bookies first, or stop them one \
-                         after the other"
+                        "ledgers would become unavailable: drain the bookies first, or stop them \
+                         one at a time"
                             .to_owned(),
                     )),
                     false => Ok(()),
@@ -176,15 +179,16 @@ impl BookieCommand {
             Self::StopDrain(BookieArgs { bookie }) => {
                 let bookie = resolve(&catalog, &bookie).await?;
                 catalog.set_drained(bookie, false).await?;
-                Ok(print_line(format_args!("bookie {bookie} is not drained any more"))?)
+                Ok(print_line(format_args!("bookie {bookie} is no longer being drained"))?)
             }
             Self::Decommission(LeavingArgs { bookie, force }) => {
                 let bookie = resolve(&catalog, &bookie.bookie).await?;
                 drain(&catalog, bookie, force, config).await?;
                 if catalog.registration(bookie).await?.is_some() {
                     return Err(CommandError::Failed(format!(
-                        "bookie {bookie} is drained and still runs: stop it, wait for the end of its \
-                         lease (10 s by default) if it was killed, and repeat the command"
+                        "bookie {bookie} is drained but still running: stop it, and repeat the \
+                         command; if it was killed, wait for its lease to expire (10 s by \
+                         default)"
                     )));
                 }
                 catalog.remove_bookie(bookie).await?;
@@ -193,14 +197,16 @@ impl BookieCommand {
             Self::Accept { bookie, name } => {
                 let bookie = resolve(&catalog, &bookie).await?;
                 catalog.accept_certificate(bookie, &name).await?;
-                Ok(print_line(format_args!("bookie {bookie} has the certificate '{name}'"))?)
+                Ok(print_line(format_args!(
+                    "bookie {bookie} is bound to the certificate '{name}'"
+                ))?)
             }
             Self::Repairs { delay, rate } => set_repairs(&catalog, delay, rate).await,
         }
     }
 }
 
-/// Changes the settings of repairs that are given, and prints all.
+/// Applies the given re-replication settings, and prints all of them.
 async fn set_repairs(
     catalog: &Catalog,
     delay: Option<Duration>,
@@ -214,17 +220,20 @@ async fn set_repairs(
         catalog.set_repair_settings(&settings).await?;
     }
     let (delay, rate) = (settings.delay().as_secs(), settings.rate() >> 20);
-    Ok(print_line(format_args!("delay {delay} s, rate {rate} MiB/s for each bookie"))?)
+    Ok(print_line(format_args!("delay {delay} s, rate {rate} MiB/s per bookie"))?)
 }
 
 fn milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Returns the id of the bookie with this id, address or name, also if it does not run.
+/// Returns the id of the bookie with this id, address or name, even if it is down.
 async fn resolve(catalog: &Catalog, bookie: &str) -> Result<BookieId, CommandError> {
     let unknown = || {
-        CommandError::Failed(format!("there is no bookie {bookie}; `inkfast status` lists them"))
+        CommandError::Failed(format!(
+            "bookie {bookie} not found; `inkfast status` lists the \
+                                      bookies"
+        ))
     };
     if let Ok(id) = Uuid::parse_str(bookie) {
         let known = catalog.cookie(BookieId(id)).await?;
@@ -275,7 +284,7 @@ async fn check_others(catalog: &Catalog, bookie: BookieId) -> Result<(), Command
     if writable_without(catalog, bookie).await? > 0 {
         return Ok(());
     }
-    let why = "no other bookie takes new entries: start one first";
+    let why = "no other bookie is writable: start one first";
     Err(CommandError::Failed(why.to_owned()))
 }
 
@@ -305,7 +314,7 @@ async fn check_dispensable(
     )))
 }
 
-/// Returns how many other bookies take new entries.
+/// Returns how many other bookies are writable.
 async fn writable_without(catalog: &Catalog, bookie: BookieId) -> Result<usize, CommandError> {
     // These may take some seconds to register as read-only.
     let mut others_taken = catalog.drained_bookies().await?;
@@ -339,7 +348,7 @@ async fn watch_drain(bookie: BookieId, config: Option<&Path>) -> Result<(), Comm
                 sleep(PROGRESS_INTERVAL).await;
                 continue;
             }
-            return Ok(print_line(format_args!("bookie {bookie} has no ledgers any more"))?);
+            return Ok(print_line(format_args!("bookie {bookie} has no ledgers left"))?);
         };
         print_line(format_args!("{count} ledgers are left"))?;
         if before.replace(count) == Some(count) {
@@ -347,9 +356,9 @@ async fn watch_drain(bookie: BookieId, config: Option<&Path>) -> Result<(), Comm
             match client.repairer().repair(first, &BTreeSet::new(), &drained).await {
                 Ok(Repaired::Complete) => {}
                 Ok(Repaired::AwaitsRecovery) => print_line(format_args!(
-                    "ledger {first} is open: waiting for its writer to replace the bookie, or for the \
-                     recovery of the ledger if the writer has died; if this persists, restart the \
-                     writer or run `inkfast ledger recover {first}`"
+                    "ledger {first} is open: waiting for its writer to replace the bookie, or for \
+                     recovery if the writer has crashed; if this persists, restart the writer or \
+                     run `inkfast ledger recover {first}`"
                 ))?,
                 Err(error) => print_line(error)?,
             }

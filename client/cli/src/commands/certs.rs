@@ -1,4 +1,4 @@
-//! `inkfast certs`: the certificates by which servers and clients identify each other.
+//! `inkfast certs`: the certificates for mutual TLS.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -17,41 +17,41 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 #[derive(clap::Subcommand)]
 pub(crate) enum CertsCommand {
-    /// Creates a certificate authority and the certificates that it signs
+    /// Creates a certificate authority (CA) and a certificate for each role
     ///
-    /// Existing files are kept, so certificates can be added later. Copy ca.pem and the .pem and
-    /// .key of its own certificate to each machine. ca.key stays here.
+    /// Existing files are kept, so you can add certificates later. Each machine needs ca.pem and
+    /// its own .pem and .key files. Keep ca.key off the servers.
     Create(CreateArgs),
-    /// Lists the certificates in a directory, and when they end
+    /// Lists the certificates in a directory, with their expiry dates
     ///
-    /// The exit status is 1 if one has expired, ends within 30 days, or is not from an authority in
-    /// ca.pem.
+    /// Exits with 1 if a certificate has expired, expires within 30 days, or was not issued by a CA
+    /// in ca.pem.
     Show(ShowArgs),
-    /// Replaces certificates and their keys by new ones
+    /// Renews certificates, with new keys
     ///
-    /// Copy the new files to the machines that use them. Running processes use them from their next
-    /// connection on.
+    /// Copy the new files to the machines that use them. Running processes use them for new
+    /// connections, without a restart.
     Renew(RenewArgs),
-    /// Replaces the certificate authority, in three steps that interrupt nothing
+    /// Rotates the CA in three steps, without downtime
     ///
-    /// First, `rotate-ca` creates a new authority beside the old one: copy ca.pem to all machines,
-    /// those of clients too. Then `renew` creates certificates of the new one: copy them as well.
-    /// Finally, `rotate-ca --finish` removes the old one: copy ca.pem again. Each command says what to
-    /// do next, and may be repeated.
+    /// First, `rotate-ca` adds a new CA alongside the old one: copy ca.pem to all machines,
+    /// including clients. Then `renew` issues certificates from the new CA: distribute them too.
+    /// Finally, `rotate-ca --finish` removes the old CA: copy ca.pem again. Each command prints the
+    /// next step, and is safe to repeat.
     RotateCa(RotateArgs),
 }
 
 #[derive(clap::Args)]
 pub(crate) struct CreateArgs {
-    /// The directory of the files, created if it is missing
+    /// The certificate directory, created if it is missing
     #[arg(long)]
     dir: PathBuf,
-    /// Creates a certificate of every role for each name, as ROLE-NAME.pem and .key. Without a
-    /// name, creates one of every role, as ROLE.pem and .key
+    /// Creates one certificate per role for each name, as ROLE-NAME.pem and .key. Without this
+    /// option, the files are ROLE.pem and .key
     #[arg(long, num_args = 1.., value_name = "NAME")]
     name: Vec<String>,
-    /// The name of the cluster. Its servers reject certificates of other clusters. The default is that of
-    /// the authority in the directory, or `inkfast` for a new one
+    /// The cluster name. Servers reject certificates of other clusters [default: that of the
+    /// existing CA, or `inkfast`]
     #[arg(long)]
     cluster: Option<String>,
     #[command(flatten)]
@@ -60,15 +60,14 @@ pub(crate) struct CreateArgs {
 
 #[derive(clap::Args)]
 pub(crate) struct ValidityArgs {
-    /// How many days the new certificates of servers and clients are valid. The authority's own is valid for
-    /// ten years
+    /// The validity of new server and client certificates, in days. The CA is valid for ten years
     #[arg(long, value_name = "N", default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=36500))]
     days: u32,
 }
 
 #[derive(clap::Args)]
 pub(crate) struct ShowArgs {
-    /// The directory of the files
+    /// The certificate directory
     #[arg(long, default_value = "certs")]
     dir: PathBuf,
     #[command(flatten)]
@@ -77,10 +76,10 @@ pub(crate) struct ShowArgs {
 
 #[derive(clap::Args)]
 pub(crate) struct RenewArgs {
-    /// The directory of the files, with ca.key
+    /// The certificate directory, which must contain ca.key
     #[arg(long)]
     dir: PathBuf,
-    /// Renews only the certificates with these names. Without a name, renews all
+    /// Renews only the certificates with these names [default: all]
     #[arg(long, num_args = 1.., value_name = "NAME")]
     name: Vec<String>,
     #[command(flatten)]
@@ -89,10 +88,10 @@ pub(crate) struct RenewArgs {
 
 #[derive(clap::Args)]
 pub(crate) struct RotateArgs {
-    /// The directory of the files, with ca.key
+    /// The certificate directory, which must contain ca.key
     #[arg(long)]
     dir: PathBuf,
-    /// Removes the old authority from ca.pem, once all certificates are renewed
+    /// Removes the old CA from ca.pem, once all certificates are renewed
     #[arg(long)]
     finish: bool,
 }
@@ -118,9 +117,9 @@ fn create(args: CreateArgs) -> Result<(), CommandError> {
         }
     };
     let authority = authority.with_validity(DAY * validity.days);
-    let outcome = |existed| if existed { "kept" } else { "made" };
+    let outcome = |existed| if existed { "kept" } else { "created" };
     print_line(format_args!(
-        "certificate authority of cluster {}: {}/ca.pem, {}",
+        "CA of cluster {}: {}/ca.pem, {}",
         authority.cluster(),
         dir.display(),
         outcome(has_authority)
@@ -155,7 +154,7 @@ fn renew(args: RenewArgs) -> Result<(), CommandError> {
     let has = |name: &String| found.iter().any(|it| it.name.as_ref() == Some(name));
     if let Some(name) = names.iter().find(|name| !has(name)) {
         let dir = dir.display();
-        let why = format!("{dir} has no certificate with the name {name}; `certs create` makes it");
+        let why = format!("{dir} has no certificate named {name}: run `certs create` first");
         return Err(CommandError::Failed(why));
     }
     let names: BTreeSet<_> = names.into_iter().map(Some).collect();
@@ -171,7 +170,7 @@ fn renew(args: RenewArgs) -> Result<(), CommandError> {
     if is_rotating && names.is_empty() {
         let dir = dir.display();
         print_line(format_args!(
-            "then, to end the change of the authority: inkfast certs rotate-ca --dir {dir} --finish"
+            "then, to finish the CA rotation: inkfast certs rotate-ca --dir {dir} --finish"
         ))?;
     }
     Ok(())
@@ -181,21 +180,19 @@ fn rotate(args: &RotateArgs) -> Result<(), CommandError> {
     let dir = args.dir.display();
     if !args.finish {
         let outcome = match CertificateAuthority::begin_rotation(&args.dir)? {
-            true => "has a new certificate authority beside the old one",
-            false => "already has a new certificate authority beside the old one",
+            true => "now contains both the old and the new CA",
+            false => "already contains both the old and the new CA",
         };
         print_line(format_args!("{dir}/ca.pem {outcome}"))?;
-        print_line(format_args!("next: copy {dir}/ca.pem to all machines, those of clients too"))?;
+        print_line(format_args!("next: copy {dir}/ca.pem to all machines, including clients"))?;
         print_line(format_args!("then: inkfast certs renew --dir {dir}"))?;
         return Ok(());
     }
     match CertificateAuthority::finish_rotation(&args.dir)? {
-        true => print_line(format_args!("{dir}/ca.pem has only the new certificate authority"))?,
-        false => {
-            print_line(format_args!("{dir}/ca.pem already has only one certificate authority"))?
-        }
+        true => print_line(format_args!("{dir}/ca.pem now contains only the new CA"))?,
+        false => print_line(format_args!("{dir}/ca.pem already contains only one CA"))?,
     }
-    print_line(format_args!("next: copy {dir}/ca.pem to all machines, those of clients too"))?;
+    print_line(format_args!("next: copy {dir}/ca.pem to all machines, including clients"))?;
     Ok(())
 }
 
@@ -206,11 +203,11 @@ fn print_certificate(
     outcome: &str,
 ) -> Result<(), CommandError> {
     let (dir, stem) = (dir.display(), stem(role, name));
-    print_line(format_args!("certificate of role {role}: {dir}/{stem}.pem and .key, {outcome}"))?;
+    print_line(format_args!("{role} certificate: {dir}/{stem}.pem and .key, {outcome}"))?;
     Ok(())
 }
 
-/// Returns the name of a certificate's file without its end.
+/// Returns a certificate's file name without the extension.
 fn stem(role: Role, name: Option<&str>) -> String {
     name.map_or_else(|| role.to_string(), |name| format!("{role}-{name}"))
 }

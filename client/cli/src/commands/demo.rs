@@ -1,4 +1,4 @@
-//! `inkfast demo`: a log is taken over after the loss of its writer.
+//! `inkfast demo`: takes over a log after its writer is lost.
 
 use std::fmt::{Arguments, Write as _};
 use std::path::{Path, PathBuf};
@@ -47,7 +47,7 @@ impl DemoArgs {
         let log = cluster.client().await?.log(LOG);
         let writer = log.take_over().await?;
         let next = writer.ensure_linearizable().await?;
-        print_step(since, format_args!("took the log over with another client: {next} records"))?;
+        print_step(since, format_args!("took over the log with another client: {next} records"))?;
 
         let since = Instant::now();
         let records = compare(log.read(..), &file).await?;
@@ -56,7 +56,10 @@ impl DemoArgs {
             return Err(CommandError::Failed(message));
         }
         print_step(since, format_args!("read {records} records: identical to the file"))?;
-        Ok(print_line("No confirmed record was lost, although the first writer just vanished.")?)
+        Ok(print_line(
+            "No confirmed record was lost, although the first writer never closed the \
+                       log.",
+        )?)
     }
 }
 

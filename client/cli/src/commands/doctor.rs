@@ -1,4 +1,4 @@
-//! `inkfast doctor`: examines the directories of a stopped bookie.
+//! `inkfast doctor`: checks the data directories of a stopped bookie.
 
 use std::fs;
 use std::io::{self, BufWriter, Write};
@@ -9,15 +9,15 @@ use inkfast::{EntryId, LedgerId};
 use inkfast_bookie::doctor::{self, ListedRecord, RebuildReport, RecordContent};
 
 use crate::error::CommandError;
-use crate::output::{Format, Output, print_line};
+use crate::output::{Format, Output, counted, print_line};
 use view::ReportView;
 
 mod view;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum DoctorCommand {
-    /// Reads and verifies all data of a stopped bookie, and changes nothing. The exit status is 0
-    /// if everything is sound
+    /// Verifies all data of a stopped bookie without changing it. Exits with 0 if no problem is
+    /// found
     Bookie(BookieArgs),
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct BookieArgs {
 
 #[derive(clap::Subcommand)]
 enum Task {
-    /// Lists the records of the journal in order: segment, offset, kind, ledger, entry, payload bytes
+    /// Lists the journal's records in order: segment, offset, kind, ledger, entry, payload bytes
     Records {
         /// Lists only the records of this segment
         #[arg(long, value_name = "N")]
@@ -53,10 +53,10 @@ enum Task {
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
     },
-    /// Replaces the index by a new one, built from the journal
+    /// Rebuilds the index from the journal
     ///
-    /// This is the only task that writes. A bookie does the same at its start if the index is
-    /// missing or unreadable.
+    /// This is the only subcommand that modifies the data directory. A bookie does the same at
+    /// startup if its index is missing or unreadable.
     RebuildIndex,
 }
 
@@ -65,7 +65,7 @@ impl DoctorCommand {
         let Self::Bookie(BookieArgs { dir, output, task }) = self;
         if task.is_some() && matches!(output.format, Format::Json) {
             return Err(CommandError::Usage(
-                "only the examination has JSON output: omit -o json".to_owned(),
+                "the subcommands of `doctor bookie` have no JSON output: omit -o json".to_owned(),
             ));
         }
         let result = match task {
@@ -91,9 +91,9 @@ fn examine(dirs: &[PathBuf], output: &Output) -> Result<(), CommandError> {
     }
     output.print(&ReportView::new(&reports))?;
     if reports.iter().any(|(_, report)| report.refused) {
-        let message = "this program must not use all of the files, so it cannot tell whether entries are \
-                       lost. Leave the directories as they are, and start the bookie with the release that \
-                       wrote them";
+        let message = "this release cannot use all of the files, so it cannot tell whether \
+                       entries are lost. Leave the directories unchanged, and start the bookie \
+                       with the release that wrote them";
         return Err(CommandError::Failed(message.to_owned()));
     }
     let mut problems = reports.iter().flat_map(|(_, report)| &report.problems).peekable();
@@ -102,13 +102,14 @@ fn examine(dirs: &[PathBuf], output: &Output) -> Result<(), CommandError> {
     }
     let message = match problems.any(|problem| problem.in_journal) {
         true => {
-            "the journal is damaged: the lost entries are left only on other bookies. This bookie can \
-             still be started: it serves the rest and takes new ledgers. When other bookies have \
-             copies of all of its ledgers, start it with empty directories"
+            "the journal is corrupt: the lost entries remain only on other bookies. You can still \
+             start this bookie: it serves the other entries and accepts new ledgers. Once other \
+             bookies have replicas of all its ledgers, start it with empty directories and \
+             --rejoin-empty"
         }
         false => {
-            "the journal is sound, so no entry is lost. To repair the index, run \
-             `inkfast doctor bookie --dir DIR rebuild-index`"
+            "the journal is intact, so no entry is lost. To repair the index, run `inkfast doctor \
+             bookie --dir DIR rebuild-index`"
         }
     };
     Err(CommandError::Failed(message.to_owned()))
@@ -161,7 +162,7 @@ fn dump(
             CommandError::Failed(format!("cannot write {}: {error}", out.display()))
         });
     }
-    let message = format!("entry {entry} of ledger {ledger} is missing or damaged");
+    let message = format!("entry {entry} of ledger {ledger} is missing or corrupt");
     Err(CommandError::Failed(message))
 }
 
@@ -170,11 +171,11 @@ async fn rebuild_index(dirs: &[PathBuf]) -> Result<(), CommandError> {
         let RebuildReport { ledgers, entries, damages } = doctor::rebuild_index(dir).await?;
         let damaged = match damages {
             0 => String::new(),
-            _ => format!("; the journal is damaged in {damages} places"),
+            _ => format!("; the journal has {}", counted(damages, "corrupt region")),
         };
         let dir = dir.display();
         print_line(format_args!(
-            "{dir}: new index of {entries} entries of {ledgers} ledgers{damaged}"
+            "{dir}: rebuilt the index with {entries} entries in {ledgers} ledgers{damaged}"
         ))?;
     }
     Ok(())

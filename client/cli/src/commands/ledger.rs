@@ -1,4 +1,4 @@
-//! `inkfast ledger`: ledgers on the command line.
+//! `inkfast ledger`: commands for individual ledgers.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, IsTerminal as _, Write as _};
@@ -23,18 +23,19 @@ const RECOVERIES_MAX: usize = 32;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum LedgerCommand {
-    /// Writes standard input to a new ledger, each line with its newline as an entry
+    /// Writes standard input to a new ledger, one entry per line, including the newline
     ///
     /// Prints `ledger ID` first. Closes the ledger at the end of the input.
     Write(write::WriteArgs),
-    /// Prints the entries of a ledger, exactly the bytes that were written
+    /// Prints a ledger's entries, byte for byte
     ///
-    /// The writer is not disturbed. If a part of the range is unconfirmed or beyond the end, the
-    /// command fails and prints nothing.
+    /// Does not affect the writer. If part of the range is unconfirmed or beyond the end of the
+    /// ledger, the command fails and prints nothing.
     Read(ReadArgs),
     /// Prints the entries of a ledger as they are confirmed, until the ledger is closed
     Tail(tail::TailArgs),
-    /// Closes the ledger of a writer that died, and prints the last entry
+    /// Recovers and closes a ledger whose writer has crashed, and prints the number of its last
+    /// entry
     ///
     /// The ledger keeps all confirmed entries. If the writer is still alive, it is fenced: its next
     /// append fails.
@@ -43,11 +44,11 @@ pub(crate) enum LedgerCommand {
     Show(LedgerArgs),
     /// Lists ledgers
     List(ListArgs),
-    /// Deletes a ledger. Asks first if standard input is a terminal
+    /// Deletes a ledger. Prompts for confirmation if standard input is a terminal
     Delete {
         /// The ledger's id
         id: LedgerId,
-        /// Deletes it without a question
+        /// Skips the confirmation prompt
         #[arg(long)]
         yes: bool,
     },
@@ -78,16 +79,17 @@ pub(crate) struct RecoverArgs {
     /// The ledger's id
     #[arg(required_unless_present = "all")]
     id: Option<LedgerId>,
-    /// Closes all ledgers whose recovery has begun and not ended, as after a restore of the metastore
+    /// Closes all ledgers that are in recovery, for example after a metastore restore
     #[arg(long, conflicts_with_all = ["id", "accept_loss"])]
     all: bool,
     #[command(flatten)]
     output: Output,
-    /// If the recovery fails because copies are lost for good, closes the ledger after the last entry
-    /// that can be read. Prints first what is left, and asks
+    /// If recovery fails because replicas are permanently lost, closes the ledger after its last
+    /// readable entry. This can lose confirmed entries. Shows what remains, and prompts for
+    /// confirmation
     #[arg(long)]
     accept_loss: bool,
-    /// Answers the question of --accept-loss in advance
+    /// Skips the confirmation prompt of --accept-loss
     #[arg(long, requires = "accept_loss")]
     yes: bool,
 }
@@ -97,9 +99,9 @@ pub(crate) struct RecoverArgs {
 pub(crate) enum StateFilter {
     /// Open ledgers
     Open,
-    /// Ledgers whose recovery has begun and not ended
+    /// Ledgers whose recovery has started but not finished
     Recovering,
-    /// Ledgers with bookies that are away or lack entries
+    /// Ledgers with a bookie that is down, unresponsive or missing entries
     UnderReplicated,
 }
 
@@ -120,9 +122,9 @@ impl LedgerCommand {
     pub(crate) fn check(&self) -> Result<(), CommandError> {
         match self {
             Self::Write(write) => write.check(),
-            Self::Read(ReadArgs { from, to: Some(to), .. }) if from > to => {
-                Err(CommandError::Usage(format!("--from {from} is above --to {to}: swap them")))
-            }
+            Self::Read(ReadArgs { from, to: Some(to), .. }) if from > to => Err(
+                CommandError::Usage(format!("--from {from} is greater than --to {to}: swap them")),
+            ),
             _ => Ok(()),
         }
     }
@@ -146,9 +148,9 @@ impl LedgerCommand {
             Self::Delete { id, yes } => {
                 let metadata = client.ledger_metadata(id).await?;
                 let summary = LedgerView::new(&metadata).summary();
-                // Scripts of the first release delete ledgers, and cannot answer.
+                // Scripts written for the first release cannot answer a prompt.
                 let yes = yes || !io::stdin().is_terminal();
-                confirm(format_args!("{summary}: it will be deleted for good"), yes)?;
+                confirm(format_args!("{summary}: it will be permanently deleted"), yes)?;
                 client.delete_ledger(id).await?;
                 print_line(format_args!("ledger {id} deleted")).map_err(CommandError::from)
             }
@@ -206,18 +208,18 @@ async fn recover_all(client: &Client) -> Result<(), CommandError> {
     }
 }
 
-/// Says what is left of a ledger that cannot be recovered, and what may be lost.
+/// Describes what remains of an unrecoverable ledger, and what may be lost.
 fn describe(remains: &Remains) -> String {
     let entry = |entry: Option<EntryId>| entry.map_or_else(|| "none".to_owned(), |e| e.to_string());
     let (last, confirmed) = (entry(remains.last), entry(remains.confirmed));
     let missing = remains.missing.iter().map(|(bookie, why)| format!("\n  bookie {bookie}: {why}"));
     let missing: String = missing.collect();
     format!(
-        "last entry that is known to be confirmed: {confirmed}\n\
-         last entry that can be read: {last}; the ledger will end there\n\
-         Later entries, and earlier ones without a copy on the bookies that answer, are lost for good, \
-         though they may have been confirmed.\n\
-         bookies that do not answer, and may have more:{}",
+        "last entry known to be confirmed: {confirmed}\n\
+         last readable entry: {last}; the ledger will end there\n\
+         Later entries, and earlier ones with no replica on a responding bookie, will be \
+         permanently lost, even if they were confirmed.\n\
+         unresponsive bookies, which may have more entries:{}",
         if missing.is_empty() { " none" } else { &missing }
     )
 }
@@ -229,7 +231,7 @@ impl LedgerArgs {
         let mut view = LedgerView::new(&metadata);
         view.set_addresses(&client.catalog().registrations().await?);
         if metadata.state == LedgerState::Open {
-            // Without an answer, the rest is still worth printing.
+            // If the bookies do not respond, the rest is still worth printing.
             view.set_last_confirmed(reader.last_add_confirmed().await.ok().flatten());
         }
         Ok(self.output.print(&view)?)

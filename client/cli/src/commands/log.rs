@@ -1,4 +1,4 @@
-//! `inkfast log`: named logs on the command line.
+//! `inkfast log`: commands for named logs.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -24,30 +24,30 @@ const INFOS_MAX: usize = 16;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum LogCommand {
-    /// Takes a log over and appends standard input, each line with its newline as a record
+    /// Takes over a log and appends standard input, one record per line, including the newline
     ///
-    /// Prints `log NAME epoch EPOCH position POSITION` first. The log is created if there is none. If
-    /// another writer takes it over meanwhile, the command fails.
+    /// Prints `log NAME epoch EPOCH position POSITION` first. Creates the log if it does not exist.
+    /// Fails if another writer takes over the log.
     Write(write::WriteArgs),
-    /// Prints the records of a log, exactly the bytes that were written
+    /// Prints a log's records, byte for byte
     Read(ReadArgs),
-    /// Prints the records of a log as they are confirmed, from writer to writer, until it is stopped
+    /// Prints a log's records as they are confirmed, across writer failovers, until interrupted
     Tail(TailArgs),
     /// Deletes the records before a position, in whole segments
     Trim {
         /// The name of the log
         name: String,
-        /// The first position to keep, or an age such as 7d: then older records go
+        /// The first position to keep, or an age such as 7d to delete older records
         #[arg(long, value_name = "POSITION|AGE", value_parser = trim::parse_before)]
         before: Before,
     },
-    /// Sets or prints how long a log keeps its records: for a time, or up to a size
+    /// Sets or prints a log's retention policy, by age or size
     ///
-    /// Whole segments go, and never the last one.
+    /// Only whole segments are deleted, and never the last one.
     Retain(retain::RetainArgs),
     /// Lists logs
     List {
-        /// The order of the logs
+        /// The sort order
         #[arg(long, value_enum, default_value_t = LogOrder::Name)]
         sort: LogOrder,
         #[command(flatten)]
@@ -60,11 +60,11 @@ pub(crate) enum LogCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Deletes a log with all records, after a confirmation
+    /// Deletes a log and all its records. Prompts for confirmation
     Delete {
         /// The name of the log
         name: String,
-        /// Deletes it without a question
+        /// Skips the confirmation prompt
         #[arg(long)]
         yes: bool,
     },
@@ -74,13 +74,13 @@ pub(crate) enum LogCommand {
 pub(crate) struct ReadArgs {
     /// The name of the log
     name: String,
-    /// The first position to print [default: the first that is left]
+    /// The first position to print [default: the oldest retained record]
     #[arg(long, value_name = "N")]
     from: Option<u64>,
     /// The last position to print [default: the last confirmed record]
     #[arg(long, value_name = "M")]
     to: Option<u64>,
-    /// Prints this many records at most
+    /// The maximum number of records to print
     #[arg(short = 'n', long, value_name = "N")]
     limit: Option<u64>,
     #[command(flatten)]
@@ -100,14 +100,14 @@ pub(crate) struct TailArgs {
 
 #[derive(clap::Args)]
 pub(crate) struct FormatArgs {
-    /// Begins with the records of this last time, such as 90s, 5m or 2h. A number alone means seconds
+    /// Starts this long ago, such as 90s, 5m or 2h. A number without a unit means seconds
     #[arg(long, value_name = "DURATION", value_parser = parse_since, conflicts_with = "from")]
     since: Option<Duration>,
-    /// Prints the position, the epoch and the time (in milliseconds since 1970) before each record
+    /// Prints the position, epoch and timestamp (Unix time in milliseconds) before each record
     #[arg(long)]
     headers: bool,
-    /// Prints a JSON object in a line for each record: position, epoch, time, and its text, or
-    /// base64 if it is no text
+    /// Prints one JSON object per record: position, epoch, time, and the payload as text, or as
+    /// base64 if it is not UTF-8
     #[arg(long, conflicts_with = "headers")]
     json: bool,
 }
@@ -117,9 +117,9 @@ impl LogCommand {
     pub(crate) fn check(&self) -> Result<(), CommandError> {
         match self {
             Self::Write(write) => write.check(),
-            Self::Read(ReadArgs { from: Some(from), to: Some(to), .. }) if from > to => {
-                Err(CommandError::Usage(format!("--from {from} is above --to {to}: swap them")))
-            }
+            Self::Read(ReadArgs { from: Some(from), to: Some(to), .. }) if from > to => Err(
+                CommandError::Usage(format!("--from {from} is greater than --to {to}: swap them")),
+            ),
             _ => Ok(()),
         }
     }
@@ -139,7 +139,7 @@ impl LogCommand {
             Self::Delete { name, yes } => {
                 let info = client.log(&name).info().await?;
                 let summary = LogView::new(&name, &info).summary();
-                confirm(format_args!("{summary}: it will be deleted for good"), yes)?;
+                confirm(format_args!("{summary}: it will be permanently deleted"), yes)?;
                 client.log(&name).delete().await?;
                 Ok(print_line(format_args!("log {name} deleted"))?)
             }
@@ -223,7 +223,7 @@ fn parse_since(text: &str) -> Result<Duration, String> {
     text.parse().map(Duration::from_secs).or_else(|_| parse_duration(text))
 }
 
-/// Returns the time of a record in milliseconds since 1970.
+/// Returns a record's timestamp as Unix time in milliseconds.
 fn time_ms(record: &Record) -> u128 {
     record.time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()
 }

@@ -18,7 +18,7 @@ pub(super) struct CompletionsArgs {
 
 #[derive(clap::Args)]
 pub(super) struct ManArgs {
-    /// The directory for the pages, such as /usr/local/share/man/man1. It is created if it is missing
+    /// The output directory, such as /usr/local/share/man/man1, created if it is missing
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
 }

@@ -1,4 +1,4 @@
-//! `inkfast metastore`: the members of the metastore, and its backups.
+//! `inkfast metastore`: Raft membership, backup and restore.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,27 +19,26 @@ mod view;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum MetastoreCommand {
-    /// Prints the members, the leader, and the progress of each member
+    /// Prints the Raft members, the leader, and each member's replication progress
     ///
-    /// The exit status is 1 if there is no leader. The state of the reachable members is printed
-    /// nevertheless.
+    /// Exits with 1 if there is no leader, after printing the state of the reachable members.
     Status(#[command(flatten)] Output),
-    /// Makes a member that was started with --join a voter
+    /// Promotes a member that was started with --join to a voter
     ///
-    /// Returns when the member has caught up and votes. Does nothing if it is a voter already.
+    /// Returns once the member has caught up and is a voter. Does nothing if it already is one.
     AddMember {
         /// The member's address, host:port
         address: String,
     },
-    /// Removes a member: a follower or the leader, running or dead, but not the last member
+    /// Removes a member, even if it is the leader or is down. The last member cannot be removed
     ///
-    /// Fails if the members that respond would be no majority afterwards.
+    /// Fails if the responding members would not form a quorum afterwards.
     RemoveMember {
-        /// The member's id, or its address if no other member has used the same
+        /// The member's id, or its address if no other member has the same one
         #[arg(value_name = "ID-OR-ADDR")]
         member: String,
     },
-    /// Transfers the leadership to a member, and returns when it leads
+    /// Transfers Raft leadership to a member, and waits until it is the leader
     TransferLeader {
         /// The member's id or address
         #[arg(value_name = "ID-OR-ADDR")]
@@ -47,35 +46,37 @@ pub(crate) enum MetastoreCommand {
     },
     /// Writes a backup of the whole metastore to a new file
     Backup {
-        /// The new file
+        /// The backup file, which must not exist yet
         file: PathBuf,
-        /// Reads the directory of a stopped member instead, when the majority is lost
+        /// Backs up the data directory of a stopped member instead, for use after quorum is lost
         ///
-        /// Changes that never reached this member are lost. The command prints the term and the
-        /// entry at which the member's log ends. If several members are left, use the backup with
-        /// the highest term, and among equal terms the highest entry.
+        /// Changes that never reached this member are lost. The command prints the last term and
+        /// entry of the member's Raft log. If several members remain, use the backup with the
+        /// highest term, and among those the highest entry.
         #[arg(long)]
         dir: Option<PathBuf>,
     },
-    /// Creates the first member of a metastore from a backup
+    /// Restores a backup into the data directory of a new first member
     ///
-    /// Start it, and let others join it. The cluster stays the same, without the changes after the
-    /// backup. Ledger ids are never used again. All writers are fenced: recover the open ledgers.
+    /// Start that member, and let the others join it. The cluster keeps its id, but changes made
+    /// after the backup are lost. Ledger ids are never reused. All writers are fenced: take over
+    /// the logs again, and recover open ledgers.
     Restore {
-        /// The backup
+        /// The backup file
         file: PathBuf,
-        /// The data directory of the new member, missing or empty
+        /// The new member's data directory, which must be empty or not exist
         #[arg(long)]
         dir: PathBuf,
     },
-    /// Creates the first member of a metastore that was lost without a backup, from the bookies
+    /// Rebuilds a lost metastore from the bookies, into the data directory of a new first member
     ///
-    /// Use it only if no member's directory and no backup is left. All bookies that exist must run. Start
-    /// the new member at the old address, and then close the ledgers: `inkfast ledger recover --all`.
+    /// Use it only if all members' directories and all backups are lost. All bookies must be
+    /// running. Start the new member at the old address, and then close the ledgers with `inkfast
+    /// ledger recover --all`.
     ///
-    /// Namespaces, owners and custom metadata are lost, and empty ledgers.
+    /// Log names, namespaces, owners, custom metadata, empty ledgers, ACLs and blocks are lost.
     Rebuild {
-        /// The data directory of the new member, missing or empty
+        /// The new member's data directory, which must be empty or not exist
         #[arg(long)]
         dir: PathBuf,
         /// The addresses of all bookies, separated by commas
@@ -131,8 +132,8 @@ async fn print_status(store: &RemoteMetastore, output: &Output) -> Result<(), Co
     let status = status(store).await?;
     output.print(&status)?;
     if !status.has_leader() {
-        let message = "no leader of the metastore is reachable: a majority of the voters must run \
-                       and reach each other";
+        let message = "no metastore leader is reachable: a majority of the voters must be running \
+                       and able to reach each other";
         return Err(CommandError::Failed(message.into()));
     }
     Ok(())

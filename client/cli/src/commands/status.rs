@@ -1,4 +1,4 @@
-//! `inkfast status`: the whole cluster on one screen.
+//! `inkfast status`: the cluster's health check.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,7 +19,7 @@ use super::bookie::view::{BookiesView, up_to};
 use super::metastore::{self, StatusView};
 use crate::config::{self, User};
 use crate::error::CommandError;
-use crate::output::{Format, Output, note, write_line};
+use crate::output::{Format, Output, counted, note, write_line};
 
 /// How often `--watch` prints the status.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
@@ -28,7 +28,7 @@ const NAMED_LEDGERS_MAX: usize = 3;
 
 #[derive(clap::Args)]
 pub(crate) struct StatusArgs {
-    /// Prints the status every 2 s, with the progress of repairs, until Ctrl-C
+    /// Refreshes the status every 2 s, with the progress of re-replication, until Ctrl-C
     #[arg(long)]
     watch: bool,
     #[command(flatten)]
@@ -40,15 +40,16 @@ pub(crate) struct StatusArgs {
 struct ClusterView {
     metastore: StatusView,
     bookies: BookiesView,
-    /// How many ledgers name one bookie that is away, two, and so on.
+    /// How many ledgers have one bookie down, how many have two, and so on.
     degraded_ledgers: Vec<DegradedLedgers>,
-    /// The ledgers that bookies lack entries of.
+    /// The ledgers with incomplete replicas.
     incomplete_ledgers: IncompleteLedgers,
     /// The ids of the bookies that have not registered since the metastore was restored from a backup.
     missing_since_restore: Vec<String>,
-    /// What the operator should mend, the worst first; empty if all is well.
+    /// The problems, most severe first. Empty if the cluster is healthy.
     problems: Vec<String>,
-    /// How fast the number of ledgers that lack copies falls. Only with `--watch`, from the second time on.
+    /// How fast the number of under-replicated ledgers falls. Only with `--watch`, after the first
+    /// refresh.
     #[serde(skip_serializing_if = "Option::is_none")]
     repaired_per_second: Option<f64>,
 }
@@ -56,7 +57,7 @@ struct ClusterView {
 #[derive(Clone, Copy, Serialize)]
 struct IncompleteLedgers {
     count: usize,
-    /// How many bytes are still to be copied at most.
+    /// An upper bound on the bytes that remain to be copied.
     missing_bytes: u64,
 }
 
@@ -118,7 +119,7 @@ pub(crate) async fn json(store: &Arc<RemoteMetastore>) -> Result<String, Command
 }
 
 impl ClusterView {
-    /// Returns the status, and how many ledgers lack copies.
+    /// Returns the status, and the number of under-replicated ledgers.
     async fn read(
         metastore: StatusView,
         catalog: &Catalog,
@@ -134,7 +135,7 @@ impl ClusterView {
             *counts.entry(without.iter().filter(|bookie| is_away(bookie)).count()).or_default() +=
                 1;
         }
-        // These only lack entries.
+        // These have incomplete replicas, but no bookie down.
         counts.remove(&0);
         let degraded = counts.into_iter().rev();
         let degraded =
@@ -157,7 +158,7 @@ impl ClusterView {
         Ok((view, lacking.len()))
     }
 
-    /// Returns what the operator should mend, the worst first.
+    /// Returns the problems, most severe first.
     async fn find_problems(
         &self,
         catalog: &Catalog,
@@ -166,8 +167,8 @@ impl ClusterView {
         let mut problems = Vec::new();
         if !self.missing_since_restore.is_empty() {
             problems.push(format!(
-                "the metastore was restored, and logs from before cannot be taken over until these bookies \
-                 have registered: {}; start them, or decommission them if they are lost",
+                "the metastore was restored, and existing logs cannot be taken over until these \
+                 bookies have registered: {}; start them, or decommission them if they are lost",
                 self.missing_since_restore.join(", ")
             ));
         }
@@ -205,9 +206,9 @@ async fn describe_incomplete(catalog: &Catalog, incomplete: &BTreeMap<LedgerId, 
     }
     let more = if incomplete.len() > NAMED_LEDGERS_MAX { ", ..." } else { "" };
     let mut text = format!(
-        "bookies still lack entries of {} ledgers ({}{more}){}: wait until they have copied them, and \
-         stop no other bookie meanwhile",
-        incomplete.len(),
+        "bookies are missing entries of {} ({}{more}){}: wait until they have caught up, and do \
+         not stop any other bookie meanwhile",
+        counted(incomplete.len(), "ledger"),
         names.join(", "),
         up_to(incomplete.values().sum()),
     );
@@ -229,7 +230,8 @@ impl fmt::Display for ClusterView {
         }
         let IncompleteLedgers { count, missing_bytes } = self.incomplete_ledgers;
         if count > 0 {
-            write!(f, "\n\nbookies lack entries of {count} ledgers{}", up_to(missing_bytes))?;
+            let (ledgers, bytes) = (counted(count, "ledger"), up_to(missing_bytes));
+            write!(f, "\n\nbookies are missing entries of {ledgers}{bytes}")?;
         }
         for bookie in &self.missing_since_restore {
             write!(f, "\n\nbookie {bookie} has not registered since the metastore was restored")?;
@@ -238,7 +240,7 @@ impl fmt::Display for ClusterView {
         let lacking = degraded.max(count);
         if let Some(rate) = self.repaired_per_second.filter(|rate| *rate > 0.0 && lacking > 0) {
             let left = lacking as f64 / rate;
-            write!(f, "\nrepairing {rate:.0} ledgers a second, {left:.0} s left")?;
+            write!(f, "\nrepairing {rate:.0} ledgers/s, {left:.0} s left")?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! What the console in the browser shows: its page, and the logs and bookies as JSON.
+//! The web console: its static files, and JSON endpoints for logs and bookies.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
@@ -20,13 +20,13 @@ pub(super) const FILES: [(&str, &str, &str); 3] = [
     ("/console.js", "text/javascript; charset=utf-8", include_str!("console/console.js")),
 ];
 
-/// How many logs or records one answer has.
+/// How many logs or records one response has.
 const PAGE: usize = 50;
 /// How many segments of a log are shown, the newest ones.
 const SEGMENTS_MAX: usize = 100;
 /// How many ledgers are read at the same time.
 const READS_MAX: usize = 16;
-/// How long a bookie may take to tell its load.
+/// How long a bookie may take to report its load.
 const LOAD_DEADLINE: Duration = Duration::from_secs(1);
 /// The most bytes of a record that are shown.
 const SHOWN_BYTES_MAX: usize = 4096;
@@ -34,7 +34,7 @@ const SHOWN_BYTES_MAX: usize = 4096;
 /// The parameters of a request, by name.
 pub(super) type Parameters = HashMap<String, String>;
 
-/// What a bookie has done since its start, and how long it took to tell.
+/// A bookie's counters since its start, and its response time.
 #[derive(Serialize)]
 struct LoadView {
     answer_ms: f64,
@@ -68,7 +68,8 @@ struct LogDetails {
     segments: Vec<SegmentView>,
 }
 
-/// Answers a request for data; none if there is no such path. Only `shows_records` gives records away.
+/// Handles a data request. Returns `None` for an unknown path. Serves records only if
+/// `shows_records` is set.
 pub(super) async fn answer(
     client: &Client,
     path: &str,
@@ -84,7 +85,7 @@ pub(super) async fn answer(
     })
 }
 
-/// Asks all running bookies at once. The answer has null for those that do not answer.
+/// Queries all running bookies concurrently. Those that do not respond are null.
 async fn loads(client: &Client) -> Result<String, Error> {
     let bookies = client.catalog().registrations().await?;
     let asking = bookies.iter().map(async |(bookie, _)| {

@@ -22,7 +22,9 @@ pub(super) async fn measure(
     // In a task, as most applications append. The main thread is no worker of the runtime, and to
     // wake it costs as much as an append.
     let measuring = tokio::spawn(append_in_turn(load.clone(), writers));
-    measuring.await.map_err(|error| CommandError::Failed(format!("the bench failed: {error}")))?
+    measuring
+        .await
+        .map_err(|error| CommandError::Failed(format!("the benchmark failed: {error}")))?
 }
 
 async fn append_in_turn(

@@ -34,14 +34,14 @@ pub(crate) struct MetastoreArgs {
     /// The number of clients. Each has one operation in flight, and all share a connection
     #[arg(long, value_name = "N", default_value_t = 64)]
     clients: usize,
-    /// The size of each value
+    /// The size of each value, in bytes
     #[arg(long, value_name = "N", default_value_t = 256)]
     value_bytes: usize,
-    /// The duration of the measurement of each operation
+    /// How long to measure each operation, in seconds
     #[arg(long, value_name = "N", default_value_t = 10,
         value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
-    /// The number of metastores, if no cluster is configured: 1, 3 or 5 [default: 1]
+    /// The number of metastore members, if no cluster is configured: 1, 3 or 5 [default: 1]
     #[arg(long, value_name = "N")]
     metastores: Option<usize>,
     #[command(flatten)]
@@ -56,7 +56,7 @@ enum OperationArg {
     Create,
     /// Read a key
     Get,
-    /// All three, one after the other
+    /// All three, in sequence
     All,
 }
 

@@ -1,4 +1,4 @@
-//! The times at which the operations of a bench start.
+//! Schedules the operations of a benchmark.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

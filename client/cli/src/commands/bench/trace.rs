@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use futures::future::join_all;
 use inkfast::{Client, Error};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::Serialize;
 use tracing::span::{Attributes, Id};
 use tracing::{Event, Level, Subscriber};
@@ -44,7 +44,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for StageLayer {
     fn on_event(&self, event: &Event<'_>, context: Context<'_, S>) {
         let Some(span) = context.event_span(event) else { return };
         if let Some(append) = span.extensions_mut().get_mut::<TracedAppend>() {
-            let mut stages = stages();
+            let mut stages = STAGES.lock();
             if stages.len() == append.next_stage {
                 stages.push(Latencies::new());
             }
@@ -61,7 +61,7 @@ pub(super) struct BookieAdds {
 }
 
 impl BookieAdds {
-    /// Asks the bookies. Returns none unless all of them answer.
+    /// Queries the bookies. Returns `None` unless all of them respond.
     pub(super) async fn ask(client: &Client) -> Result<Option<Self>, Error> {
         let bookies = client.catalog().registrations().await?;
         let loads = join_all(bookies.iter().map(|(bookie, _)| client.bookie_load(*bookie))).await;
@@ -88,7 +88,7 @@ pub(super) struct Trace {
 
 impl Trace {
     pub(super) fn new(before: Option<BookieAdds>, after: Option<BookieAdds>) -> Self {
-        let stages = stages();
+        let stages = STAGES.lock();
         let mut stages = stages.iter().map(Latencies::quantiles);
         Self {
             queued_us: stages.next(),
@@ -100,8 +100,8 @@ impl Trace {
 
 impl fmt::Display for Trace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:<28}{:>9}{:>9}", "from the call until", "p50 us", "p99 us")?;
-        let queued = self.queued_us.iter().map(|times| ("the entry is queued".to_owned(), times));
+        write!(f, "{:<28}{:>9}{:>9}", "time from the call to", "p50 us", "p99 us")?;
+        let queued = self.queued_us.iter().map(|times| ("entry queued".to_owned(), times));
         let names = (1..).map(|number| format!("acknowledgement {number}"));
         for (name, Quantiles { p50, p99, .. }) in queued.chain(names.zip(&self.acknowledged_us)) {
             write!(f, "\n{name:<28}{p50:>9}{p99:>9}")?;
@@ -111,8 +111,4 @@ impl fmt::Display for Trace {
             None => write!(f, "\nin a bookie: unknown, because not all bookies have answered"),
         }
     }
-}
-
-fn stages() -> MutexGuard<'static, Vec<Latencies>> {
-    STAGES.lock()
 }

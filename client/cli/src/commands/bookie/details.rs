@@ -7,6 +7,7 @@ use inkfast::{BookieId, Error};
 use serde::Serialize;
 
 use super::view::megabytes;
+use crate::output::counted;
 
 /// A bookie. The field names are part of the JSON output.
 #[derive(Serialize)]
@@ -15,15 +16,15 @@ pub(super) struct BookieDetails {
     /// The name in its certificate.
     name: String,
     formatted_at_ms: u64,
-    /// Empty while the bookie is away.
+    /// Empty while the bookie is down.
     addresses: Vec<String>,
-    /// Why the bookie takes no new entries. Null if it does, or is away.
+    /// Why the bookie is read-only. Null if it is writable or down.
     read_only: Option<String>,
     rack: Option<String>,
     capacity_bytes: Option<u64>,
     free_bytes: Option<u64>,
     ledgers: usize,
-    /// How many of them the bookie lacks entries of, and about how many bytes these have.
+    /// How many of these replicas are incomplete, and an upper bound on the missing bytes.
     incomplete_ledgers: usize,
     missing_bytes: u64,
     directories: Vec<DirectoryView>,
@@ -34,7 +35,7 @@ struct DirectoryView {
     log: String,
     /// How often the bookie has started with it.
     starts: u64,
-    /// Ledgers below this id may lack entries here, because the directory was lost or rolled back.
+    /// Ledgers below this id may be missing entries, because the directory was lost or rolled back.
     incomplete_below: Option<u64>,
 }
 
@@ -83,13 +84,14 @@ impl fmt::Display for BookieDetails {
         }
         write!(f, "ledgers  {ledgers}")?;
         if self.incomplete_ledgers > 0 {
-            let (ledgers, bytes) = (self.incomplete_ledgers, megabytes(self.missing_bytes));
-            write!(f, "\nlacks    entries of {ledgers} ledgers, up to {bytes}")?;
+            let (ledgers, bytes) =
+                (counted(self.incomplete_ledgers, "ledger"), megabytes(self.missing_bytes));
+            write!(f, "\nmissing  entries of {ledgers}, up to {bytes}")?;
         }
         for DirectoryView { log, starts, incomplete_below } in &self.directories {
-            write!(f, "\ndata directory with log {log}, started {starts} times")?;
+            write!(f, "\ndata directory with journal {log}, start count {starts}")?;
             if let Some(first) = incomplete_below {
-                write!(f, "; may lack entries of ledgers below {first}")?;
+                write!(f, "; ledgers below {first} may be missing entries")?;
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! `inkfast bookie check-impact`: what the ledgers suffer while some bookies are away.
+//! `inkfast bookie check-impact`: the ledgers that are affected if some bookies go down.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -7,19 +7,22 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast::{BookieId, Client, Error, Impact, LedgerId};
 use serde::Serialize;
 
+use crate::output::counted;
+
 /// How many ledgers of each kind are listed.
 const LISTED_MAX: usize = 20;
 /// How many requests to the metastore are in flight.
 const REQUESTS_MAX: usize = 64;
 
-/// How many ledgers suffer, by the worst effect. The field names are part of the JSON output.
+/// The affected ledgers, grouped by their worst effect. The field names are part of the JSON
+/// output.
 #[derive(Default, Serialize)]
 pub(super) struct ImpactView {
-    /// Some entries have no copy on the bookies that are left.
+    /// Some entries have no replica on the remaining bookies.
     unreadable: AffectedLedgers,
     /// The ledgers are open, and cannot be recovered if their writers die.
     unrecoverable: AffectedLedgers,
-    /// Entries have fewer copies.
+    /// Entries have fewer replicas.
     under_replicated: AffectedLedgers,
 }
 
@@ -31,8 +34,8 @@ struct AffectedLedgers {
 }
 
 impl ImpactView {
-    /// Determines what the ledgers suffer if these bookies are away, in addition to those that are away
-    /// already. A copy that lacks entries counts as none.
+    /// Determines the impact of losing these bookies, in addition to those that are already down.
+    /// An incomplete replica counts as missing.
     pub(super) async fn read(client: &Client, bookies: &BTreeSet<BookieId>) -> Result<Self, Error> {
         let (catalog, status) = (client.catalog(), client.replication_status().await?);
         let mut lacking = status.under_replicated();
@@ -72,15 +75,15 @@ impl ImpactView {
 
 impl fmt::Display for ImpactView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{} have entries without a copy", self.unreadable)?;
-        writeln!(f, "{} are open and could not be recovered", self.unrecoverable)?;
-        write!(f, "{} have fewer copies", self.under_replicated)
+        writeln!(f, "{} would have entries without a replica", self.unreadable)?;
+        writeln!(f, "{} would be open and unrecoverable", self.unrecoverable)?;
+        write!(f, "{} would be under-replicated", self.under_replicated)
     }
 }
 
 impl fmt::Display for AffectedLedgers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ledgers", self.count)?;
+        f.write_str(&counted(self.count, "ledger"))?;
         for (index, ledger) in self.ledgers.iter().enumerate() {
             let separator = if index == 0 { " (" } else { ", " };
             write!(f, "{separator}{ledger}")?;

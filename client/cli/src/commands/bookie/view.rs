@@ -8,7 +8,9 @@ use inkfast::{BookieId, Error};
 use inkfast_wire::certificate_warning;
 use serde::Serialize;
 
-/// All bookies that run or have ledgers.
+use crate::output::counted;
+
+/// All bookies that are running or have ledgers.
 #[derive(Serialize)]
 #[serde(transparent)]
 pub(crate) struct BookiesView(Vec<BookieView>);
@@ -18,19 +20,19 @@ pub(crate) struct BookiesView(Vec<BookieView>);
 pub(crate) struct BookieView {
     id: String,
     state: &'static str,
-    /// Why the bookie takes no new entries. Null if it does, or is away.
+    /// Why the bookie is read-only. Null if it is writable or down.
     reason: Option<String>,
-    /// Its last one while the bookie is away.
+    /// The last known address if the bookie is down.
     address: Option<String>,
     rack: Option<String>,
     free_bytes: Option<u64>,
     ledgers: usize,
-    /// How many of them the bookie lacks entries of, and about how many bytes these have.
+    /// How many of these replicas are incomplete, and an upper bound on the missing bytes.
     incomplete_ledgers: usize,
     missing_bytes: u64,
-    /// Null if the bookie is away, or of an earlier release.
+    /// Null if the bookie is down, or runs an earlier release.
     certificate_ends_at_ms: Option<u64>,
-    /// What the operator should mend, as the bookie says.
+    /// Problems that the bookie reports.
     warnings: Vec<String>,
     /// Whether an operator has made the bookie read-only, or drains it.
     #[serde(skip)]
@@ -61,7 +63,7 @@ impl BookiesView {
             {
                 (view.address, view.rack) = (last.addresses.first().cloned(), last.rack);
             }
-            // A bookie that is away and has nothing is of no interest any more.
+            // Omit bookies that are down and have no ledgers.
             if copies.registration.is_some() || view.ledgers > 0 {
                 bookies.push(view);
             }
@@ -96,7 +98,7 @@ impl BookieView {
         }
     }
 
-    /// Returns what the operator should mend, a sentence each.
+    /// Returns one message per problem.
     fn problems(&self) -> Vec<String> {
         let bookie = self.address.as_ref().unwrap_or(&self.id);
         let mut problems: Vec<_> =
@@ -106,16 +108,19 @@ impl BookieView {
             && problems.is_empty()
             && !self.is_read_only_by_operator
         {
-            problems.push(format!("bookie {bookie} takes no new entries: {reason}"));
+            problems.push(format!("bookie {bookie} is read-only: {reason}"));
         }
         if let Some(why) = self.unresponsive.as_ref().filter(|_| self.ledgers > 0) {
             problems.push(format!(
-                "bookie {bookie} is registered but does not respond ({why}): check that it runs and \
-                 that its address is reachable"
+                "bookie {bookie} is registered but does not respond ({why}): check that it is \
+                 running and reachable"
             ));
         }
         if self.is_ending_refill {
-            problems.push(format!("bookie {bookie} is still refilling a data directory: wait"));
+            problems.push(format!(
+                "bookie {bookie} is still refilling a data directory: wait for \
+                                   it to finish"
+            ));
         }
         let certificate = self.certificate_ends_at_ms.and_then(certificate_warning);
         problems.extend(certificate.map(|it| format!("the certificate of bookie {bookie} {it}")));
@@ -124,12 +129,12 @@ impl BookieView {
 }
 
 impl BookiesView {
-    /// Returns what the operator should mend at each bookie, a sentence each.
+    /// Returns one message per problem, for all bookies.
     pub(crate) fn problems(&self) -> impl Iterator<Item = String> {
         self.0.iter().flat_map(BookieView::problems)
     }
 
-    /// Returns how many bookies take new entries, and how many there are.
+    /// Returns the number of writable bookies, and the total.
     pub(crate) fn writable(&self) -> (usize, usize) {
         let running = self.0.iter().filter(|bookie| bookie.state == "running");
         (running.count(), self.0.len())
@@ -159,8 +164,9 @@ impl fmt::Display for BookiesView {
                 write!(f, "  ({reason})")?;
             }
             if view.incomplete_ledgers > 0 {
-                let (ledgers, bytes) = (view.incomplete_ledgers, up_to(view.missing_bytes));
-                write!(f, "  (lacks entries of {ledgers} ledgers{bytes})")?;
+                let (ledgers, bytes) =
+                    (counted(view.incomplete_ledgers, "ledger"), up_to(view.missing_bytes));
+                write!(f, "  (missing entries of {ledgers}{bytes})")?;
             }
         }
         Ok(())

@@ -18,15 +18,15 @@ struct CertificateView {
     file: String,
     /// `authority` for the certificates in `ca.pem`.
     role: String,
-    /// The name of the process. Null for an authority.
+    /// The name of the process. Null for a CA.
     name: Option<String>,
-    /// Null for an authority that does not name a cluster, such as that of a company.
+    /// Null for a CA that does not name a cluster, such as a corporate CA.
     cluster: Option<String>,
     issuer: String,
-    /// Which authority in `ca.pem` has signed it: `current`, `previous` while it is replaced, or `unknown`.
+    /// The CA in `ca.pem` that signed it: `current`, `previous` during a rotation, or `unknown`.
     signer: &'static str,
     ends_at_ms: u64,
-    /// What is wrong with it. Null if all is well.
+    /// Null unless the certificate needs attention.
     warning: Option<String>,
 }
 
@@ -50,7 +50,7 @@ impl CertificateView {
         let peer = subject.parse::<PeerName>().ok();
         let authority_of = subject.strip_prefix("ca.").and_then(|it| it.strip_suffix(".inkfast"));
         let unknown = *signer == Signer::Unknown;
-        let not_trusted = || "is not from an authority in the ca.pem beside it".to_owned();
+        let not_trusted = || "was not issued by a CA in ca.pem".to_owned();
         Self {
             file: file.clone(),
             role: peer

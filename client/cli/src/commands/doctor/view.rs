@@ -28,7 +28,7 @@ struct DirectoryView {
     entries: u64,
     unindexed_records: u64,
     index: String,
-    /// Null if the log ends with a whole record.
+    /// Null if the journal ends with a complete record.
     torn_tail: Option<String>,
     #[serde(rename = "troubles")]
     problems: Vec<ProblemView>,
@@ -135,7 +135,7 @@ impl fmt::Display for DirectoryView {
         writeln!(f, "index      {index}")?;
         if self.unindexed_records > 0 {
             let records = self.unindexed_records;
-            writeln!(f, "unindexed  {records} records, which the next start adds to the index")?;
+            writeln!(f, "unindexed  {records} records, which are indexed at the next startup")?;
         }
         if let Some(torn_tail) = &self.torn_tail {
             writeln!(f, "torn tail  {torn_tail}; none of its entries was acknowledged")?;

@@ -30,10 +30,10 @@ pub(crate) struct LedgerView<'a> {
     /// The last entry of an open ledger that is known to be confirmed. Only in `show`.
     #[serde(skip_serializing_if = "Option::is_none")]
     last_confirmed: Option<u64>,
-    /// The address of each bookie, null while it is away. Only in `show`.
+    /// The address of each bookie, null while it is down. Only in `show`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     addresses: BTreeMap<String, Option<String>>,
-    /// Set if the ledger was closed without a recovery, because copies were lost.
+    /// Set if the ledger was closed without a recovery, because replicas were lost.
     #[serde(skip_serializing_if = "Option::is_none")]
     forced_end: Option<ForcedEndView<'a>>,
 }
@@ -151,7 +151,7 @@ impl fmt::Display for LedgerView<'_> {
             }
         }
         if let Some(ForcedEndView { by, doubt, .. }) = &self.forced_end {
-            write!(f, "\nclosed by {by} although entries may be lost:\n{doubt}")?;
+            write!(f, "\nforce-closed by {by}; entries may be lost:\n{doubt}")?;
         }
         Ok(())
     }

@@ -22,13 +22,13 @@ pub(crate) struct WriteArgs {
     /// Splits the input into entries of this size, instead of lines
     #[arg(long, value_name = "BYTES", value_parser = parse_size)]
     chunk_bytes: Option<usize>,
-    /// Does not close the ledger, as if the writer had died
+    /// Leaves the ledger open, as if the writer had crashed
     #[arg(long)]
     leave_open: bool,
     /// Prints `confirmed ENTRY` whenever the last confirmed entry advances
     #[arg(long)]
     confirmations: bool,
-    /// The namespace of the ledger, by which `ledger list` can select it
+    /// The ledger's namespace, for filtering in `ledger list` and for ACLs
     #[arg(long, value_name = "NAME", default_value = "default")]
     namespace: String,
 }
@@ -39,7 +39,7 @@ impl WriteArgs {
         check_text("--namespace", Some(&self.namespace))?;
         match self.chunk_bytes {
             Some(bytes) if !(1..=PAYLOAD_BYTES_MAX).contains(&bytes) => Err(CommandError::Usage(
-                format!("--chunk-bytes {bytes}: an entry has 1 to {PAYLOAD_BYTES_MAX} bytes"),
+                format!("--chunk-bytes {bytes} is out of range: use 1 to {PAYLOAD_BYTES_MAX}"),
             )),
             _ => Ok(()),
         }
@@ -115,7 +115,7 @@ async fn append_input(
     end.map_err(|reason| {
         let id = writer.id();
         CommandError::Failed(format!(
-            "{reason}; all entries before it are confirmed, and ledger {id} is still open: close it \
+            "{reason}; all earlier entries are confirmed, and ledger {id} is still open: close it \
              with `inkfast ledger recover {id}`"
         ))
     })

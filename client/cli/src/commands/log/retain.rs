@@ -13,16 +13,16 @@ use crate::output::print_line;
 pub(crate) struct RetainArgs {
     /// The name of the log
     name: String,
-    /// Deletes records that are older, such as 12h or 7d
+    /// Deletes records older than this, such as 12h or 7d
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     age: Option<Duration>,
-    /// Deletes the oldest records as long as this many bytes are left, such as 100GiB
+    /// Deletes the oldest segments as long as at least this many bytes remain, such as 100GiB
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     bytes: Option<u64>,
-    /// Deletes them also if a cursor has not passed them
+    /// Deletes records even if a cursor has not passed them
     #[arg(long, conflicts_with = "forever")]
     ignore_cursors: bool,
-    /// Keeps all records from now on
+    /// Removes the retention policy, so that all records are kept
     #[arg(long, conflicts_with_all = ["age", "bytes"])]
     forever: bool,
 }
@@ -32,7 +32,7 @@ impl RetainArgs {
         let log = client.log(&self.name);
         let has_limit = self.age.is_some() || self.bytes.is_some();
         if self.ignore_cursors && !has_limit {
-            let why = "--ignore-cursors goes with --age or --bytes";
+            let why = "--ignore-cursors requires --age or --bytes";
             return Err(CommandError::Usage(why.to_owned()));
         }
         if self.forever || has_limit {
@@ -50,11 +50,11 @@ fn describe(name: &str, retention: Retention) -> String {
     let bytes = retention.bytes.map(|bytes| format!("up to about {bytes} bytes"));
     let limits: Vec<_> = age.into_iter().chain(bytes).collect();
     match (limits.is_empty(), retention.ignores_cursors) {
-        (true, _) => format!("log {name} keeps its records for ever"),
+        (true, _) => format!("log {name} keeps its records forever"),
         (false, true) => format!("log {name} keeps its records {}", limits.join(" and ")),
         (false, false) => {
             format!(
-                "log {name} keeps its records {}, and until all cursors have passed",
+                "log {name} keeps its records {}, and until all cursors have passed them",
                 limits.join(" and ")
             )
         }

@@ -8,7 +8,7 @@ use inkfast::config::parse_duration;
 use crate::error::CommandError;
 use crate::output::{note, print_line};
 
-/// Which records go.
+/// Which records to delete.
 #[derive(Clone, Copy)]
 pub(crate) enum Before {
     /// Those before this position.
@@ -42,8 +42,8 @@ impl Before {
         print_line(format_args!("log {} begins at position {first}", log.name()))?;
         if first < before {
             note(format_args!(
-                "the records from {first} on are in a segment that is not before {before} as a whole, or is \
-                 still written, and so they stay"
+                "the records from position {first} are kept: their segment extends beyond \
+                 position {before}, or is the last one"
             ));
         }
         Ok(())

@@ -23,7 +23,7 @@ pub(crate) struct LogView {
     bytes: u64,
     epoch: u64,
     writer: String,
-    /// What the writer tells about itself, such as its address.
+    /// The writer's announcement, such as its address.
     announcement: Option<String>,
     /// Whether the writer has neither closed the log nor lost it.
     open: bool,
@@ -35,9 +35,9 @@ pub(crate) struct LogView {
 pub(crate) enum LogOrder {
     /// By name
     Name,
-    /// The largest first
+    /// Largest first
     Size,
-    /// The one whose last segment is the youngest first
+    /// By the creation time of the last segment, newest first
     Time,
 }
 
@@ -112,7 +112,7 @@ impl fmt::Display for LogView {
             )?;
         }
         writeln!(f, "epoch     {}", self.epoch)?;
-        let state = if self.open { "has not ended" } else { "has ended" };
+        let state = if self.open { "open" } else { "closed" };
         write!(f, "writer    {}, {state}", self.writer)?;
         match &self.announcement {
             Some(announcement) => write!(f, ", announces {announcement}"),

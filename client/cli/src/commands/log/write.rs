@@ -25,10 +25,10 @@ pub(crate) struct WriteArgs {
     /// Splits the input into records of this size, instead of lines
     #[arg(long, value_name = "BYTES", value_parser = parse_size)]
     chunk_bytes: Option<usize>,
-    /// Prints `confirmed POSITION` for each record that is confirmed
+    /// Prints `confirmed POSITION` for each confirmed record
     #[arg(long)]
     confirmations: bool,
-    /// Ends a segment of the log when it has this many bytes [default: 1 GiB]
+    /// Starts a new segment when the current one reaches this size [default: 1 GiB]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     segment_bytes: Option<u64>,
 }
@@ -38,7 +38,7 @@ impl WriteArgs {
         self.replication.replication()?;
         match self.chunk_bytes {
             Some(bytes) if !(1..=PAYLOAD_BYTES_MAX).contains(&bytes) => Err(CommandError::Usage(
-                format!("--chunk-bytes {bytes}: a record has 1 to {PAYLOAD_BYTES_MAX} bytes"),
+                format!("--chunk-bytes {bytes} is out of range: use 1 to {PAYLOAD_BYTES_MAX}"),
             )),
             _ => Ok(()),
         }
@@ -53,7 +53,7 @@ impl WriteArgs {
             options = options.with_segment_bytes(bytes);
         }
         let log = client.log(&self.name).with_options(options);
-        let what = format_args!("waiting until log {} is taken over", self.name).to_string();
+        let what = format_args!("waiting to take over log {}", self.name).to_string();
         let writer = say_if_long(&what, log.take_over()).await?;
         let (epoch, position) = (writer.epoch(), writer.ensure_linearizable().await?);
         print_line(format_args!("log {} epoch {epoch} position {position}", self.name))?;
@@ -110,7 +110,7 @@ impl WriteArgs {
     }
 }
 
-/// What becomes of the records, in their order.
+/// Tracks the outcome of each append, in order.
 struct Fates {
     appends: mpsc::Receiver<Append>,
     /// The first that is not settled.

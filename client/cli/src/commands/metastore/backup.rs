@@ -15,9 +15,10 @@ use crate::output::print_line;
 pub(super) fn check_new(file: &Path) -> Result<(), CommandError> {
     match file.try_exists() {
         Ok(false) => Ok(()),
-        Ok(true) => {
-            Err(CommandError::Failed(format!("{} exists: choose a new file", file.display())))
-        }
+        Ok(true) => Err(CommandError::Failed(format!(
+            "{} already exists: choose another file",
+            file.display()
+        ))),
         Err(error) => Err(unwritable(file, &error)),
     }
 }

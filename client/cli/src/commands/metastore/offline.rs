@@ -44,7 +44,7 @@ pub(super) async fn rebuild(
 ) -> Result<(), CommandError> {
     let inventory = Inventory::read(endpoint, bookies).await?;
     let cluster = endpoint.cluster().ok_or_else(|| {
-        CommandError::Failed("the bookies do not say to which cluster they belong".to_owned())
+        CommandError::Failed("the bookies did not report a cluster id".to_owned())
     })?;
     let rebuilt = inventory.rebuild();
     let (count, unknown) = (rebuilt.ledgers.len(), rebuilt.unknown.clone());
@@ -56,7 +56,8 @@ pub(super) async fn rebuild(
     print_line(format_args!("rebuilt {} with {count} ledgers", dir.display()))?;
     if !unknown.is_empty() {
         print_line(format_args!(
-            "no bookie knows the replication of these ledgers, whose first bookies are lost: {unknown:?}"
+            "the replication settings of these ledgers are unknown, because their original \
+             bookies are lost: {unknown:?}"
         ))?;
     }
     print_next_step(&summary)
@@ -64,7 +65,7 @@ pub(super) async fn rebuild(
 
 fn print_next_step(summary: &RestoreSummary) -> Result<(), CommandError> {
     Ok(print_line(format_args!(
-        "start it as the first member, {}; others join it with empty directories",
+        "start the first member, {}, in this directory; other members join with empty directories",
         summary.member
     ))?)
 }

@@ -18,7 +18,7 @@ pub(in crate::commands) struct StatusView {
     /// The leader's revision, or the highest of the reachable members.
     revision: Option<u64>,
     members: Vec<MemberView>,
-    /// What the operator should mend, as the members say.
+    /// Problems that the members report.
     warnings: BTreeSet<String>,
 }
 
@@ -44,7 +44,7 @@ struct MemberView {
 struct UuidText(Uuid);
 
 impl StatusView {
-    /// Merges the answers of the reachable members. `errors` has the errors of the others, by address.
+    /// Merges the responses of the reachable members. `errors` has the errors of the others, by address.
     pub(super) fn new(
         cluster: Uuid,
         answers: Vec<MemberStatus>,
@@ -91,16 +91,16 @@ impl StatusView {
         }
     }
 
-    /// Returns what the operator should mend, a sentence each.
+    /// Returns one message per problem.
     pub(in crate::commands) fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
         for MemberView { address, reachable, error, certificate_ends_at_ms, .. } in &self.members {
             if !reachable {
-                let why = error.as_deref().unwrap_or("no answer");
-                problems.push(format!("the metastore at {address} does not answer: {why}"));
+                let why = error.as_deref().unwrap_or("no response");
+                problems.push(format!("metastore member {address} is unreachable: {why}"));
             }
             if let Some(warning) = certificate_ends_at_ms.and_then(certificate_warning) {
-                problems.push(format!("the certificate of the metastore at {address} {warning}"));
+                problems.push(format!("the certificate of metastore member {address} {warning}"));
             }
         }
         problems.extend(self.warnings.iter().cloned());

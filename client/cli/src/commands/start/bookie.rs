@@ -19,44 +19,45 @@ use crate::commands::{addresses, check_text};
 use crate::config::{load_identity, read};
 use crate::error::CommandError;
 
-/// A shorter lease would often end although the bookie runs.
+/// A shorter lease would often expire while the bookie is running.
 const LEASE_MIN: Duration = Duration::from_secs(1);
 
 /// The settings of a bookie: flags, and the keys of its configuration file.
 #[derive(clap::Args, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct BookieSettings {
-    /// A data directory, created if it is missing. Repeat it for each disk. Each ledger is on one
-    /// disk, and when a disk is lost the bookie still serves the others
+    /// A data directory, created if it is missing. Repeat it for each disk. Each ledger is stored
+    /// on one disk, so the bookie still serves the other disks if one is lost
     #[arg(long, value_name = "DIR")]
     #[serde(deserialize_with = "path_or_paths")]
     dir: Vec<PathBuf>,
-    /// Replaces lost data directories of the bookie with this id by the empty ones of --dir. The bookie
-    /// gets its entries from the others. Only for the first start with the new directory
+    /// Rejoins as the bookie with this id, replacing its lost data directories with the empty ones
+    /// in --dir. The bookie refills them from other bookies. Use it only for the first start with a
+    /// new directory
     #[arg(long, value_name = "ID")]
     #[serde(skip)]
     rejoin_empty: Option<Uuid>,
-    /// Makes a new bookie of empty directories although a bookie with the same name or address is away.
-    /// Without this they are refused: the disk of that one may not be mounted
+    /// Formats empty directories as a new bookie even if a bookie with the same name or address is
+    /// down. By default this is refused, because that bookie's disk may just be unmounted
     #[arg(long)]
     #[serde(skip)]
     new_bookie: bool,
-    /// The address to listen at, host:port
+    /// The address to listen on, host:port
     #[arg(long, value_name = "ADDR")]
     listen: Option<String>,
-    /// The addresses that others reach it at, if they differ from --listen
+    /// The addresses at which others reach this bookie, if they differ from --listen
     #[arg(long, num_args = 1.., value_name = "ADDR")]
     advertise: Vec<String>,
-    /// The addresses of the metastore, separated by commas
+    /// The addresses of the metastore members, separated by commas
     #[arg(long, value_delimiter = ',', value_name = "ADDR")]
     metastore: Vec<String>,
-    /// The directory of the certificates
+    /// The certificate directory
     #[arg(long, value_name = "DIR")]
     certs: Option<PathBuf>,
-    /// The name of its certificate, if the certificates have names
+    /// The certificate name, if the certificates were created with --name
     #[arg(long, value_name = "NAME")]
     identity: Option<String>,
-    /// The rack of the bookie
+    /// The bookie's rack, for rack-aware placement
     #[arg(long, value_name = "NAME")]
     rack: Option<String>,
     /// The free disk space below which the bookie rejects writes, until 1.4 times as much is free.
@@ -65,33 +66,33 @@ pub(crate) struct BookieSettings {
     #[arg(long, value_name = "BYTES|N%")]
     #[serde(deserialize_with = "bytes_or_percent")]
     min_free: Option<MinFree>,
-    /// The memory budget in bytes for waiting entries, recent entries and indexes. Connections need
-    /// more [default: 268435456]
+    /// The memory budget for pending writes, recent entries and indexes, in bytes. Connections use
+    /// additional memory [default: 268435456]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     #[serde(deserialize_with = "bytes")]
     memory: Option<u64>,
-    /// The rate at which each disk is read and verified in the background, in bytes per second; 0
-    /// turns it off [default: 8388608]
+    /// The rate at which each disk is verified in the background, in bytes per second; 0 disables
+    /// scrubbing [default: 8388608]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     #[serde(deserialize_with = "bytes")]
     scrub_rate: Option<u64>,
-    /// How long the cluster counts the bookie as running after its last sign of life, such as 30s or 1m.
-    /// New ledgers then avoid it [default: 10s]
+    /// How long after its last heartbeat the bookie counts as down, such as 30s or 1m. New ledgers
+    /// then avoid it [default: 10s]
     #[arg(long, value_name = "DURATION", value_parser = lease)]
     #[serde(deserialize_with = "lease_in_file")]
     lease: Option<Duration>,
-    /// How many clients it serves at a time. Further ones are refused. Other servers of the cluster and
-    /// admins have places of their own [default: 1024]
+    /// The maximum number of concurrent clients. Further clients are refused. Servers and admins do
+    /// not count towards this limit [default: 1024]
     #[arg(long, value_name = "N")]
     max_clients: Option<NonZeroU32>,
-    /// The address at which it serves its metrics, its health and the status of the cluster over HTTP,
-    /// host:port. It serves everybody who can reach that address
+    /// The HTTP address for metrics, health checks, cluster status and the web console, host:port.
+    /// There is no TLS or authentication
     #[arg(long, value_name = "ADDR")]
     http: Option<String>,
 }
 
 impl BookieSettings {
-    /// Fills in the settings that have no flag from a file.
+    /// Reads the settings that were not given as flags from a file.
     pub(super) fn or_from_file(self, path: Option<&Path>) -> Result<Self, CommandError> {
         let Some(path) = path else { return Ok(self) };
         let file: Self = read(path)?;
@@ -172,7 +173,7 @@ impl BookieSettings {
     }
 }
 
-/// Fails if a missing directory looks like a list of directories, or has a `~` that the shell has left.
+/// Fails if a missing directory looks like a list, or has a `~` that the shell did not expand.
 fn check_dir(dir: &Path) -> Result<(), CommandError> {
     let text = dir.to_string_lossy();
     if dir.exists() {
@@ -180,13 +181,14 @@ fn check_dir(dir: &Path) -> Result<(), CommandError> {
     }
     if let Some((first, _)) = text.split_once(',') {
         return Err(CommandError::Usage(format!(
-            "--dir is not a list: for several directories repeat it, as in `--dir {first} --dir OTHER`; if \
-             one directory is named '{text}', create it first"
+            "--dir does not accept a list: repeat it for each directory, as in `--dir {first} \
+             --dir OTHER`; if the directory really is named '{text}', create it first"
         )));
     }
     if dir.iter().any(|part| part == "~") {
         return Err(CommandError::Usage(format!(
-            "--dir '{text}' would be a directory named '~': write the path of your home instead"
+            "--dir '{text}' would create a directory named '~': use the full path of your home \
+             directory"
         )));
     }
     Ok(())
@@ -194,7 +196,7 @@ fn check_dir(dir: &Path) -> Result<(), CommandError> {
 
 fn path_or_paths<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<PathBuf>, D::Error> {
     #[derive(Deserialize)]
-    #[serde(untagged, expecting = "`dir` is a path, or a list of paths")]
+    #[serde(untagged, expecting = "`dir` must be a path, or a list of paths")]
     enum Paths {
         One(PathBuf),
         Many(Vec<PathBuf>),
@@ -209,7 +211,10 @@ pub(super) fn bytes_or_percent<'de, D: Deserializer<'de>>(
     from: D,
 ) -> Result<Option<MinFree>, D::Error> {
     #[derive(Deserialize)]
-    #[serde(untagged, expecting = "expected a number of bytes, or a text such as '16GiB' or '5%'")]
+    #[serde(
+        untagged,
+        expecting = "expected a number of bytes, or a string such as '16GiB' or '5%'"
+    )]
     enum Value {
         Bytes(u64),
         Text(String),
@@ -224,7 +229,7 @@ pub(super) fn bytes_or_percent<'de, D: Deserializer<'de>>(
 fn bytes<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
     match bytes_or_percent(from)? {
         Some(MinFree::Bytes(bytes)) => Ok(Some(bytes)),
-        _ => Err(D::Error::custom("this is a size such as 256MiB, and no percentage")),
+        _ => Err(D::Error::custom("expected a size such as 256MiB, not a percentage")),
     }
 }
 
@@ -240,7 +245,7 @@ fn lease_in_file<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>,
 fn check_lease(lease: Duration) -> Result<Duration, String> {
     match (LEASE_MIN..=LEASE_TTL_MAX).contains(&lease) {
         true => Ok(lease),
-        false => Err(format!("{lease:?} is refused: a lease takes 1s to 1d")),
+        false => Err(format!("{lease:?} is out of range: use 1s to 1d")),
     }
 }
 
@@ -321,8 +326,8 @@ mod tests {
         assert_eq!(read("5").unwrap(), Some(Duration::from_secs(5)));
         for (value, expected) in [
             ("'soon'", "`lease`: `soon` is no duration"),
-            ("'900ms'", "`lease`: 900ms is refused: a lease takes 1s to 1d"),
-            ("'25h'", "takes 1s to 1d"),
+            ("'900ms'", "`lease`: 900ms is out of range: use 1s to 1d"),
+            ("'25h'", "use 1s to 1d"),
         ] {
             let error = read(value).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");

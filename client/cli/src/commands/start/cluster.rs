@@ -12,18 +12,18 @@ use crate::output::print_line;
 
 #[derive(clap::Args)]
 pub(crate) struct ClusterArgs {
-    /// Keeps the cluster in this directory, so that it can be started again. Without it, the data
-    /// is removed when the cluster stops
+    /// Stores the cluster in this directory, so that it can be restarted. By default, the data is
+    /// deleted when the cluster stops
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// The number of bookies. An existing cluster can get more [default: 3, or as many as it has]
+    /// The number of bookies. An existing cluster can only grow [default: 3, or the current number]
     #[arg(long, value_name = "N")]
     bookies: Option<usize>,
-    /// The number of metastores: 1, 3 or 5. An existing cluster can get more [default: 1, or as
-    /// many as it has]
+    /// The number of metastore members: 1, 3 or 5. An existing cluster can only grow [default: 1,
+    /// or the current number]
     #[arg(long, value_name = "N")]
     metastores: Option<usize>,
-    /// The address at which it serves its metrics, its health and its status over HTTP
+    /// The HTTP address for metrics, health checks, cluster status and the web console
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:0")]
     http: String,
 }
@@ -61,18 +61,18 @@ fn print_usage(
     // The path that this command was started with, so that the examples can be pasted.
     let inkfast = std::env::args().next().unwrap_or_else(|| "inkfast".to_owned());
     print_line(format_args!(
-        "A cluster of {} and {} bookies runs in {}.\n{}Use it from another terminal:\n\n  \
+        "A cluster of {} and {} bookies is running in {}.\n{}Use it from another terminal:\n\n  \
          export INKFAST_CONFIG={}\n  seq 100000 | {inkfast} log write numbers\n  \
          {inkfast} log list\n  {inkfast} log read numbers | tail\n\n\
-         Watch it in a browser: http://{http}\n",
+         Web console: http://{http}\n",
         match metastores.len() {
-            1 => "one metastore".to_owned(),
-            many => format!("{many} metastores"),
+            1 => "one metastore member".to_owned(),
+            many => format!("{many} metastore members"),
         },
         bookies.len(),
         cluster.dir().display(),
         match is_temporary {
-            true => "Its data is removed when it stops. Keep a cluster with --dir DIR.\n",
+            true => "The data is deleted when the cluster stops. Use --dir DIR to keep it.\n",
             false => "",
         },
         cluster.client_file().display(),

@@ -18,53 +18,53 @@ use crate::commands::addresses;
 use crate::config::{load_identity, read};
 use crate::error::CommandError;
 
-/// The settings of a metastore: flags, and the keys of its configuration file.
+/// The settings of a metastore member: flags, and the keys of its configuration file.
 #[derive(clap::Args, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct MetastoreSettings {
     /// The data directory, created if it is missing
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// The address to listen at, host:port
+    /// The address to listen on, host:port
     #[arg(long, value_name = "ADDR")]
     listen: Option<String>,
-    /// The address that others reach it at, if it differs from --listen
+    /// The address at which others reach this member, if it differs from --listen
     #[arg(long, value_name = "ADDR")]
     advertise: Option<String>,
-    /// The addresses of some members of the metastore that a new member joins, separated by commas.
-    /// Without it, an empty directory becomes the first member of a new metastore. A member that has
-    /// joined before looks there for members that have moved
+    /// The addresses of existing members to join, separated by commas. Without this option, an
+    /// empty directory bootstraps a new cluster. A member that has already joined uses them to find
+    /// members that have moved
     #[arg(long, value_delimiter = ',', value_name = "ADDR")]
     join: Vec<String>,
-    /// The directory of the certificates
+    /// The certificate directory
     #[arg(long, value_name = "DIR")]
     certs: Option<PathBuf>,
-    /// The name of its certificate, if the certificates have names
+    /// The certificate name, if the certificates were created with --name
     #[arg(long, value_name = "NAME")]
     identity: Option<String>,
-    /// The longest round trip between two members, at most 300ms. All members should have the same
-    /// value. The longer it is, the later a lost leader is replaced [default: 80ms]
+    /// The maximum round-trip time between two members, up to 300ms. Use the same value on all
+    /// members. A higher value slows down leader failover [default: 80ms]
     #[arg(long, value_name = "DURATION", value_parser = round_trip)]
     #[serde(deserialize_with = "round_trip_in_file")]
     round_trip: Option<Duration>,
-    /// The free disk space below which new ledgers and logs are rejected, until 1.4 times as much is free.
-    /// Below a quarter of it, everything is rejected that needs more space [default: 5 % of the disk, at
-    /// most 256 MiB]
+    /// The free disk space below which new ledgers and logs are rejected, until 1.4 times as much
+    /// is free. Below a quarter of it, all changes that need more space are rejected [default: 5 %
+    /// of the disk, at most 256 MiB]
     #[arg(long, value_name = "BYTES|N%")]
     #[serde(deserialize_with = "bytes_or_percent")]
     min_free: Option<MinFree>,
-    /// How many clients it serves at a time. Further ones are refused. Other servers of the cluster and
-    /// admins have places of their own [default: 1024]
+    /// The maximum number of concurrent clients. Further clients are refused. Servers and admins do
+    /// not count towards this limit [default: 1024]
     #[arg(long, value_name = "N")]
     max_clients: Option<NonZeroU32>,
-    /// The address at which it serves its metrics, its health and the status of the cluster over HTTP,
-    /// host:port. It serves everybody who can reach that address
+    /// The HTTP address for metrics, health checks, cluster status and the web console, host:port.
+    /// There is no TLS or authentication
     #[arg(long, value_name = "ADDR")]
     http: Option<String>,
 }
 
 impl MetastoreSettings {
-    /// Fills in the settings that have no flag from a file.
+    /// Reads the settings that were not given as flags from a file.
     pub(super) fn or_from_file(self, path: Option<&Path>) -> Result<Self, CommandError> {
         let Some(path) = path else { return Ok(self) };
         let file: Self = read(path)?;
@@ -144,7 +144,7 @@ fn check_round_trip(longest: Duration) -> Result<Duration, String> {
     match longest <= Options::ROUND_TRIP_MAX {
         true => Ok(longest),
         false => Err(format!(
-            "{longest:?} is refused: members may be {:?} apart at most",
+            "{longest:?} is out of range: the maximum is {:?}",
             Options::ROUND_TRIP_MAX
         )),
     }
@@ -170,7 +170,7 @@ mod tests {
         for (value, expected) in [
             ("'soon'", "`round_trip`: `soon` is no duration"),
             // Without a unit, these are seconds.
-            ("200", "`round_trip`: 200s is refused: members may be 300ms apart at most"),
+            ("200", "`round_trip`: 200s is out of range: the maximum is 300ms"),
         ] {
             let error = read(value).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");

@@ -1,14 +1,14 @@
-// The console: reads the cluster every two seconds and shows it. It changes nothing.
-// Whatever users have named is only ever set as text.
+// The read-only web console. Polls the cluster every two seconds.
+// User-supplied names are always inserted as text, never as HTML.
 'use strict';
 
 const INTERVAL_MS = 2000;
 const PAGE = 50;
 const SAMPLES_MAX = 90;
-// A bookie is slow if it lately takes this many times as long as the median, and longer than this.
+// A bookie is slow if its recent latency exceeds both this multiple of the median and SLOW_MS.
 const SLOW_TIMES = 5;
 const SLOW_MS = 50;
-// The part that the newest time has in what counts as lately.
+// The weight of the newest sample in the moving average.
 const NEWEST_PART = 0.25;
 
 const find = (id) => document.getElementById(id);
@@ -63,14 +63,14 @@ let before = null;
 const lately = {addMs: {}, answerMs: {}};
 const curves = {entries: [], bytes: [], latency: []};
 
-/** Returns the recent mean of a time of a bookie. */
+/** Updates and returns the moving average of a bookie's latency. */
 function smooth(name, bookie, ms) {
   const mean = lately[name][bookie] ?? null;
   const next = ms === null || mean === null ? (ms ?? mean) : mean + NEWEST_PART * (ms - mean);
   return (lately[name][bookie] = next);
 }
 
-/** Returns what each bookie does, from two answers about what it has done. */
+/** Computes each bookie's rates from two samples of its counters. */
 function rates(loads, now) {
   const result = {};
   for (const [bookie, load] of Object.entries(loads)) {
@@ -122,9 +122,9 @@ function showCurves(all) {
     if (curves[name].length > SAMPLES_MAX) curves[name].shift();
   }
   find('curves').replaceChildren(
-    curve('Copies of entries a second', curves.entries, whole(latest.entries)),
-    curve('Bytes a second, all copies', curves.bytes, bytes(latest.bytes)),
-    curve('Slowest bookie, mean time to add', curves.latency, time(latest.latency)));
+    curve('Replica writes/s', curves.entries, whole(latest.entries)),
+    curve('Bytes written/s, all replicas', curves.bytes, bytes(latest.bytes)),
+    curve('Mean write latency, slowest bookie', curves.latency, time(latest.latency)));
 }
 
 // ---- the cluster ----
@@ -140,10 +140,10 @@ function showBookies(list, all) {
     const rate = all[bookie.id];
     const isAway = bookie.state === 'away';
     let trouble = isAway ? 2 : 0;
-    let state = bookie.state;
-    if (!isAway && rate === null) [trouble, state] = [2, 'does not answer'];
+    let state = isAway ? 'down' : bookie.state;
+    if (!isAway && rate === null) [trouble, state] = [2, 'unresponsive'];
     else if (rate && (isSlow(rate.addMs, usual) || isSlow(rate.answerMs, usualAnswer))) [trouble, state] = [1, 'slow'];
-    const lacks = bookie.incomplete_ledgers ? `, lacks up to ${bytes(bookie.missing_bytes)}` : '';
+    const lacks = bookie.incomplete_ledgers ? `, missing up to ${bytes(bookie.missing_bytes)}` : '';
     const row = make('tr', {className: ['', 'slow', 'away'][trouble], title: bookie.reason ?? bookie.id},
       cell(bookie.address ?? bookie.id, 'name'), cell(bookie.rack ?? '-'),
       cell(make('span', {className: ['good', 'warn', 'bad'][trouble || (bookie.reason ? 1 : 0)]}, state + lacks)),
@@ -154,26 +154,26 @@ function showBookies(list, all) {
     return {trouble, rack: bookie.rack ?? '', name: bookie.address ?? bookie.id, row};
   });
   rows.sort((a, b) => b.trouble - a.trouble || a.rack.localeCompare(b.rack) || a.name.localeCompare(b.name));
-  fill(find('bookies'), ['Address', 'Rack', 'State', ' Ledgers', ' Free', ' Entries/s', ' Bytes/s', ' Time to add', ' Answers in'],
+  fill(find('bookies'), ['Address', 'Rack', 'State', ' Ledgers', ' Free', ' Entries/s', ' Bytes/s', ' Write latency', ' Response time'],
     rows.map(({row}) => row));
   const running = list.filter((bookie) => bookie.state === 'running').length;
-  find('bookies-count').textContent = `${running} of ${list.length} take entries`;
+  find('bookies-count').textContent = `${running} of ${list.length} writable`;
 }
 
 function showMetastore({term, members}) {
   find('term').textContent = `term ${term}`;
   find('members').replaceChildren(...members.map((member) => make('li', {title: member.id},
     member.address, ' ',
-    make('span', {className: member.reachable ? 'good' : 'bad'}, member.reachable ? member.role : 'does not answer'))));
+    make('span', {className: member.reachable ? 'good' : 'bad'}, member.reachable ? member.role : 'unreachable'))));
 }
 
 function showHealth(status, all) {
   const silent = status.bookies.filter(({id, state}) => state !== 'away' && all[id] === null);
-  const problems = [...status.problems, ...silent.map(({id, address}) => `bookie ${address ?? id} does not answer in time`)];
+  const problems = [...status.problems, ...silent.map(({id, address}) => `bookie ${address ?? id} did not respond in time`)];
   const count = problems.length;
   const health = find('health');
   health.className = count ? 'bad' : 'good';
-  const text = count ? `${count} ${count === 1 ? 'problem' : 'problems'}` : 'All is well';
+  const text = count ? `${count} ${count === 1 ? 'problem' : 'problems'}` : 'Healthy';
   // Only a change is read aloud.
   if (health.textContent !== text) health.textContent = text;
   find('problems').replaceChildren(...problems.map((problem) => make('li', {}, problem)));
@@ -189,7 +189,7 @@ async function showLogs() {
   const rows = logs.map((log) => make('tr', {},
     cell(make('a', {href: `#log=${encodeURIComponent(log.log)}`}, log.log), 'name'),
     cell(whole(log.next - log.first), 'number'), cell(bytes(log.bytes), 'number'), cell(whole(log.segments), 'number'),
-    cell(`${log.writer}${log.open ? '' : ' (ended)'}`, 'name'), cell(date(log.segment_created_at_ms))));
+    cell(`${log.writer}${log.open ? '' : ' (closed)'}`, 'name'), cell(date(log.segment_created_at_ms))));
   fill(find('logs'), ['Name', ' Records', ' Size', ' Segments', 'Writer', 'Last segment (UTC)'], rows);
   find('logs-count').textContent = whole(count);
   const turn = (text, to, possible) =>
@@ -223,10 +223,10 @@ function showCopies(ledger) {
   });
   const table = make('table', {className: 'copies'});
   fill(table, ['Bookie', ...heads], rows);
-  const summary = `ledger ${ledger.ledger}, ${ledger.state}: ${ledger.write_quorum} copies of each entry, ` +
-    `confirmed when ${ledger.ack_quorum} are on disk`;
+  const summary = `ledger ${ledger.ledger}, ${ledger.state}: ${ledger.write_quorum} replicas of each entry, ` +
+    `confirmed when ${ledger.ack_quorum} are durable`;
   return [make('p', {className: 'quiet'}, summary),
-    make('div', {className: 'scroll', tabIndex: 0, role: 'region', 'aria-label': 'Copies'}, table)];
+    make('div', {className: 'scroll', tabIndex: 0, role: 'region', 'aria-label': 'Replicas'}, table)];
 }
 
 async function showRecords(log) {
@@ -253,7 +253,7 @@ async function showRecords(log) {
     go('First', log.first, position > log.first), go('Previous', Math.max(log.first, position - PAGE), position > log.first),
     go('Next', position + PAGE, position + PAGE < log.next), go('Last', Math.max(log.first, log.next - PAGE), true), follow),
   make('div', {className: 'scroll', tabIndex: 0, role: 'region', 'aria-label': 'Records'},
-    make('pre', {className: 'records'}, ...(lines.length ? lines : ['no records here'])))];
+    make('pre', {className: 'records'}, ...(lines.length ? lines : ['no records in this range'])))];
 }
 
 async function showLog() {
@@ -272,7 +272,7 @@ async function showLog() {
     }}, range, make('br'), state || bytes(size ?? 0));
   });
   const facts = `${whole(log.next - log.first)} records, ${bytes(log.bytes)}, epoch ${log.epoch}, ` +
-    `written by ${log.writer}${log.open ? '' : ' (ended)'}${log.announcement ? `, at ${log.announcement}` : ''}`;
+    `written by ${log.writer}${log.open ? '' : ' (closed)'}${log.announcement ? `, at ${log.announcement}` : ''}`;
   const records = await showRecords(log);
   const focused = document.activeElement?.textContent;
   find('log').replaceChildren(
@@ -301,7 +301,7 @@ function route() {
 function fail(error) {
   const health = find('health');
   health.className = 'bad';
-  health.textContent = `No answer: ${error.message}`;
+  health.textContent = `Request failed: ${error.message}`;
 }
 
 async function update() {
