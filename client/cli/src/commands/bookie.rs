@@ -1,6 +1,7 @@
 //! `inkfast bookie`: lists, drains and decommissions bookies, and configures re-replication.
 
 use std::collections::BTreeSet;
+use std::io::{self, IsTerminal};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,12 +10,12 @@ use inkfast::catalog::{Catalog, Registration};
 use inkfast::config::parse_duration;
 use inkfast::repair::Repaired;
 use inkfast::{BookieId, Replication};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use crate::config::{self, User};
 use crate::error::CommandError;
-use crate::output::{Output, print_line};
+use crate::output::{Output, counted, note, print_line};
 use details::BookieDetails;
 use impact::ImpactView;
 use view::BookiesView;
@@ -25,6 +26,8 @@ pub(crate) mod view;
 
 /// How often the progress of a drain is printed.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// A registered bookie that takes longer to respond counts as down.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(clap::Subcommand)]
 pub(crate) enum BookieCommand {
@@ -166,7 +169,7 @@ impl BookieCommand {
             Self::ReadOnly { bookie, state, force } => {
                 let bookie = resolve(&catalog, &bookie).await?;
                 if state == Switch::On {
-                    check_dispensable(&catalog, bookie, force).await?;
+                    check_dispensable(&catalog, bookie, force, config).await?;
                 }
                 catalog.set_read_only(bookie, state == Switch::On).await?;
                 let state = if state == Switch::On { "read-only" } else { "no longer read-only" };
@@ -274,7 +277,7 @@ async fn drain(
     config: Option<&Path>,
 ) -> Result<(), CommandError> {
     check_others(catalog, bookie).await?;
-    check_dispensable(catalog, bookie, force).await?;
+    check_dispensable(catalog, bookie, force, config).await?;
     catalog.set_drained(bookie, true).await?;
     watch_drain(bookie, config).await
 }
@@ -288,14 +291,16 @@ async fn check_others(catalog: &Catalog, bookie: BookieId) -> Result<(), Command
     Err(CommandError::Failed(why.to_owned()))
 }
 
-/// Fails if too few bookies would take entries for a new log once an operator takes this one away.
+/// Checks that enough writable bookies remain for new logs without this one.
 ///
-/// Nothing changes for new logs if an operator has done so before, or if the cluster has too few bookies
-/// anyway and keeps ledgers with fewer copies.
+/// If not, fails at a terminal, and warns otherwise: scripts for release 0.1.1 cannot pass `--force`.
+/// A bookie that is down only gets the warning. Nothing is reported if an operator has already taken
+/// the bookie out of service, or if the cluster is too small for the default ensemble anyway.
 async fn check_dispensable(
     catalog: &Catalog,
     bookie: BookieId,
     Force { force }: Force,
+    config: Option<&Path>,
 ) -> Result<(), CommandError> {
     let needed = Replication::DEFAULT.ensemble();
     let left = writable_without(catalog, bookie).await?;
@@ -308,10 +313,30 @@ async fn check_dispensable(
     {
         return Ok(());
     }
-    Err(CommandError::Failed(format!(
-        "new logs need {needed} bookies that take entries, and only {left} would be left without bookie \
-         {bookie}: start another one first, or do it nevertheless with --force"
-    )))
+    let shortage = format!(
+        "new logs need {needed} writable bookies by default, and only {left} would be left without \
+         bookie {bookie}"
+    );
+    if io::stdin().is_terminal() && is_up(catalog, bookie, config).await? {
+        let why = format!("{shortage}: start another bookie first, or pass --force");
+        return Err(CommandError::Failed(why));
+    }
+    note(format_args!("warning: {shortage}: start another bookie"));
+    Ok(())
+}
+
+/// Returns whether a bookie is registered and responds. A killed bookie stays registered until its
+/// lease expires.
+async fn is_up(
+    catalog: &Catalog,
+    bookie: BookieId,
+    config: Option<&Path>,
+) -> Result<bool, CommandError> {
+    if catalog.registration(bookie).await?.is_none() {
+        return Ok(false);
+    }
+    let client = config::connect(User::Admin, config).await?;
+    Ok(matches!(timeout(RESPONSE_TIMEOUT, client.bookie_load(bookie)).await, Ok(Ok(_))))
 }
 
 /// Returns how many other bookies are writable.
@@ -342,9 +367,8 @@ async fn watch_drain(bookie: BookieId, config: Option<&Path>) -> Result<(), Comm
             let incomplete = status.incomplete();
             let unfinished = moved.iter().filter(|moved| incomplete.contains_key(moved)).count();
             if unfinished > 0 {
-                print_line(format_args!(
-                    "{unfinished} ledgers still lack entries on other bookies"
-                ))?;
+                let ledgers = counted(unfinished, "ledger");
+                print_line(format_args!("other bookies are still missing entries of {ledgers}"))?;
                 sleep(PROGRESS_INTERVAL).await;
                 continue;
             }
