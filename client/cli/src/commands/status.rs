@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use inkfast::catalog::Catalog;
 use inkfast::catalog::replication_status::ReplicationStatus;
-use inkfast::{BookieId, LedgerId, Replication};
+use inkfast::{BookieId, LedgerId};
 use inkfast_metastore::{Metastore, RemoteMetastore};
 use metrics::gauge;
 use serde::Serialize;
@@ -173,17 +173,16 @@ impl ClusterView {
             ));
         }
         problems.extend(self.metastore.problems());
-        let (writable, bookies) = self.bookies.writable();
-        if writable < bookies.min(Replication::DEFAULT.ensemble()) {
-            problems.push(format!("only {writable} of {bookies} bookies take new entries"));
-        }
+        problems.extend(self.bookies.shortage());
         problems.extend(self.bookies.problems());
         let degraded: usize = self.degraded_ledgers.iter().map(|degraded| degraded.ledgers).sum();
         if degraded > 0 {
             let delay = catalog.repair_settings().await?.delay().as_secs();
+            let ledgers = counted(degraded, "under-replicated ledger");
+            let down = self.bookies.describe_down().unwrap_or_default();
             problems.push(format!(
-                "{degraded} ledgers have bookies that are away: start these again, or wait until the \
-                 others have repaired the ledgers, which begins after {delay} s"
+                "{ledgers} ({down}): restart each bookie that is down, or wait for \
+                 re-replication, which starts after {delay} s"
             ));
         }
         if !incomplete.is_empty() {
@@ -226,7 +225,11 @@ impl fmt::Display for ClusterView {
         writeln!(f, "{}\n", self.metastore)?;
         write!(f, "{}", self.bookies)?;
         for DegradedLedgers { bookies_away, ledgers } in &self.degraded_ledgers {
-            write!(f, "\n\n{ledgers} ledgers have {bookies_away} bookies that are away")?;
+            let (ledgers, down) = (counted(*ledgers, "ledger"), counted(*bookies_away, "bookie"));
+            write!(f, "\n\n{ledgers} with {down} down")?;
+        }
+        if let Some(down) = self.bookies.describe_down() {
+            write!(f, "\n\n{down}")?;
         }
         let IncompleteLedgers { count, missing_bytes } = self.incomplete_ledgers;
         if count > 0 {

@@ -4,7 +4,7 @@ use std::fmt;
 
 use inkfast::catalog::Catalog;
 use inkfast::catalog::replication_status::{BookieCopies, ReplicationStatus};
-use inkfast::{BookieId, Error};
+use inkfast::{BookieId, Error, Replication};
 use inkfast_wire::certificate_warning;
 use serde::Serialize;
 
@@ -34,6 +34,8 @@ pub(crate) struct BookieView {
     certificate_ends_at_ms: Option<u64>,
     /// Problems that the bookie reports.
     warnings: Vec<String>,
+    #[serde(skip)]
+    is_down: bool,
     /// Whether an operator has made the bookie read-only, or drains it.
     #[serde(skip)]
     is_read_only_by_operator: bool,
@@ -92,15 +94,21 @@ impl BookieView {
             missing_bytes: copies.missing_bytes(),
             certificate_ends_at_ms: registration.and_then(|found| found.certificate_ends_at_ms),
             warnings: registration.map(|found| found.warnings.clone()).unwrap_or_default(),
+            is_down: registration.is_none(),
             is_read_only_by_operator: false,
             unresponsive: copies.unresponsive.as_ref().map(ToString::to_string),
             is_ending_refill: copies.is_refilling && copies.incomplete.is_empty(),
         }
     }
 
+    /// Returns how messages refer to the bookie: by its address if known, otherwise by its id.
+    fn name(&self) -> &str {
+        self.address.as_ref().unwrap_or(&self.id)
+    }
+
     /// Returns one message per problem.
     fn problems(&self) -> Vec<String> {
-        let bookie = self.address.as_ref().unwrap_or(&self.id);
+        let bookie = self.name();
         let mut problems: Vec<_> =
             self.warnings.iter().map(|warning| format!("bookie {bookie}: {warning}")).collect();
         // Bookies of earlier releases give only the reason.
@@ -139,6 +147,47 @@ impl BookiesView {
         let running = self.0.iter().filter(|bookie| bookie.state == "running");
         (running.count(), self.0.len())
     }
+
+    /// Returns the problem that too few bookies are writable, if the cluster has it.
+    ///
+    /// Bookies that an operator has made read-only or drained count only if new ledgers cannot be
+    /// created without them. A new ledger can start with a bookie that is down, but not with these.
+    pub(crate) fn shortage(&self) -> Option<String> {
+        let (writable, total) = self.writable();
+        let ensemble = Replication::DEFAULT.ensemble();
+        let withdrawn = self.0.iter().filter(|bookie| bookie.is_read_only_by_operator);
+        let withdrawn: Vec<_> = withdrawn.map(BookieView::name).collect();
+        // A cluster smaller than the default ensemble uses smaller ones, down to a single bookie.
+        let needed = match total < ensemble {
+            true => (total - withdrawn.len()).max(1).min(total),
+            false => ensemble,
+        };
+        if writable >= needed {
+            return None;
+        }
+        let mut problem = format!("only {writable} of {total} bookies are writable");
+        if let Some(down) = self.describe_down() {
+            problem += &format!(" ({down})");
+        }
+        if total - withdrawn.len() < needed {
+            problem += &format!(
+                "; new ledgers cannot be created with the default ensemble: start another bookie, \
+                 or undo `read-only` or `drain` for {}",
+                withdrawn.join(", ")
+            );
+        }
+        Some(problem)
+    }
+
+    /// Names the bookies that are down, as in `bookie a:1 is down`. Returns `None` if all are up.
+    pub(crate) fn describe_down(&self) -> Option<String> {
+        let down = self.0.iter().filter(|bookie| bookie.is_down).map(BookieView::name);
+        match &down.collect::<Vec<_>>()[..] {
+            [] => None,
+            [bookie] => Some(format!("bookie {bookie} is down")),
+            bookies => Some(format!("bookies {} are down", bookies.join(", "))),
+        }
+    }
 }
 
 /// Describes a number of bytes in MB, rounded up so that it is 0 only if nothing is left.
@@ -170,5 +219,49 @@ impl fmt::Display for BookiesView {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use inkfast::catalog::Registration;
+    use uuid::Uuid;
+
+    use super::*;
+
+    /// Each letter is a bookie: `w`ritable, `d`own, `f`ull, or read-only by an `o`perator.
+    fn bookies(states: &str) -> BookiesView {
+        let view = |(number, state): (usize, char)| {
+            let read_only = "fo".contains(state).then(|| "read-only".to_owned());
+            let mut copies = BookieCopies::default();
+            copies.registration =
+                (state != 'd').then(|| Registration { read_only, ..Registration::default() });
+            BookieView {
+                address: Some(format!("b:{number}")),
+                is_read_only_by_operator: state == 'o',
+                ..BookieView::new(BookieId(Uuid::nil()), &copies)
+            }
+        };
+        BookiesView(states.char_indices().map(view).collect())
+    }
+
+    #[test]
+    fn an_operators_read_only_bookie_is_a_problem_only_if_it_prevents_new_ledgers() {
+        for states in ["", "w", "www", "wo", "wwwo", "wwwoo"] {
+            assert_eq!(bookies(states).shortage(), None, "{states}");
+        }
+        for states in ["o", "oo", "wwo", "wwoo"] {
+            let problem = bookies(states).shortage().unwrap();
+            assert!(problem.contains("new ledgers cannot be created"), "{states}: {problem}");
+        }
+        assert_eq!(bookies("wf").shortage().unwrap(), "only 1 of 2 bookies are writable");
+    }
+
+    #[test]
+    fn bookies_that_are_down_are_named() {
+        let problem = bookies("wdw").shortage().unwrap();
+        assert_eq!(problem, "only 2 of 3 bookies are writable (bookie b:1 is down)");
+        assert_eq!(bookies("dwd").describe_down().unwrap(), "bookies b:0, b:2 are down");
+        assert_eq!(bookies("wfo").describe_down(), None);
     }
 }
