@@ -8,6 +8,10 @@ use serde::Serialize;
 use time::OffsetDateTime;
 use tokio::time::{Duration, sleep};
 
+pub(crate) use progress::{Progress, Stderr};
+
+mod progress;
+
 /// How long a command waits before it reports what it is waiting for.
 const LONG: Duration = Duration::from_secs(2);
 
@@ -92,7 +96,7 @@ pub(crate) async fn say_if_long<F: Future>(what: &str, work: F) -> F::Output {
 /// Prints a diagnostic line on standard error.
 pub(crate) fn note(line: impl fmt::Display) {
     // The command does not depend on it.
-    let _ = writeln!(io::stderr(), "{line}");
+    let _ = Stderr.write_all(format!("{line}\n").as_bytes());
 }
 
 /// Prints a line of progress or results. Ignores a broken pipe, as caused by `head`, so that the
@@ -106,9 +110,11 @@ pub(crate) fn print_line(line: impl fmt::Display) -> io::Result<()> {
 
 /// Writes and flushes a line. For commands that only print, and therefore exit on a broken pipe.
 pub(crate) fn write_line(line: impl fmt::Display) -> io::Result<()> {
-    let mut stdout = io::stdout().lock();
-    writeln!(stdout, "{line}")?;
-    stdout.flush()
+    progress::suspend(|| {
+        let mut stdout = io::stdout().lock();
+        writeln!(stdout, "{line}")?;
+        stdout.flush()
+    })
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use serde::Serialize;
 use super::ReplicationArgs;
 use crate::config::{self, User};
 use crate::error::CommandError;
-use crate::output::Output;
+use crate::output::{Output, Progress};
 use baseline::Baseline;
 use trace::{BookieAdds, Trace};
 
@@ -107,6 +107,7 @@ impl BenchCommand {
     }
 
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
+        let _progress = Progress::spinner("running the benchmark");
         match self {
             Self::Entries(entries) => entries.run(config).await,
             Self::Idle(idle) => Box::pin(idle.run(config)).await,

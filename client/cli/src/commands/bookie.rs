@@ -9,13 +9,13 @@ use std::time::Duration;
 use inkfast::catalog::{Catalog, Registration};
 use inkfast::config::parse_duration;
 use inkfast::repair::Repaired;
-use inkfast::{BookieId, Replication};
+use inkfast::{BookieId, LedgerId, Replication};
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use crate::config::{self, User};
 use crate::error::CommandError;
-use crate::output::{Output, counted, note, print_line};
+use crate::output::{Output, Progress, counted, note, print_line};
 use details::BookieDetails;
 use impact::ImpactView;
 use view::BookiesView;
@@ -24,7 +24,7 @@ mod details;
 mod impact;
 pub(crate) mod view;
 
-/// How often the progress of a drain is printed.
+/// How often the progress of a drain is checked.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// A registered bookie that takes longer to respond counts as down.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -232,12 +232,8 @@ fn milliseconds(duration: Duration) -> u64 {
 
 /// Returns the id of the bookie with this id, address or name, even if it is down.
 async fn resolve(catalog: &Catalog, bookie: &str) -> Result<BookieId, CommandError> {
-    let unknown = || {
-        CommandError::Failed(format!(
-            "bookie {bookie} not found; `inkfast status` lists the \
-                                      bookies"
-        ))
-    };
+    let unknown =
+        || CommandError::Failed(format!("bookie {bookie} not found; see `inkfast status`"));
     if let Ok(id) = Uuid::parse_str(bookie) {
         let known = catalog.cookie(BookieId(id)).await?;
         return known.map(|_| BookieId(id)).ok_or_else(unknown);
@@ -351,10 +347,11 @@ async fn writable_without(catalog: &Catalog, bookie: BookieId) -> Result<usize, 
     Ok(running.iter().filter(is_writable).count())
 }
 
-/// Prints how many ledgers are left until there are none, and until those that were moved have all of their
-/// entries on the bookies that run. If their number stays the same, also prints why one of them is not moved.
+/// Shows the progress of a drain until the bookie has no ledgers and their new replicas are
+/// complete. If the drain stalls, prints why one ledger has not moved.
 async fn watch_drain(bookie: BookieId, config: Option<&Path>) -> Result<(), CommandError> {
     let client = config::connect(User::Client, config).await?;
+    let progress = Progress::bar("moving ledgers");
     let mut before = None;
     let mut moved = BTreeSet::new();
     loop {
@@ -363,18 +360,26 @@ async fn watch_drain(bookie: BookieId, config: Option<&Path>) -> Result<(), Comm
         let ledgers = ledgers.unwrap_or_default();
         moved.extend(ledgers);
         let count = ledgers.len();
+        let incomplete = status.incomplete();
+        let is_unfinished = |ledger: &&LedgerId| {
+            ledgers.binary_search(ledger).is_ok() || incomplete.contains_key(ledger)
+        };
+        let unfinished = moved.iter().filter(is_unfinished).count();
+        progress.set(moved.len() - unfinished, moved.len());
         let Some(&first) = ledgers.first() else {
-            let incomplete = status.incomplete();
-            let unfinished = moved.iter().filter(|moved| incomplete.contains_key(moved)).count();
-            if unfinished > 0 {
+            if unfinished == 0 {
+                return Ok(print_line(format_args!("bookie {bookie} has no ledgers left"))?);
+            }
+            if !progress.replaces_lines() {
                 let ledgers = counted(unfinished, "ledger");
                 print_line(format_args!("other bookies are still missing entries of {ledgers}"))?;
-                sleep(PROGRESS_INTERVAL).await;
-                continue;
             }
-            return Ok(print_line(format_args!("bookie {bookie} has no ledgers left"))?);
+            sleep(PROGRESS_INTERVAL).await;
+            continue;
         };
-        print_line(format_args!("{count} ledgers are left"))?;
+        if !progress.replaces_lines() {
+            print_line(format_args!("{count} ledgers are left"))?;
+        }
         if before.replace(count) == Some(count) {
             let drained = BTreeSet::from([bookie]);
             match client.repairer().repair(first, &BTreeSet::new(), &drained).await {

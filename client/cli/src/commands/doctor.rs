@@ -9,7 +9,7 @@ use inkfast::{EntryId, LedgerId};
 use inkfast_bookie::doctor::{self, ListedRecord, RebuildReport, RecordContent};
 
 use crate::error::CommandError;
-use crate::output::{Format, Output, counted, print_line};
+use crate::output::{Format, Output, Progress, counted, print_line};
 use view::ReportView;
 
 mod view;
@@ -87,6 +87,7 @@ impl DoctorCommand {
 fn examine(dirs: &[PathBuf], output: &Output) -> Result<(), CommandError> {
     let mut reports = Vec::new();
     for dir in dirs {
+        let _progress = Progress::spinner(format!("checking {}", dir.display()));
         reports.push((dir.as_path(), doctor::examine(dir)?));
     }
     output.print(&ReportView::new(&reports))?;
@@ -168,10 +169,11 @@ fn dump(
 
 async fn rebuild_index(dirs: &[PathBuf]) -> Result<(), CommandError> {
     for dir in dirs {
+        let _progress = Progress::spinner(format!("rebuilding the index of {}", dir.display()));
         let RebuildReport { ledgers, entries, damages } = doctor::rebuild_index(dir).await?;
         let damaged = match damages {
             0 => String::new(),
-            _ => format!("; the journal has {}", counted(damages, "corrupt region")),
+            _ => format!("; the journal is corrupt ({})", counted(damages, "problem")),
         };
         let dir = dir.display();
         print_line(format_args!(

@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{Mutex, mpsc};
 
+use crate::output::Progress;
+
 /// The most operations that are due and not started. Beyond it the clock waits, and later
 /// operations keep the times at which they were due.
 const OVERDUE_MAX: usize = 1 << 16;
@@ -20,11 +22,13 @@ pub(super) struct Schedule {
     owes_operation: AtomicBool,
     /// The times at which operations are due. Without a rate, each is due at once.
     due: Option<Mutex<mpsc::Receiver<Instant>>>,
+    _progress: Progress,
 }
 
 impl Schedule {
     /// Starts the clock. `rate` is in operations per second.
     pub(super) fn start(duration: Duration, rate: Option<u32>) -> Self {
+        let progress = Progress::timed("measuring", duration);
         let end = Instant::now() + duration;
         let due = rate.map(|rate| {
             let (sender, due) = mpsc::channel(OVERDUE_MAX);
@@ -32,7 +36,7 @@ impl Schedule {
             tokio::task::spawn_blocking(move || run_clock(rate, end, &sender));
             Mutex::new(due)
         });
-        Self { end, owes_operation: AtomicBool::new(!duration.is_zero()), due }
+        Self { end, owes_operation: AtomicBool::new(!duration.is_zero()), due, _progress: progress }
     }
 
     /// Waits until the next operation is due. Returns the time from which its latency counts, or

@@ -107,8 +107,8 @@ impl fmt::Display for Trace {
             write!(f, "\n{name:<28}{p50:>9}{p99:>9}")?;
         }
         match self.in_bookie_us {
-            Some(mean) => write!(f, "\nin a bookie, from arrival to disk: {mean} us on average"),
-            None => write!(f, "\nin a bookie: unknown, because not all bookies have answered"),
+            Some(mean) => write!(f, "\nbookie latency, arrival to disk: {mean} us on average"),
+            None => write!(f, "\nbookie latency: unknown, not all bookies responded"),
         }
     }
 }

@@ -76,7 +76,7 @@ impl ImpactView {
 impl fmt::Display for ImpactView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{} would have entries without a replica", self.unreadable)?;
-        writeln!(f, "{} would be open and unrecoverable", self.unrecoverable)?;
+        writeln!(f, "{} would be unrecoverable if the writer crashed", self.unrecoverable)?;
         write!(f, "{} would be under-replicated", self.under_replicated)
     }
 }

@@ -42,8 +42,8 @@ impl Before {
         print_line(format_args!("log {} begins at position {first}", log.name()))?;
         if first < before {
             note(format_args!(
-                "the records from position {first} are kept: their segment extends beyond \
-                 position {before}, or is the last one"
+                "the records from position {first} are kept: their segment contains position \
+                 {before}, or is the last one"
             ));
         }
         Ok(())

@@ -112,7 +112,7 @@ impl fmt::Display for LogView {
             )?;
         }
         writeln!(f, "epoch     {}", self.epoch)?;
-        let state = if self.open { "open" } else { "closed" };
+        let state = if self.open { "open" } else { "closed or fenced" };
         write!(f, "writer    {}, {state}", self.writer)?;
         match &self.announcement {
             Some(announcement) => write!(f, ", announces {announcement}"),

@@ -10,7 +10,7 @@ use inkfast_metastore_server::{
 use inkfast_wire::Endpoint;
 
 use crate::error::CommandError;
-use crate::output::print_line;
+use crate::output::{Progress, print_line};
 
 /// Backs up the directory of a stopped member.
 pub(super) async fn back_up(dir: &Path, file: &Path) -> Result<(), CommandError> {
@@ -26,6 +26,7 @@ pub(super) async fn back_up(dir: &Path, file: &Path) -> Result<(), CommandError>
 
 /// Creates the first member of a new metastore from a backup.
 pub(super) async fn restore(file: &Path, dir: &Path) -> Result<(), CommandError> {
+    let _progress = Progress::spinner(format!("restoring {}", file.display()));
     let summary = restore_directory(file, dir, |rows| fence_writers(rows)).await?;
     print_line(format_args!(
         "restored {} {} rows, revision {}",
@@ -56,8 +57,8 @@ pub(super) async fn rebuild(
     print_line(format_args!("rebuilt {} with {count} ledgers", dir.display()))?;
     if !unknown.is_empty() {
         print_line(format_args!(
-            "the replication settings of these ledgers are unknown, because their original \
-             bookies are lost: {unknown:?}"
+            "these ledgers cannot be rebuilt, because all their original bookies are lost: \
+             {unknown:?}"
         ))?;
     }
     print_next_step(&summary)
