@@ -1,27 +1,28 @@
 //! The file `incarnation` of a data directory: how often the bookie has started with it, and which
-//! process was the last.
+//! process used it last.
 //!
-//! It has two blocks with the same contents, and one of them is enough:
+//! The file has two identical blocks, of which either is sufficient:
 //!
 //! | bytes | contents |
 //! |---|---|
 //! | 8 | the incarnation, little-endian |
 //! | 4 | the CRC32C of that |
 //! | 16 | the id of the process |
-//! | 16 | the id of the system's boot |
-//! | 8, 8 | the file system and the number of this file |
-//! | 4 | the CRC32C of all that |
+//! | 16 | the boot id |
+//! | 8, 8 | the device and the inode of this file |
+//! | 4 | the CRC32C of all preceding bytes |
 //!
 //! The metastore knows the incarnation too. If the one in the directory is lower, the directory was rolled
-//! back. So a damaged or missing file counts as 0. Older programs write the first 12 bytes only.
+//! back. A corrupt or missing file therefore counts as 0. Older versions write the first 12 bytes only.
 //!
-//! The rest tells a restart from the start of a copy. The directory is locked while it is used. So if this
-//! is the very file that a process has written since the system was booted, that process has ended. In a
-//! copy the file has another number or file system, and on another machine the boot is another one.
+//! The rest distinguishes a restart from the start of a copy. The directory is locked while in use, so if this
+//! is the same file that a process wrote since the last boot, that process has exited. A copy has a different
+//! inode or device, and another machine has a different boot id. Without a boot id, as on macOS, the rest is
+//! omitted, and a bookie that restarts after a crash waits for its old lease to expire.
 
-use std::{fs, io};
+use std::io;
 
-use inkfast_disk::{BLOCK_BYTES, Disk};
+use inkfast_disk::{BLOCK_BYTES, Disk, boot_id};
 use uuid::Uuid;
 
 use super::identity::{INCARNATION_FILE as FILE, NEW_FILE, replace_file};
@@ -29,8 +30,6 @@ use super::identity::{INCARNATION_FILE as FILE, NEW_FILE, replace_file};
 const BYTES: usize = 12;
 const BYTES_WITH_PROCESS: usize = 64;
 const COPIES_AT: [u64; 2] = [0, BLOCK_BYTES as u64];
-/// Has an id that is new whenever the system is booted.
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// Reads the incarnation of a directory. Blocks.
 pub(super) fn read(disk: &dyn Disk) -> io::Result<u64> {
@@ -47,7 +46,7 @@ pub(super) fn read(disk: &dyn Disk) -> io::Result<u64> {
     Ok(incarnation)
 }
 
-/// Returns the process that has used the directory before, if it has certainly ended. The caller has locked
+/// Returns the process that last used the directory, if it has certainly exited. The caller has locked
 /// the directory. Blocks.
 pub(super) fn ended_process(disk: &dyn Disk) -> Option<Uuid> {
     let file = disk.open(FILE).ok()?;
@@ -79,10 +78,10 @@ pub(super) fn write(disk: &dyn Disk, incarnation: u64, process: Uuid) -> io::Res
     })
 }
 
-/// Returns what identifies a file among all files of all machines, until the system is booted again. None
-/// if the system does not tell.
+/// Returns an id of the file that is unique across machines and valid until the next boot, or `None` if the
+/// system provides none.
 fn place(disk: &dyn Disk, name: &str) -> Option<Vec<u8>> {
-    let boot = Uuid::parse_str(fs::read_to_string(BOOT_ID).ok()?.trim()).ok()?;
+    let boot = Uuid::parse_str(&boot_id()?).ok()?;
     let file_system = disk.space().ok()?.device;
     let file = disk.file_id(name).ok()?;
     Some([&boot.as_bytes()[..], &file_system.to_le_bytes(), &file.to_le_bytes()].concat())
@@ -114,7 +113,9 @@ mod tests {
         disk.open(FILE).unwrap().set_len(5).unwrap();
         assert_eq!(read(&disk).unwrap(), 0);
     }
+
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs a boot id")]
     fn a_process_has_certainly_ended_only_if_this_is_its_file() {
         let disk = MemoryDisk::new();
         assert_eq!(ended_process(&disk), None);

@@ -1,12 +1,8 @@
 //! Memory aligned for direct I/O.
 
-use std::io;
-
 use bytes::Bytes;
 use inkfast_disk::BLOCK_BYTES;
-use memmap2::{Advice, MmapMut};
-
-pub(super) const HUGE_PAGE_BYTES: usize = 2 << 20;
+pub(super) use inkfast_disk::{HUGE_PAGE_BYTES, HugeBuffer};
 
 /// A buffer whose address is a multiple of [`BLOCK_BYTES`]. Its bytes never move.
 pub(super) struct AlignedBuffer {
@@ -63,32 +59,5 @@ impl AlignedBuffer {
     fn check_capacity(&self, more_bytes: usize) {
         let fits = self.memory.len() + more_bytes <= self.memory.capacity();
         assert!(fits, "the buffer is too small");
-    }
-}
-
-/// A buffer for long accesses, in huge pages where the system has them. Ordinary pages reach the device as a list
-/// of scattered blocks, which can halve its throughput.
-///
-/// It is slow to create, so use it again. Only the pages that were used take memory.
-pub(super) struct HugeBuffer {
-    memory: MmapMut,
-    start: usize,
-}
-
-impl HugeBuffer {
-    /// Creates a buffer of at least this many zeros.
-    pub(super) fn new(bytes: usize) -> io::Result<Self> {
-        let memory = MmapMut::map_anon(bytes.next_multiple_of(HUGE_PAGE_BYTES) + HUGE_PAGE_BYTES)?;
-        // Ordinary pages work, too.
-        let _ = memory.advise(Advice::HugePage);
-        Ok(Self { start: memory.as_ptr().align_offset(HUGE_PAGE_BYTES), memory })
-    }
-
-    pub(super) fn bytes(&self) -> &[u8] {
-        &self.memory[self.start..]
-    }
-
-    pub(super) fn bytes_mut(&mut self) -> &mut [u8] {
-        &mut self.memory[self.start..]
     }
 }

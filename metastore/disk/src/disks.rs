@@ -1,4 +1,4 @@
-//! Where a server's directories are, and where its blocking work runs.
+//! Selects a server's disk implementation and executor.
 
 use std::fmt::{self, Debug, Formatter};
 use std::io;
@@ -10,9 +10,9 @@ use crate::{Disk, Executor, OsDisk};
 /// Selects the disks of a server, and the executor of its blocking work.
 #[derive(Clone)]
 pub enum Disks {
-    /// Directories of the operating system, and tokio's threads for blocking work.
+    /// Directories in the file system, and tokio's blocking thread pool.
     Os,
-    /// Other disks and another executor, such as those of a simulation.
+    /// Custom disks and a custom executor, for example for a simulation.
     Given(Arc<dyn DiskFactory>, Executor),
 }
 
@@ -23,7 +23,20 @@ pub trait DiskFactory: Send + Sync {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn Disk>>;
 }
 
+struct BufferedDisks;
+
+impl DiskFactory for BufferedDisks {
+    fn open(&self, path: &Path) -> io::Result<Arc<dyn Disk>> {
+        Ok(Arc::new(OsDisk::open(path)?.with_buffered_io()))
+    }
+}
+
 impl Disks {
+    /// Like [`Os`](Self::Os), but [with buffered I/O](OsDisk::with_buffered_io) instead of direct I/O.
+    pub fn buffered() -> Self {
+        Self::Given(Arc::new(BufferedDisks), Executor::Threads)
+    }
+
     /// Opens a directory as [`OsDisk::open`] does. Blocks.
     pub fn open(&self, path: &Path) -> io::Result<Arc<dyn Disk>> {
         match self {

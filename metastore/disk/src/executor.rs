@@ -1,4 +1,4 @@
-//! Where blocking work runs.
+//! Executors for blocking work.
 
 use std::any::Any;
 use std::future::pending;
@@ -11,27 +11,27 @@ use tokio::time::sleep;
 /// How often [`Executor::Yielding`] lets other tasks run first.
 const YIELDS: usize = 20;
 
-/// Work and its result, of one type. Otherwise tokio's tasks would be compiled again for each kind of work.
+/// Type-erased work, so that tokio's task code is compiled only once.
 type AnyWork = Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>;
 
-/// Runs blocking work of a storage engine, which starts no threads itself.
+/// Runs the blocking work of a storage engine, which starts no threads of its own.
 #[derive(Clone, Copy, Debug)]
 pub enum Executor {
-    /// On tokio's threads for blocking work.
+    /// On tokio's blocking thread pool.
     Threads,
-    /// On the task that calls, so that a simulation has the same order in every run.
+    /// On the calling task, so that a simulation is deterministic.
     Inline,
-    /// As `Inline`, but other tasks run first, as if the work took some time.
+    /// Like `Inline`, but other tasks run first, as if the work took some time.
     Yielding,
-    /// As `Inline`, but with a delay of tokio's clock before the work and another one after it, as
-    /// a disk takes time. The function returns the next delay.
+    /// Like `Inline`, but sleeps on tokio's clock before and after the work, to simulate disk
+    /// latency. The function returns the next delay.
     Delayed(fn() -> Duration),
 }
 
 impl Executor {
-    /// Runs `work` to its end and returns its result.
+    /// Runs `work` to completion and returns its result.
     ///
-    /// Dropping the future does not stop work that has begun. A panic in `work` continues in the
+    /// Dropping the future does not stop work that has started. A panic in `work` propagates to the
     /// caller.
     pub async fn run<T, F>(self, work: F) -> T
     where

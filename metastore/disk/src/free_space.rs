@@ -1,22 +1,23 @@
-//! The watermarks of free disk space, between which a server refuses more and more.
+//! Free-space watermarks, which decide what a server rejects as its disk fills up.
 
 use std::str::FromStr;
 
-/// The free space of a file system below which its server refuses what needs more space.
+/// The free disk space below which a server rejects new writes.
 ///
-/// All is admitted again above 1.4 times as much. Below a quarter of it, more is refused.
+/// The server accepts them again above 1.4 times this threshold. Below a quarter of it, the server
+/// rejects every request that needs space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MinFree {
-    /// A number of bytes; 0 never refuses.
+    /// A number of bytes; 0 disables the threshold.
     Bytes(u64),
-    /// A part of the capacity.
+    /// A percentage of the capacity.
     Percent(u8),
 }
 
 impl FromStr for MinFree {
     type Err = String;
 
-    /// Parses a [size](parse_bytes), or a part of the capacity with `%` at its end.
+    /// Parses a [size](parse_bytes), or a percentage of the capacity such as `5%`.
     fn from_str(text: &str) -> Result<Self, String> {
         let parsed = match text.strip_suffix('%') {
             Some(percent) => percent.parse().ok().filter(|it| *it <= 100).map(Self::Percent),
@@ -28,7 +29,7 @@ impl FromStr for MinFree {
     }
 }
 
-/// Parses a size as people write it: a number of bytes, or a number with a unit such as `64MiB`, `64 MB` or
+/// Parses a human-readable size: a number of bytes, or a number with a unit such as `64MiB`, `64 MB` or
 /// `1G`. `KB` is 1000 bytes, `K` and `KiB` are 1024.
 ///
 /// ```
@@ -54,7 +55,7 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
         number.parse::<u64>().ok()?.checked_mul(unit)
     };
     bytes().ok_or_else(|| {
-        format!("`{text}` is no size: write a number of bytes, or 64MiB, 10GB or the like")
+        format!("`{text}` is not a valid size: use a number of bytes, or a unit as in 64MiB")
     })
 }
 
@@ -68,15 +69,15 @@ impl MinFree {
     }
 }
 
-/// How much free space a server has, from plenty to nearly none.
+/// How much free space a server has, relative to its [`Watermarks`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SpaceLevel {
-    /// Everything is admitted.
+    /// All requests are accepted.
     #[default]
     Plenty,
-    /// Only what keeps the cluster working may still take space.
+    /// Only requests that keep the cluster working may use more space.
     Low,
-    /// Only what needs no more space is admitted.
+    /// Only requests that need no more space are accepted.
     Full,
 }
 
@@ -97,16 +98,16 @@ impl SpaceLevel {
 /// The free bytes at which the level changes.
 #[derive(Clone, Copy, Debug)]
 pub struct Watermarks {
-    /// Above this, there is plenty.
+    /// Above this, the level is `Plenty`.
     pub plenty_above: u64,
-    /// Between this and `plenty_above`, plenty stays plenty and low stays low.
+    /// Below this, `Plenty` becomes `Low`. At or above it, `Full` becomes `Low`.
     pub low_below: u64,
-    /// Between this and `low_below`, low stays low and full stays full.
+    /// Below this, the level is `Full`.
     pub full_below: u64,
 }
 
 impl Watermarks {
-    /// Returns the watermarks for a server that refuses something below `low_below` free bytes.
+    /// Returns the watermarks for a server that rejects new writes below `low_below` free bytes.
     pub const fn new(low_below: u64) -> Self {
         Self {
             plenty_above: low_below.saturating_add(low_below / 5 * 2),

@@ -1,17 +1,19 @@
-//! The files, the free space and the blocking work of Inkfast's servers.
+//! File I/O, free-space watermarks and blocking work for Inkfast's servers.
 //!
-//! A [`Disk`] is one flat directory of files. Written bytes survive a power loss only after
-//! [`DiskFile::sync_data`], and a created, removed or renamed file only after
+//! A [`Disk`] is one flat directory of files. Written bytes are durable only after
+//! [`DiskFile::sync_data`], and the creation, removal or renaming of a file only after
 //! [`Disk::sync_names`].
 //!
 //! | implementation | purpose |
 //! |---|---|
-//! | [`OsDisk`] | a directory of the operating system |
-//! | [`MemoryDisk`] | for tests: loses unsynced changes in a power loss, and fails on demand |
-//! | [`Overlay`] | shows another disk read-only, and keeps all changes in memory |
+//! | [`OsDisk`] | a directory in the file system |
+//! | [`MemoryDisk`] | for tests: drops unsynced changes in a simulated power loss, and injects errors |
+//! | [`Overlay`] | a copy-on-write view of another disk, which keeps all changes in memory |
 //!
-//! All calls of a disk block. An [`Executor`] decides which thread makes them. [`Disks`] selects disks
-//! and executor for a whole server.
+//! All calls block. An [`Executor`] decides which thread makes them. [`Disks`] selects the disks and the
+//! executor of a server.
+//!
+//! The crate requires Unix. It contains the servers' Linux-only system calls, each with a portable fallback.
 
 use std::io;
 use std::sync::Arc;
@@ -29,42 +31,42 @@ pub use disks::{DiskFactory, Disks};
 pub use executor::Executor;
 pub use free_space::{MinFree, SpaceLevel, Watermarks, parse_bytes};
 pub use memory::{HangingSyncs, MemoryDisk, Unsynced};
-pub use os::OsDisk;
+pub use os::{HUGE_PAGE_BYTES, HugeBuffer, OsDisk, boot_id, evict_from_cache};
 pub use overlay::Overlay;
 
-/// The alignment of [`DiskFile::write_blocks`]: a multiple of every usual sector size.
+/// The alignment of [`DiskFile::write_blocks`]: a multiple of the common sector sizes.
 pub const BLOCK_BYTES: usize = 4096;
 
 /// A flat directory of files.
 ///
-/// All calls block. A change of names (create, remove, rename) survives a power loss once
-/// `sync_names` has returned. Before that, a power loss may undo any number of the last changes.
+/// All calls block. A directory change (create, remove, rename) is durable once `sync_names` has
+/// returned. Until then, a power loss may undo any number of the most recent changes.
 pub trait Disk: Send + Sync {
-    /// Opens a file for reading and writing. Fails with `NotFound` if there is none of this name.
+    /// Opens a file for reading and writing. Fails with `NotFound` if it does not exist.
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
-    /// Creates an empty file and opens it. Fails with `AlreadyExists` if the name is taken.
+    /// Creates an empty file and opens it. Fails with `AlreadyExists` if the file exists.
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
     /// Lists the names of all files, sorted.
     fn list(&self) -> io::Result<Vec<String>>;
     /// Removes a file. Open handles of the file stay readable.
     fn remove(&self, name: &str) -> io::Result<()>;
-    /// Renames a file atomically, and replaces the file that has the new name.
+    /// Renames a file atomically, replacing any file with the new name.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
-    /// Returns a number that identifies the file of this name as long as the file exists.
+    /// Returns a number that identifies the file for as long as it exists, such as its inode.
     ///
     /// Fails with `NotFound` if there is no such file, or if the directory itself was removed or
     /// replaced.
     fn file_id(&self, name: &str) -> io::Result<u64>;
-    /// Makes all changes of names durable. After an error, any of them may be lost.
+    /// Makes all directory changes durable. After an error, any of them may be lost.
     fn sync_names(&self) -> io::Result<()>;
-    /// Measures the file system.
+    /// Returns the capacity and the free space of the file system.
     fn space(&self) -> io::Result<Space>;
 
-    /// Locks a file of this name for as long as the disk is open, and creates it if it is missing. Fails
-    /// with `ResourceBusy` while another process has locked it.
+    /// Locks a file for as long as the disk is open, and creates it if it is missing. Fails with
+    /// `ResourceBusy` while another process holds the lock.
     ///
-    /// The directory itself is locked already. This is for other programs, which lock only the file. Disks
-    /// that no other process can open have nothing to do.
+    /// The directory itself is already locked; this excludes programs that lock only the file. The default
+    /// implementation does nothing, which suits disks that no other process can open.
     fn lock_file(&self, _name: &str) -> io::Result<()> {
         Ok(())
     }
@@ -92,61 +94,59 @@ pub struct Space {
 
 /// One open file. All calls block.
 pub trait DiskFile: Send + Sync {
-    /// Fills the buffer from `offset` on. Fails with `UnexpectedEof` if the file ends earlier.
+    /// Fills the buffer, starting at `offset`. Fails with `UnexpectedEof` if the file is too short.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
-    /// Reads from `offset` on, and returns how many bytes were read: fewer than the buffer holds
-    /// if the file ends earlier. The rest of the buffer is undefined then.
+    /// Reads at `offset`, and returns the number of bytes read. The read is short only at the end of
+    /// the file, and the rest of the buffer is then unspecified.
     ///
-    /// The bytes come from the disk and not from the page cache. Where direct reads are not
-    /// possible, the page cache is dropped before and after the read. Offset, length and address
-    /// of the buffer must be multiples of [`BLOCK_BYTES`].
+    /// The read bypasses the page cache. Without direct I/O, the range is [evicted](Self::forget)
+    /// before and after the read instead. The offset, and the length and address of the buffer,
+    /// must be multiples of [`BLOCK_BYTES`].
     fn read_blocks(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         read_uncached(self, offset, buffer)
     }
-    /// Writes all bytes at `offset`, and grows the file if needed. After an error, a part of them
-    /// may be written.
+    /// Writes all bytes at `offset`, and extends the file if needed. After an error, some of them
+    /// may have been written.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Writes all bytes at `offset` durably, with the new length of the file, and bypasses the
-    /// page cache where it can. Offset, length and address of the bytes must be multiples of
-    /// [`BLOCK_BYTES`].
+    /// Writes all bytes at `offset` and makes them and the file's new length durable. Uses direct
+    /// I/O where possible. The offset, and the length and address of the bytes, must be multiples
+    /// of [`BLOCK_BYTES`].
     ///
     /// An error means the same as for [`sync_data`](Self::sync_data).
     fn write_blocks(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Allocates disk space for later writes of this range, and leaves the length of the file as it
-    /// is.
+    /// Preallocates disk space for this range, without changing the length of the file.
     ///
-    /// Fails with `StorageFull` or `QuotaExceeded` if there is no space. On a file system that
-    /// cannot allocate ahead, nothing happens, and the write itself fails. This call also opens the
-    /// file descriptor that [`write_blocks`](Self::write_blocks) needs, so that a lack of
-    /// descriptors is found before anything is written.
+    /// Fails with `StorageFull` or `QuotaExceeded` if there is no space. Where preallocation is
+    /// unsupported, the call succeeds, and the write fails instead. The call also opens the file
+    /// descriptor that [`write_blocks`](Self::write_blocks) needs, so that a shortage of descriptors
+    /// is detected before anything is written.
     fn reserve(&self, offset: u64, bytes: u64) -> io::Result<()>;
-    /// Drops this range from the page cache, so that the next read comes from the disk. Only a
-    /// hint.
+    /// Evicts this range from the page cache, so that the next read comes from the disk. This is
+    /// only a hint, and has no effect on systems other than Linux.
     fn forget(&self, offset: u64, bytes: u64);
-    /// Makes sure that reads return what is on the disk. Call it before a file is used again that is read
-    /// through the page cache.
+    /// Syncs the file and [evicts](Self::forget) it from the page cache, so that reads return what is on
+    /// the disk. Call it when reopening a file that is read through the cache.
     ///
-    /// After a failed sync the cache may hold pages that the disk does not have. A process that is started
-    /// again would take them for durable.
+    /// After a failed fsync, the cache may hold pages that never reached the disk. A restarted process
+    /// would mistake them for durable data.
     fn drop_lost_pages(&self) -> io::Result<()> {
-        // The cache keeps pages that still have to be written.
+        // Dirty pages cannot be evicted.
         self.sync_data()?;
         self.forget(0, self.len_bytes()?.max(1));
         Ok(())
     }
     /// Returns the length of the file.
     fn len_bytes(&self) -> io::Result<u64>;
-    /// Returns how much disk space the file takes. That is less than its length if parts of it were never
-    /// written.
+    /// Returns the disk space that the file occupies, which is less than its length if it is sparse.
     fn allocated_bytes(&self) -> io::Result<u64> {
         self.len_bytes()
     }
     /// Truncates the file, or extends it with zeros.
     fn set_len(&self, len_bytes: u64) -> io::Result<()>;
-    /// Makes contents and length durable.
+    /// Makes the contents and the length durable (fsync).
     ///
-    /// After an error, all that was written since the last successful sync may be lost for good,
-    /// even if a later sync succeeds: the system may have dropped the dirty pages.
+    /// After an error, everything written since the last successful sync may be permanently lost,
+    /// even if a later sync succeeds: the kernel may have dropped the dirty pages. Do not retry.
     fn sync_data(&self) -> io::Result<()>;
 }
 
@@ -172,19 +172,19 @@ pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Describes the error of a disk that cannot be used, with the next step if the disk is read-only.
+/// Formats a disk error, and adds the next step if the file system is read-only.
 pub fn describe(error: &io::Error) -> String {
     let advice = match error.kind() {
         io::ErrorKind::ReadOnlyFilesystem => {
-            "; the system makes a disk read-only after an error: check it, and mount it again"
+            "; the kernel may have remounted the disk after an error: check it, and mount it again"
         }
         _ => "",
     };
     format!("{error}{advice}")
 }
 
-/// Returns whether a call failed for lack of a resource that may be available again soon: disk
-/// space, file descriptors or memory.
+/// Returns whether a call failed because of a shortage that may be temporary: of disk space, file
+/// descriptors or memory.
 pub fn is_shortage(error: &io::Error) -> bool {
     let errno = Errno::from_io_error(error);
     is_full(error) || matches!(errno, Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM))
@@ -200,6 +200,7 @@ mod tests {
         check_conformance(&Overlay::new(Arc::new(MemoryDisk::new())));
         let dir = tempfile::tempdir().unwrap();
         check_conformance(&OsDisk::open(&dir.path().join("not/yet/there")).unwrap());
+        check_conformance(&OsDisk::open(&dir.path().join("buffered")).unwrap().with_buffered_io());
     }
 
     fn check_conformance(disk: &dyn Disk) {
@@ -211,6 +212,7 @@ mod tests {
 
         let file = disk.create("b").unwrap();
         assert_eq!(disk.create("b").err().unwrap().kind(), io::ErrorKind::AlreadyExists);
+        check_blocks(&*file);
         check_reads_and_writes(&*file);
 
         disk.create("a").unwrap().write_at(0, b"old").unwrap();
@@ -233,6 +235,25 @@ mod tests {
         let space = disk.space().unwrap();
         assert!(space.free_bytes <= space.capacity_bytes && space.capacity_bytes > 0, "{space:?}");
         assert_eq!(disk.space().unwrap().device, space.device);
+    }
+
+    /// Mixes block I/O with ordinary reads and writes. Leaves the file empty.
+    fn check_blocks(file: &dyn DiskFile) {
+        let mut buffer = HugeBuffer::new(3 * BLOCK_BYTES).unwrap();
+        let blocks = &mut buffer.bytes_mut()[..3 * BLOCK_BYTES];
+        file.reserve(0, blocks.len() as u64).unwrap();
+        assert_eq!(file.len_bytes().unwrap(), 0);
+        for (offset, byte) in [(0, 1), (BLOCK_BYTES, 2), (0, 3)] {
+            blocks.fill(byte);
+            file.write_blocks(offset as u64, &blocks[..BLOCK_BYTES]).unwrap();
+            let mut last = [0];
+            file.read_at((offset + BLOCK_BYTES - 1) as u64, &mut last).unwrap();
+            assert_eq!(last, [byte]);
+        }
+        blocks.fill(0);
+        let read = file.read_blocks(0, blocks).unwrap();
+        assert_eq!(blocks[..read], [[3; BLOCK_BYTES], [2; BLOCK_BYTES]].concat());
+        file.set_len(0).unwrap();
     }
 
     /// Leaves 5 bytes in an empty file: three zeros, `a` and a zero.

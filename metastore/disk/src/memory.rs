@@ -1,4 +1,4 @@
-//! A disk in memory that loses power, and fails on demand.
+//! An in-memory disk with simulated power losses and fault injection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -24,23 +24,23 @@ pub enum Unsynced {
     /// Loses all of them.
     Lost,
     /// Keeps the first `bytes` changed bytes of each file, counted from the first changed sector,
-    /// and all changes of names.
+    /// and all directory changes.
     Prefix {
         /// How many bytes are kept.
         bytes: usize,
     },
     /// Keeps a random choice of sectors, each as it was after any of its unsynced writes, and a
-    /// random number of the first changes of names.
+    /// random number of the earliest directory changes.
     Sectors {
-        /// Determines the choice.
+        /// The seed of the random choice.
         seed: u64,
     },
 }
 
-/// A disk in memory for tests. Clones share the files.
+/// An in-memory disk for tests. Clones share the files.
 ///
-/// It loses unsynced changes in a [`crash`](Self::crash), and has a method for each fault of a real
-/// disk: a failed or hanging sync, a flipped bit, an unreadable file, a full disk.
+/// It loses unsynced changes in a [`crash`](Self::crash), and can inject the faults of a real
+/// disk: a failed or hanging fsync, a flipped bit, an unreadable file, a full disk.
 #[derive(Clone, Default)]
 pub struct MemoryDisk(Arc<Shared>);
 
@@ -72,7 +72,7 @@ struct State {
 
 type Names = BTreeMap<String, u64>;
 
-/// Lets the syncs of a file of a [`MemoryDisk`] hang until it is dropped.
+/// A guard that blocks the syncs of one file of a [`MemoryDisk`] until it is dropped.
 pub struct HangingSyncs {
     disk: MemoryDisk,
     /// The number of the file.
@@ -87,26 +87,26 @@ impl Drop for HangingSyncs {
 }
 
 impl MemoryDisk {
-    /// Makes an empty disk.
+    /// Creates an empty disk.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Loses power and gets it back. `unsynced` chooses the unsynced changes that survive. All injected
-    /// faults end.
+    /// Simulates a power loss and a reboot. `unsynced` selects the unsynced changes that survive. Clears
+    /// all injected faults.
     ///
-    /// Files that were opened before must not be used any more.
+    /// Files that were opened earlier must no longer be used.
     pub fn crash(&self, unsynced: Unsynced) {
         self.state().crash(unsynced);
     }
 
-    /// Returns another disk with the files that a [`crash`](Self::crash) would leave now, and leaves
-    /// this one as it is.
+    /// Returns another disk with the files that a [`crash`](Self::crash) would leave now, without
+    /// changing this one.
     pub fn copy_after_crash(&self, unsynced: Unsynced) -> Self {
         Self::with(self.state().clone()).take_after_crash(unsynced)
     }
 
-    /// Does the same without a copy: the files of this disk are empty afterwards.
+    /// Does the same without copying: the files of this disk are empty afterwards.
     pub fn take_after_crash(&self, unsynced: Unsynced) -> Self {
         let mut old = self.state();
         let files = old.files.iter_mut().map(|(id, file)| (*id, std::mem::take(file))).collect();
@@ -123,14 +123,14 @@ impl MemoryDisk {
         Self::with(State { files, names: state.names.clone(), ..State::default() })
     }
 
-    /// Loses power during the change or sync of this number, counted from 1. That one fails and may
-    /// be done or not, and all later calls fail, until [`crash`](Self::crash). With 0, all calls
+    /// Loses power during the nth change or sync, counted from 1. That call fails and may or may
+    /// not take effect, and all later calls fail, until [`crash`](Self::crash). With 0, all calls
     /// fail from now on.
     pub fn lose_power_at(&self, change: u64) {
         self.state().power = Some(change);
     }
 
-    /// Ends a loss of power as if only the process had ended: unsynced changes are kept, and are
+    /// Restores power as if only the process had crashed: unsynced changes are kept, and are
     /// still unsynced.
     pub fn restore_power(&self) {
         self.state().power = None;
@@ -148,7 +148,7 @@ impl MemoryDisk {
         self.state().named(name).syncs_fail = fail;
     }
 
-    /// Lets all syncs of a file hang until the returned guard is dropped. Panics if there is no
+    /// Blocks all syncs of a file until the returned guard is dropped. Panics if there is no
     /// such file.
     pub fn hang_syncs(&self, name: &str) -> HangingSyncs {
         let mut state = self.state();
@@ -156,7 +156,7 @@ impl MemoryDisk {
         HangingSyncs { disk: self.clone(), id: state.names[name] }
     }
 
-    /// Fails the next sync of names.
+    /// Fails the next directory sync.
     pub fn fail_next_names_sync(&self) {
         self.state().names_sync_fails = true;
     }
@@ -166,18 +166,18 @@ impl MemoryDisk {
         self.state().names_errno = errno;
     }
 
-    /// Limits the length of all files together; `None` lifts the limit.
+    /// Limits the total length of all files; `None` removes the limit.
     pub fn set_capacity_bytes(&self, capacity_bytes: Option<usize>) {
         self.state().capacity_bytes = capacity_bytes;
     }
 
-    /// Flips a bit of a file, as if the disk decayed. Panics if there is no such byte.
+    /// Flips a bit of a file, to simulate bit rot. Panics if there is no such byte.
     pub fn flip_bit(&self, name: &str, offset: usize, bit: u8) {
         self.state().named(name).flip_bit(offset, bit);
     }
 
     /// Returns wrong bytes for this range of a file until some of the range is
-    /// [dropped from the cache](DiskFile::forget). Panics if there is no such file.
+    /// [evicted from the cache](DiskFile::forget). Panics if there is no such file.
     pub fn corrupt_cache(&self, name: &str, bytes: Range<usize>) {
         self.state().named(name).stale = Some(bytes);
     }
@@ -187,12 +187,12 @@ impl MemoryDisk {
         self.state().named(name).reads_fail = fail;
     }
 
-    /// Returns how many syncs of files there were.
+    /// Returns the number of file syncs so far.
     pub fn data_syncs(&self) -> u64 {
         self.state().data_syncs
     }
 
-    /// Returns how many reads of files there were.
+    /// Returns the number of file reads so far.
     pub fn reads(&self) -> u64 {
         self.state().reads
     }

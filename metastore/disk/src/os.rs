@@ -1,67 +1,88 @@
-//! A directory of the operating system.
+//! A directory of the operating system. All system calls that only Linux has are in `os/linux.rs`.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
-use std::num::NonZeroU64;
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate, fstatvfs};
-use rustix::io::Errno;
+use rustix::fs::fstatvfs;
 
-use super::{BLOCK_BYTES, Disk, DiskFile, Space, read_uncached};
+use super::{Disk, DiskFile, Space};
+use file::{DirectIo, OsFile};
 
-/// The size that a file system counts as having if it does not tell its own.
+mod file;
+mod huge_buffer;
+#[cfg_attr(target_os = "linux", path = "os/linux.rs")]
+#[cfg_attr(not(target_os = "linux"), path = "os/portable.rs")]
+mod system;
+
+pub use huge_buffer::{HUGE_PAGE_BYTES, HugeBuffer};
+
+/// The assumed size of a file system that reports none.
 const UNKNOWN_BYTES: u64 = 1 << 40;
 
 /// A directory of the operating system, locked by this process.
 ///
-/// Only the user of the process may read the files that it creates, and enter the directory if it creates that:
-/// some files hold keys.
+/// New files and a new directory are accessible only to their owner, because some files contain keys.
+///
+/// On Linux, [`DiskFile::write_blocks`] and [`DiskFile::read_blocks`] use direct I/O. On other systems, and from
+/// the moment that the file system refuses direct I/O, they use buffered I/O: each write is followed by an fsync
+/// (`F_FULLFSYNC` on macOS).
 #[derive(Debug)]
 pub struct OsDisk {
     path: PathBuf,
     /// Holds the lock, and syncs the names.
     directory: File,
-    /// The files that are locked too.
+    /// The files locked by [`Disk::lock_file`].
     locked: Mutex<Vec<File>>,
     writable: bool,
+    direct_io: Arc<DirectIo>,
 }
 
 impl OsDisk {
-    /// Opens a directory. Creates it durably if it is missing. Fails with `ResourceBusy` while
-    /// another `OsDisk` has it, in this process or another.
+    /// Opens a directory, and creates it durably if it is missing. Fails with `ResourceBusy` while
+    /// another `OsDisk` has it open, in any process.
     pub fn open(path: &Path) -> io::Result<Self> {
         create_directory(path, 0o700)?;
         Self::lock(path, true)
     }
 
-    /// Opens an existing directory in which nothing can be changed. Locks it as
-    /// [`open`](Self::open) does.
+    /// Opens an existing directory read-only, and locks it as [`open`](Self::open) does.
     pub fn open_to_read(path: &Path) -> io::Result<Self> {
         Self::lock(path, false)
+    }
+
+    /// Selects buffered I/O even where direct I/O is available. Writes are equally durable.
+    #[must_use]
+    pub fn with_buffered_io(self) -> Self {
+        self.direct_io.disable();
+        self
     }
 
     fn lock(path: &Path, writable: bool) -> io::Result<Self> {
         let directory = File::open(path)?;
         try_lock(&directory, path)?;
-        Ok(Self { path: path.to_owned(), directory, locked: Mutex::default(), writable })
+        let direct_io = Arc::new(DirectIo::new(path));
+        Ok(Self { path: path.to_owned(), directory, locked: Mutex::default(), writable, direct_io })
+    }
+
+    fn file(&self, file: File) -> Arc<dyn DiskFile> {
+        Arc::new(OsFile::new(file, Arc::clone(&self.direct_io)))
     }
 
     fn check_writable(&self) -> io::Result<()> {
         match self.writable {
             true => Ok(()),
-            false => Err(io::Error::new(io::ErrorKind::ReadOnlyFilesystem, "opened to read")),
+            false => Err(io::Error::new(io::ErrorKind::ReadOnlyFilesystem, "opened read-only")),
         }
     }
 }
 
 impl Drop for OsDisk {
     fn drop(&mut self) {
-        // To close the files is not enough: a child process that another thread is starting has them open, too.
+        // Closing the files is not enough: a child process that another thread is starting has them open, too.
         let locked = self.locked.get_mut();
         for file in locked.iter().chain([&self.directory]) {
             let _ = file.unlock();
@@ -72,14 +93,14 @@ impl Drop for OsDisk {
 impl Disk for OsDisk {
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let file = OpenOptions::new().read(true).write(self.writable).open(self.path.join(name))?;
-        Ok(Arc::new(OsFile::new(file)))
+        Ok(self.file(file))
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         self.check_writable()?;
         let mut options = OpenOptions::new();
         options.read(true).write(true).create_new(true).mode(0o600);
-        Ok(Arc::new(OsFile::new(options.open(self.path.join(name))?)))
+        Ok(self.file(options.open(self.path.join(name))?))
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -119,7 +140,7 @@ impl Disk for OsDisk {
         let found = fstatvfs(&self.directory)?;
         let device = self.directory.metadata()?.dev();
         if found.f_blocks == 0 {
-            // Some file systems in memory do not tell their size.
+            // Some in-memory file systems report no size.
             return Ok(Space { device, capacity_bytes: UNKNOWN_BYTES, free_bytes: UNKNOWN_BYTES });
         }
         Ok(Space {
@@ -140,114 +161,30 @@ impl Disk for OsDisk {
     }
 }
 
+/// Returns a UUID that changes at every boot of the machine, or `None` if it is unavailable. Only Linux
+/// provides it.
+pub fn boot_id() -> Option<String> {
+    system::boot_id()
+}
+
+/// Evicts a file from the page cache, except for its dirty pages. Fails with `Unsupported` on systems other
+/// than Linux.
+pub fn evict_from_cache(file: &File) -> io::Result<()> {
+    system::evict(file, 0, None)
+}
+
 /// Locks a directory or a file in it.
 fn try_lock(file: &File, directory: &Path) -> io::Result<()> {
     file.try_lock().map_err(|error| match error {
         TryLockError::WouldBlock => io::Error::new(
             io::ErrorKind::ResourceBusy,
-            format!("{} is in use by another process; stop that first", directory.display()),
+            format!(
+                "{} is in use by another process; stop that process first",
+                directory.display()
+            ),
         ),
         TryLockError::Error(error) => error,
     })
-}
-
-struct OsFile {
-    file: File,
-    /// The same file, opened for direct and durable writes when the first one comes.
-    direct: OnceLock<File>,
-}
-
-impl OsFile {
-    const fn new(file: File) -> Self {
-        Self { file, direct: OnceLock::new() }
-    }
-
-    /// Returns a descriptor whose writes are durable when they return, and bypass the page cache if
-    /// the file system supports that.
-    fn direct(&self) -> io::Result<&File> {
-        if let Some(file) = self.direct.get() {
-            return Ok(file);
-        }
-        let open = |flags: OFlags| self.reopen(OpenOptions::new().write(true), flags);
-        let file = match open(OFlags::DIRECT | OFlags::DSYNC) {
-            Err(error) if error.kind() == io::ErrorKind::InvalidInput => open(OFlags::DSYNC)?,
-            file => file?,
-        };
-        Ok(self.direct.get_or_init(|| file))
-    }
-
-    /// Opens the file a second time, by its descriptor: it may have another name by now.
-    fn reopen(&self, options: &mut OpenOptions, flags: OFlags) -> io::Result<File> {
-        let flags = i32::try_from(flags.bits()).map_err(io::Error::other)?;
-        let path = format!("/proc/self/fd/{}", self.file.as_raw_fd());
-        options.custom_flags(flags).open(path)
-    }
-}
-
-impl DiskFile for OsFile {
-    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        self.file.read_exact_at(buffer, offset)
-    }
-
-    fn read_blocks(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        // Each call reads much, so it is not worth keeping a second descriptor open.
-        let Ok(file) = self.reopen(OpenOptions::new().read(true), OFlags::DIRECT) else {
-            return read_uncached(self, offset, buffer);
-        };
-        let mut read = 0;
-        // Only the end of the file gives a part of a block.
-        while read < buffer.len() && read.is_multiple_of(BLOCK_BYTES) {
-            match file.read_at(&mut buffer[read..], offset + read as u64) {
-                Ok(0) => break,
-                Ok(bytes) => read += bytes,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(read)
-    }
-
-    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.file.write_all_at(bytes, offset)
-    }
-
-    fn write_blocks(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.direct()?.write_all_at(bytes, offset)
-    }
-
-    fn reserve(&self, offset: u64, bytes: u64) -> io::Result<()> {
-        self.direct()?;
-        match fallocate(&self.file, FallocateFlags::KEEP_SIZE, offset, bytes) {
-            Err(error @ (Errno::NOSPC | Errno::DQUOT)) => Err(error.into()),
-            // A file system that cannot allocate ahead can still write.
-            _ => Ok(()),
-        }
-    }
-
-    fn forget(&self, offset: u64, bytes: u64) {
-        // The system keeps pages that are only partly in the range.
-        let page = BLOCK_BYTES as u64;
-        let start = offset / page * page;
-        let end = (offset + bytes).next_multiple_of(page);
-        let _ = fadvise(&self.file, start, NonZeroU64::new(end - start), Advice::DontNeed);
-    }
-
-    fn len_bytes(&self) -> io::Result<u64> {
-        Ok(self.file.metadata()?.len())
-    }
-
-    fn allocated_bytes(&self) -> io::Result<u64> {
-        // The system counts in units of 512 bytes, whatever the blocks of the file system are (stat(2)).
-        Ok(self.file.metadata()?.blocks() * 512)
-    }
-
-    fn set_len(&self, len_bytes: u64) -> io::Result<()> {
-        self.file.set_len(len_bytes)
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        self.file.sync_data()
-    }
 }
 
 /// Creates a directory with this mode and its missing parents, and syncs each in its parent.

@@ -1,10 +1,10 @@
-//! A view of a disk whose changes stay in memory.
+//! A copy-on-write view of a disk.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::{BLOCK_BYTES, Disk, DiskFile, Space};
 
@@ -12,10 +12,10 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 /// The most errors that are remembered.
 const READ_ERRORS_MAX: usize = 100;
 
-/// Shows the files of another disk and keeps all changes in memory, so that code that opens files
-/// for writing can examine a disk without changing it.
+/// A copy-on-write view of another disk. All changes stay in memory, so that code that opens files
+/// for writing can inspect a disk without modifying it.
 ///
-/// Blocks that cannot be read are shown as zeros, so that one bad sector does not hide the rest of
+/// Unreadable blocks are returned as zeros, so that one bad sector does not hide the rest of
 /// its file. [`unreadable`](Self::unreadable) lists them.
 pub struct Overlay {
     below: Arc<dyn Disk>,
@@ -35,31 +35,31 @@ struct Layer {
 #[derive(Default)]
 struct Changes {
     len: u64,
-    /// How many bytes of the file below are still part of this one: truncation lowers it for good.
+    /// How many bytes of the file below are still part of this one: truncation lowers it permanently.
     len_below: u64,
     /// The blocks that were written, by number.
     blocks: BTreeMap<u64, Vec<u8>>,
 }
 
 impl Overlay {
-    /// Shows the files of `below`.
+    /// Creates a view of `below`.
     pub fn new(below: Arc<dyn Disk>) -> Self {
         Self { below, files: Mutex::default(), read_errors: Arc::default() }
     }
 
-    /// Returns the errors of the blocks that could not be read: the first hundred.
+    /// Returns the errors of the first 100 failed block reads.
     pub fn unreadable(&self) -> Vec<String> {
-        lock(&self.read_errors).clone()
+        self.read_errors.lock().clone()
     }
 
     fn layer(&self, name: &str) -> io::Result<Arc<Layer>> {
-        if let Some(known) = lock(&self.files).get(name) {
+        if let Some(known) = self.files.lock().get(name) {
             return known.clone().ok_or_else(|| io::ErrorKind::NotFound.into());
         }
         let len = self.below.open(name)?.len_bytes()?;
         let changes = Mutex::new(Changes { len, len_below: len, ..Changes::default() });
         let layer = Arc::new(Layer { name_below: Some(name.to_owned()), changes });
-        lock(&self.files).insert(name.to_owned(), Some(Arc::clone(&layer)));
+        self.files.lock().insert(name.to_owned(), Some(Arc::clone(&layer)));
         Ok(layer)
     }
 
@@ -79,12 +79,12 @@ impl Disk for Overlay {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         let layer = Arc::<Layer>::default();
-        lock(&self.files).insert(name.to_owned(), Some(Arc::clone(&layer)));
+        self.files.lock().insert(name.to_owned(), Some(Arc::clone(&layer)));
         self.file(layer)
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
-        let files = lock(&self.files);
+        let files = self.files.lock();
         let mut names = self.below.list()?;
         names.retain(|name| !files.contains_key(name));
         names.extend(files.iter().filter(|(_, file)| file.is_some()).map(|(name, _)| name.clone()));
@@ -94,13 +94,13 @@ impl Disk for Overlay {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         self.layer(name)?;
-        lock(&self.files).insert(name.to_owned(), None);
+        self.files.lock().insert(name.to_owned(), None);
         Ok(())
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let layer = self.layer(from)?;
-        let mut files = lock(&self.files);
+        let mut files = self.files.lock();
         files.insert(from.to_owned(), None);
         files.insert(to.to_owned(), Some(layer));
         Ok(())
@@ -140,7 +140,7 @@ impl OverlayFile {
             let at = offset + (number * BLOCK_BYTES) as u64;
             let Err(error) = below.read_at(at, part) else { continue };
             part.fill(0);
-            let mut read_errors = lock(&self.read_errors);
+            let mut read_errors = self.read_errors.lock();
             if read_errors.len() < READ_ERRORS_MAX {
                 let name = self.layer.name_below.as_deref().unwrap_or_default();
                 read_errors.push(format!("{name} cannot be read at offset {at}: {error}"));
@@ -151,7 +151,7 @@ impl OverlayFile {
 
 impl DiskFile for OverlayFile {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        let changes = lock(&self.layer.changes);
+        let changes = self.layer.changes.lock();
         let end = offset + buffer.len() as u64;
         if end > changes.len {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -168,7 +168,7 @@ impl DiskFile for OverlayFile {
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let mut changes = lock(&self.layer.changes);
+        let mut changes = self.layer.changes.lock();
         let end = offset + bytes.len() as u64;
         for number in offset / BLOCK..end.div_ceil(BLOCK) {
             let start = number * BLOCK;
@@ -202,11 +202,11 @@ impl DiskFile for OverlayFile {
     }
 
     fn len_bytes(&self) -> io::Result<u64> {
-        Ok(lock(&self.layer.changes).len)
+        Ok(self.layer.changes.lock().len)
     }
 
     fn set_len(&self, len_bytes: u64) -> io::Result<()> {
-        let mut changes = lock(&self.layer.changes);
+        let mut changes = self.layer.changes.lock();
         changes.len = len_bytes;
         changes.len_below = changes.len_below.min(len_bytes);
         changes.blocks.split_off(&len_bytes.div_ceil(BLOCK));
@@ -223,8 +223,4 @@ impl DiskFile for OverlayFile {
 
 fn index(offset: u64) -> usize {
     usize::try_from(offset).expect("an offset in a buffer fits in memory")
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

@@ -17,9 +17,9 @@ mod metastore;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum StartCommand {
-    /// Starts metastores and bookies in one process on loopback, to try Inkfast
+    /// Starts a local cluster in one process, for evaluation and development
     Cluster(cluster::ClusterArgs),
-    /// Starts a metastore: the first member of a new one, or with --join one more
+    /// Starts a metastore member, which bootstraps a new cluster or joins one with --join
     Metastore(metastore::MetastoreSettings),
     /// Starts a bookie
     Bookie(bookie::BookieSettings),
@@ -39,12 +39,19 @@ impl StartCommand {
     }
 }
 
+/// `OPEN_MAX` of macOS, which may reject a higher soft limit even if there is no hard limit (setrlimit(2)).
+const MACOS_OPEN_FILES_MAX: u64 = 10_240;
+
 /// Raises the soft limit of open files to the hard limit.
 fn raise_open_files_limit() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    if current != maximum
-        && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
-    {
+    let raise_to = |current| setrlimit(Resource::Nofile, Rlimit { current, maximum });
+    let mut raised = if current == maximum { Ok(()) } else { raise_to(maximum) };
+    let is_low = current.is_some_and(|current| current < MACOS_OPEN_FILES_MAX);
+    if cfg!(target_os = "macos") && raised.is_err() && is_low {
+        raised = raise_to(Some(MACOS_OPEN_FILES_MAX));
+    }
+    if let Err(error) = raised {
         tracing::warn!(%error, "cannot raise the open files limit");
     }
     // `None` means no limit.
@@ -56,7 +63,7 @@ fn raise_open_files_limit() {
 fn required<T>(value: Option<T>, name: &str) -> Result<T, CommandError> {
     value.ok_or_else(|| {
         CommandError::Usage(format!(
-            "--{name} is required, as a flag or as `{name}` in the file of --config"
+            "--{name} is required, as a flag or as `{name}` in the --config file"
         ))
     })
 }
@@ -69,10 +76,10 @@ async fn serve_http(address: Option<String>) -> Result<Option<HttpServer>, Comma
     }
 }
 
-/// Prints the line that says that a server is ready, and informs systemd if that has started it.
+/// Prints the `ready` line, and notifies systemd if it started the server.
 fn print_ready(line: fmt::Arguments<'_>) -> Result<(), CommandError> {
     if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
-        tracing::warn!(%error, "cannot inform systemd that the server is ready");
+        tracing::warn!(%error, "cannot notify systemd of readiness");
     }
     Ok(print_line(line)?)
 }
@@ -84,7 +91,7 @@ struct StopSignals {
 }
 
 impl StopSignals {
-    /// Takes over the handling of the signals: from now on they do not end the process.
+    /// Installs the handlers: from now on, the signals do not terminate the process.
     fn new() -> Result<Self, CommandError> {
         let listen = |kind| {
             signal(kind).map_err(|error| {

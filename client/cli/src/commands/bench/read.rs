@@ -11,37 +11,37 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::future::try_join_all;
 use inkfast::{Client, EntryId, Error, LedgerId, LedgerReader, LedgerWriter};
-use rustix::fs::{Advice, fadvise};
+use inkfast_disk::evict_from_cache;
 use tokio::task::JoinSet;
 
 use super::schedule::Schedule;
 use super::{Latencies, LoadArgs, Measurement};
 use crate::error::CommandError;
 
-/// The data that is written to be read, over all new ledgers, unless `--fill` is given.
+/// The default of `--fill`.
 const FILL_MIB_DEFAULT: u64 = 64;
-/// The most entries for that.
+/// The maximum number of entries without `--fill`.
 const FILL_ENTRIES_MAX: u64 = 65_536;
 
 #[derive(clap::Args)]
 pub(crate) struct ReadArgs {
     #[command(flatten)]
     pub(super) load: LoadArgs,
-    /// The number of successive entries that each operation reads, at most the whole ledger
+    /// The number of consecutive entries per read, up to the whole ledger
     #[arg(long, value_name = "N", default_value_t = 1,
         value_parser = clap::value_parser!(u64).range(1..))]
     run: u64,
-    /// Reads the runs of a ledger in a random order
+    /// Reads at random positions instead of sequentially
     #[arg(long)]
     random: bool,
     /// Reads this existing ledger and keeps it; can be repeated [default: new ledgers]
     #[arg(long, value_name = "ID", conflicts_with_all = ["ledgers", "fill"])]
     pub(super) ledger: Vec<LedgerId>,
-    /// The data to write to the new ledgers first, in all [default: 64, or as much as 65536 entries
-    /// have]
+    /// The total amount of data to write to the new ledgers first [default: 64, but at most 65536
+    /// entries]
     #[arg(long, value_name = "MIB")]
     fill: Option<u64>,
-    /// Asks the kernel to drop this bookie directory from its page cache before the reads; can be
+    /// Drops this bookie directory from the page cache before the reads (Linux only); can be
     /// repeated. The bookie may still serve its last 32 MiB from memory
     #[arg(long, value_name = "DIR")]
     drop_caches: Vec<PathBuf>,
@@ -87,7 +87,7 @@ impl ReadArgs {
         for id in &self.ledger {
             let reader = client.open_ledger(*id).await?;
             let Some(last) = reader.last_add_confirmed().await? else {
-                let message = format!("ledger {id} has no entries: choose another");
+                let message = format!("ledger {id} has no entries: choose another ledger");
                 return Err(CommandError::Failed(message));
             };
             ledgers.push((reader, last.get() + 1));
@@ -182,7 +182,7 @@ fn drop_caches(dir: &Path) -> Result<(), CommandError> {
             let entry = entry?;
             let metadata = entry.metadata()?;
             if metadata.is_file() {
-                fadvise(File::open(entry.path())?, 0, None, Advice::DontNeed)?;
+                evict_from_cache(&File::open(entry.path())?)?;
                 files += 1;
                 bytes += metadata.len();
             }
@@ -190,7 +190,7 @@ fn drop_caches(dir: &Path) -> Result<(), CommandError> {
         Ok((files, bytes))
     };
     let (files, bytes): (u64, u64) = drop_files().map_err(|error: io::Error| {
-        CommandError::Failed(format!("cannot read the directory {}: {error}", dir.display()))
+        CommandError::Failed(format!("cannot drop {} from the page cache: {error}", dir.display()))
     })?;
     eprintln!(
         "dropped {files} files of {}, {} MB, from the page cache",

@@ -1,4 +1,4 @@
-//! The disk, written and read as a bookie's log does it.
+//! Measures the disk with the access pattern of a bookie's journal.
 
 use std::error::Error;
 use std::io;
@@ -29,7 +29,7 @@ pub(super) struct DiskFigures {
     pub(super) read_bytes_per_second: f64,
 }
 
-/// Measures the file system of an existing directory, in a temporary directory inside of it.
+/// Measures the file system of an existing directory, in a temporary directory inside it.
 pub(super) async fn measure(dir: &Path, duration: Duration) -> Result<DiskFigures, CommandError> {
     measure_in(dir, duration).await.map_err(|error| {
         CommandError::Failed(format!("cannot measure the disk of {}: {error}", dir.display()))
@@ -52,7 +52,7 @@ async fn measure_in(
     let (appender, mut completions) = opened.await?.0.start(Executor::Threads);
     let small_appends = append(&appender, &mut completions, SMALL_BYTES, duration).await?;
     let large_appends = append(&appender, &mut completions, LARGE_BYTES, duration).await?;
-    // Ends the log before its directory is removed.
+    // Closes the journal before its directory is removed.
     drop(appender);
     while completions.next().await?.is_some() {}
     let read_bytes_per_second = Executor::Threads.run(move || read(&*disk, duration)).await?;
@@ -79,13 +79,17 @@ async fn append(
     Ok(latencies.quantiles())
 }
 
-/// Reads the files of the log once, or until the time is over. Returns bytes per second. Blocks.
+/// Reads the journal once, or until the time is up. Returns bytes per second. Blocks.
 fn read(disk: &dyn Disk, duration: Duration) -> io::Result<f64> {
     let mut buffer = vec![0; READ_BYTES];
     let mut bytes = 0;
+    let files = disk.list()?.iter().map(|name| disk.open(name)).collect::<io::Result<Vec<_>>>()?;
+    for file in &files {
+        // Without direct I/O, the appends have filled the page cache.
+        file.forget(0, file.len_bytes()?);
+    }
     let start = Instant::now();
-    for name in disk.list()? {
-        let file = disk.open(&name)?;
+    for file in files {
         let end = file.len_bytes()?;
         for offset in (0..end).step_by(READ_BYTES) {
             let length = READ_BYTES.min(usize::try_from(end - offset).unwrap_or(READ_BYTES));

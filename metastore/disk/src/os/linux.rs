@@ -1,0 +1,55 @@
+//! The system calls that only Linux has. `portable.rs` has the same functions for other systems.
+
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::num::NonZeroU64;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::OpenOptionsExt;
+
+use memmap2::MmapMut;
+use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate};
+use rustix::io::Errno;
+
+pub(super) const HAS_DIRECT_IO: bool = true;
+
+/// Opens a second descriptor whose reads bypass the page cache.
+pub(super) fn open_direct_reader(file: &File) -> io::Result<File> {
+    reopen(file, OpenOptions::new().read(true), OFlags::DIRECT)
+}
+
+/// Opens a second descriptor whose writes bypass the page cache and are durable when they return.
+pub(super) fn open_direct_writer(file: &File) -> io::Result<File> {
+    reopen(file, OpenOptions::new().write(true), OFlags::DIRECT | OFlags::DSYNC)
+}
+
+/// Opens the file through its descriptor, because it may have been renamed.
+fn reopen(file: &File, options: &mut OpenOptions, flags: OFlags) -> io::Result<File> {
+    let flags = i32::try_from(flags.bits()).map_err(io::Error::other)?;
+    options.custom_flags(flags).open(format!("/proc/self/fd/{}", file.as_raw_fd()))
+}
+
+pub(super) fn preallocate(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
+    match fallocate(file, FallocateFlags::KEEP_SIZE, offset, bytes) {
+        Err(error @ (Errno::NOSPC | Errno::DQUOT)) => Err(error.into()),
+        // A file system that cannot preallocate is still writable.
+        _ => Ok(()),
+    }
+}
+
+/// Evicts a range from the page cache. Without a length, the range extends to the end of the file.
+pub(super) fn evict(file: &File, offset: u64, bytes: Option<u64>) -> io::Result<()> {
+    // The kernel keeps pages that are only partly in the range.
+    let page = rustix::param::page_size() as u64;
+    let start = offset / page * page;
+    let length = bytes.map(|bytes| (offset + bytes).next_multiple_of(page) - start);
+    Ok(fadvise(file, start, length.and_then(NonZeroU64::new), Advice::DontNeed)?)
+}
+
+pub(super) fn request_huge_pages(memory: &MmapMut) {
+    // Ordinary pages work, too.
+    let _ = memory.advise(memmap2::Advice::HugePage);
+}
+
+pub(super) fn boot_id() -> Option<String> {
+    Some(fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned())
+}
