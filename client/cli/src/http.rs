@@ -1,5 +1,5 @@
-//! The HTTP server of a daemon: its metrics, its health, the status of the cluster, and a console for browsers.
-//! It changes nothing.
+//! The HTTP server of a daemon: metrics, health checks, the cluster status and the web console. All endpoints
+//! are read-only.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
@@ -17,7 +17,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use inkfast::catalog::Catalog;
 use inkfast::{Budgets, Client, Deadlines};
 use inkfast_metastore::{DEFAULT_TIMEOUT, RemoteMetastore};
-use inkfast_wire::{Endpoint, Identity, Net};
+use inkfast_wire::{Backoff, Endpoint, Identity, Net};
 use metrics::gauge;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use tokio::net::TcpListener;
@@ -33,16 +33,16 @@ use console::Parameters;
 
 mod console;
 
-/// The most connections at a time.
+/// The maximum number of concurrent connections.
 const CONNECTIONS_MAX: usize = 64;
 /// How long a connection may last.
 const CONNECTION_DEADLINE: Duration = Duration::from_secs(300);
-/// How long an answer about the cluster may take.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
+/// The timeout for reading the state of the cluster.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the metrics of the whole cluster are updated.
 const CLUSTER_INTERVAL: Duration = Duration::from_secs(15);
-/// How often a running process looks at the clock.
-const TICK: Duration = Duration::from_millis(100);
+/// How often the process checks whether it was suspended.
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often recorded latencies are sorted into their buckets, which frees memory.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// The buckets of latencies, in seconds.
@@ -51,7 +51,7 @@ const BUCKETS: [f64; 14] =
 
 type Answer = Response<Full<Bytes>>;
 
-/// A running server. It ends when it is dropped.
+/// A running server. It stops when it is dropped.
 pub(crate) struct HttpServer {
     shared: Arc<Shared>,
     tasks: JoinSet<()>,
@@ -76,8 +76,8 @@ struct Cluster {
 }
 
 impl HttpServer {
-    /// Listens at an address, `host:port`. Call it before the daemon starts, which finds the recorder of
-    /// metrics then.
+    /// Listens at an address, `host:port`. Call it before the daemon starts, because it installs the
+    /// metrics recorder.
     pub(crate) async fn start(address: &str) -> Result<Self, CommandError> {
         let failed = |error: String| {
             CommandError::Failed(format!("cannot serve HTTP at {address}: {error}"))
@@ -105,8 +105,8 @@ impl HttpServer {
         self.shared.address
     }
 
-    /// Notes that the daemon is ready. From now on, the server also answers for the cluster of this
-    /// metastore, and with `watch_cluster` it measures it.
+    /// Marks the daemon as ready. From now on, the server also serves the state of this metastore's
+    /// cluster, and with `watch_cluster` it exports the cluster metrics.
     pub(crate) fn on_ready(
         &mut self,
         metastore: Vec<String>,
@@ -130,21 +130,23 @@ impl HttpServer {
 }
 
 async fn serve(listener: TcpListener, shared: Arc<Shared>) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut connections = JoinSet::new();
-    while let Ok(place) = Arc::clone(&places).acquire_owned().await {
+    let mut backoff = Backoff::from_millis(100, 2000);
+    while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
         while connections.try_join_next().is_some() {}
         let (stream, peer) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "HTTP connection not accepted");
-                sleep(Duration::from_secs(1)).await;
+                tracing::warn!(%error, "cannot accept an HTTP connection");
+                backoff.wait().await;
                 continue;
             }
         };
+        backoff.reset();
         let shared = Arc::clone(&shared);
         connections.spawn(async move {
-            let _place = place;
+            let _slot = slot;
             let answer = |request| {
                 let shared = Arc::clone(&shared);
                 async move { Ok::<_, Infallible>(shared.answer(&request, peer).await) }
@@ -152,22 +154,22 @@ async fn serve(listener: TcpListener, shared: Arc<Shared>) {
             let mut http = http1::Builder::new();
             http.timer(TokioTimer::new());
             let served = http.serve_connection(TokioIo::new(stream), service_fn(answer));
-            // A client may go away, or send what is no HTTP.
+            // A client may disconnect or send invalid HTTP.
             let _ = timeout(CONNECTION_DEADLINE, served).await;
         });
     }
 }
 
-/// Measures how long the process gets no processor time, and cares for the recorder.
+/// Measures how long the process gets no CPU time, and runs the upkeep of the recorder.
 async fn maintain(shared: Arc<Shared>) {
     let suspended = gauge!("inkfast_suspended_seconds");
     let mut looked_at = Instant::now();
     let mut upkeep_at = looked_at;
     loop {
-        sleep(TICK).await;
-        let late = looked_at.elapsed().saturating_sub(TICK);
+        sleep(TICK_INTERVAL).await;
+        let late = looked_at.elapsed().saturating_sub(TICK_INTERVAL);
         looked_at = Instant::now();
-        if late > TICK {
+        if late > TICK_INTERVAL {
             suspended.increment(late.as_secs_f64());
         }
         if looked_at >= upkeep_at {
@@ -180,8 +182,8 @@ async fn maintain(shared: Arc<Shared>) {
 async fn measure_cluster(shared: Arc<Shared>) {
     loop {
         if let Err(error) = shared.read("/status", &Parameters::new(), false).await {
-            tracing::debug!(%error, "the cluster is not measured");
-            // The numbers from before must not look like good news.
+            tracing::debug!(%error, "cannot update the cluster metrics");
+            // Stale values must not look healthy.
             gauge!("inkfast_cluster_problems").set(1.0);
         }
         sleep(CLUSTER_INTERVAL).await;
@@ -191,7 +193,8 @@ async fn measure_cluster(shared: Arc<Shared>) {
 impl Shared {
     async fn answer(&self, request: &Request<Incoming>, peer: SocketAddr) -> Answer {
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
-            let mut answer = text(StatusCode::METHOD_NOT_ALLOWED, "only GET is allowed here\n");
+            let mut answer =
+                text(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are allowed\n");
             answer.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
             return answer;
         }
@@ -205,7 +208,7 @@ impl Shared {
         }
         let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
         if host.is_some_and(|host| !self.is_own_host(host)) {
-            let why = "this server answers under its own names only; use its address\n";
+            let why = "unknown Host header: use the server's IP address\n";
             return text(StatusCode::MISDIRECTED_REQUEST, why);
         }
         if let Some((_, kind, file)) = console::FILES.iter().find(|(name, ..)| *name == path) {
@@ -218,10 +221,10 @@ impl Shared {
         match self.read(path, &parameters, shows_records).await {
             Ok(Some(json)) => with_type(text(StatusCode::OK, json), "application/json"),
             Ok(None) if path == "/records" => {
-                let why = "records are shown on this machine only\n";
+                let why = "records are served to loopback clients only\n";
                 text(StatusCode::FORBIDDEN, why)
             }
-            Ok(None) => text(StatusCode::NOT_FOUND, "there is nothing here; / shows the cluster\n"),
+            Ok(None) => text(StatusCode::NOT_FOUND, "not found; the console is at /\n"),
             Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
         }
     }
@@ -251,12 +254,12 @@ impl Shared {
             let answer = console::answer(client, path, parameters, shows_records).await;
             answer.transpose().map_err(|error| error.to_string())
         };
-        let timed_out = |_| format!("the cluster has not answered for {ANSWER_DEADLINE:?}");
-        timeout(ANSWER_DEADLINE, read).await.map_err(timed_out)?
+        let timed_out = |_| format!("the cluster did not respond within {READ_TIMEOUT:?}");
+        timeout(READ_TIMEOUT, read).await.map_err(timed_out)?
     }
 
-    /// Returns whether a request was sent to this server by its address or by a name of its own. A page from
-    /// elsewhere could otherwise read it through a visitor's browser, with a name that is redirected here.
+    /// Returns whether a request was sent to this server by its address or by a name of its own. This prevents
+    /// DNS rebinding, by which a foreign page could read the responses through a visitor's browser.
     fn is_own_host(&self, host: &str) -> bool {
         let host = host.rsplit_once(':').map_or(host, |(name, port)| {
             if port.bytes().all(|byte| byte.is_ascii_digit()) { name } else { host }

@@ -1,29 +1,29 @@
-//! The command `inkfast`: servers, logs, ledgers, administration and benchmarks.
+//! The `inkfast` command: servers, logs, ledgers, administration and benchmarks.
 //!
 //! [`commands`] has one module for each command. A module reads from top to bottom: the arguments,
 //! the work, the output.
 //!
-//! * `demo` writes a file, drops the writer, takes over the log and compares.
+//! * `demo` writes a file to a log, simulates a writer crash, fails over and verifies the records.
 //! * `start` runs a metastore, a bookie, or a whole cluster in one process.
-//! * `certs` creates, shows and renews the certificates by which servers and clients identify each other.
-//! * `access` decides which clients may use which logs.
-//! * `status` shows the whole cluster.
-//! * `bookie` takes bookies out of the cluster, and sets how the ledgers of lost ones are repaired.
+//! * `certs` creates, shows and renews the TLS certificates of servers and clients.
+//! * `access` manages the ACLs.
+//! * `status` shows the health of the cluster.
+//! * `bookie` drains and decommissions bookies, and configures re-replication.
 //! * `log` writes, reads, tails, trims, shows, lists and deletes logs, and sets their retention.
 //! * `ledger` writes, reads, recovers, shows, lists and deletes ledgers.
-//! * `metastore` shows and changes the members of the metastore, makes backups and restores them.
-//! * `doctor` examines the directories of a stopped bookie.
+//! * `metastore` manages the metastore's members, backups and restores.
+//! * `doctor` inspects the directories of a stopped bookie.
 //! * `bench` measures appends, reads, the metastore, or the machine itself.
 //! * `completions` and `man` generate shell completions and man pages.
 //!
 //! # Output
-//! Standard output has data only. An error is one line on standard error with the next step
+//! Standard output contains only data. An error is one line on standard error with the next step
 //! ([`CommandError`](error::CommandError)). The exit status is 0 for success, 1 for a failure, and 2 for
-//! arguments or a configuration that were rejected before any server was asked.
+//! arguments or a configuration that were rejected before any server was contacted.
 //!
-//! # Not here
-//! No protocol, no storage and no retries: a program can do the same with the client library. No
-//! server goes to the background: the shell or the service manager keeps it running.
+//! # Scope
+//! This crate contains no protocol or storage code: a program can do the same with the libraries.
+//! Servers do not daemonize; run them from a shell or a service manager.
 
 use std::future::pending;
 use std::io::{IsTerminal, Write};
@@ -47,8 +47,8 @@ mod http;
 mod input;
 mod output;
 
-/// What servers log by default. `openraft::raft` also returns its errors to the metastore, which reports those
-/// that matter: the others are part of every election and of every stop.
+/// The default log levels of servers. `openraft::raft` also returns its errors to the metastore, which reports those
+/// that matter: the others are part of every election and of every shutdown.
 const SERVER_LEVELS: &str = "info,openraft=error,openraft::raft=off";
 
 fn main() -> ExitCode {
@@ -65,7 +65,7 @@ fn main() -> ExitCode {
             return fail(&CommandError::Failed(format!("cannot start the runtime: {error}")));
         }
     };
-    // The kernel ends the first process of a container only by signals that it handles. Servers handle them.
+    // PID 1 of a container receives only the signals that it handles. Servers install their own handlers.
     let needs_handler = std::process::id() == 1 && !arguments.starts_servers();
     let result = runtime.block_on(async {
         tokio::select! {

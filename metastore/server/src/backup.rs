@@ -13,7 +13,7 @@
 //!
 //! The first record is a protobuf message with the id of the cluster, the last applied entry and the
 //! membership. The others are the chunks of a [snapshot](crate::storage::snapshot). The last chunk has
-//! the totals. So every loss, change or cut is detected.
+//! the totals. Any missing, corrupt or truncated record is therefore detected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
@@ -53,16 +53,16 @@ use crate::storage::{open_state, seal, unseal};
 const TITLE: &str = "A backup of an Inkfast metastore, version ";
 /// The version that this program writes.
 const VERSION: u32 = 1;
-/// The versions that it reads. Those of released programs stay.
+/// The versions that it reads. Released versions are never removed.
 const VERSIONS: RangeInclusive<u32> = 1..=VERSION;
 /// More bytes than the first line of any version has.
 const FIRST_LINE_BYTES_MAX: u64 = 64;
 /// The most bytes of a record: a chunk with the largest row, and its encoding.
 const RECORD_BYTES_MAX: usize = 4 * CHUNK_BYTES;
 
-/// The earliest possible time of a restore, since 1970: the beginning of 2026.
+/// The earliest possible time of a restore, as Unix time: the beginning of 2026.
 const FIRST_RESTORE: Duration = Duration::from_secs(1_767_225_600);
-/// More numbers than a cluster can give out in a millisecond. They reach 2^53 in the year 2165.
+/// More numbers than a cluster can issue in a millisecond. They reach 2^53 in the year 2165.
 const NUMBERS_PER_MS: u64 = 1 << 11;
 
 /// A backup that is being sent.
@@ -71,12 +71,12 @@ pub(crate) struct Backup {
     view: SnapshotView,
 }
 
-/// The contents of a backup.
+/// A summary of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BackupSummary {
     /// The id of the cluster.
     pub cluster: Uuid,
-    /// The term of the last entry of the log that the backup includes.
+    /// The term of the last Raft log entry in the backup.
     pub term: u64,
     /// The index of that entry.
     pub entry: u64,
@@ -84,7 +84,7 @@ pub struct BackupSummary {
     pub revision: Version,
     /// The number of rows.
     pub rows: u64,
-    /// The size of all rows.
+    /// The total size of the rows.
     pub bytes: u64,
 }
 
@@ -116,32 +116,31 @@ impl Backup {
     }
 }
 
-/// Backs up a stopped member to a new file, and changes nothing in its directory.
+/// Backs up a stopped member to a new file, without changing its state.
 ///
-/// The backup includes the member's whole log. That is, it also includes the last entries, which the
-/// cluster may have committed without this member knowing it: a client may have their answers.
+/// The backup includes the member's whole Raft log, even entries that it does not know to be committed:
+/// the cluster may have committed them and responded to clients.
 ///
-/// This is for a cluster that has lost its majority. **Commits that this member never received are
+/// Use this when the cluster has lost its quorum. **Commits that this member never received are
 /// lost.** Of several members, back up the one whose log ends in the highest term, and among equal
 /// terms the one with the highest entry, as an election would. A longer log that ends in a lower term
-/// has entries that were never committed, and may lack some that were.
+/// has entries that were never committed, and may be missing some that were.
 ///
-/// Fails if the directory has no member, if the member runs, or if the file exists.
+/// Fails if the directory has no member, if the member is running, or if the file exists.
 pub async fn backup_directory(dir: &Path, file: &Path) -> Result<BackupSummary, Error> {
     let dir = dir.to_owned();
     let file = file.to_owned();
     blocking(move || back_up(&dir, &file)).await
 }
 
-/// Creates a new member from a backup, as the only one of its cluster, in a missing or empty
-/// directory.
+/// Restores a backup into a missing or empty directory, as the only member of its cluster.
 ///
-/// All sequences, the revision and the numbers of leases [leap](state::leap), so that no number that
-/// was given out after the backup is given out again. The clock of this machine orders the restores,
-/// so that this also holds after several restores of any backups.
+/// All sequences, the revision and the lease ids [leap](state::leap) ahead, so that no number issued
+/// after the backup is issued again. The leap is based on this machine's clock, so this also holds across
+/// repeated restores of any backups.
 ///
-/// Then `amend` changes the keys for the users of the metastore. The directory gets its member last:
-/// it has none if the file is damaged or incomplete, or if `amend` fails.
+/// `amend` can then modify the restored keys. The member is created last, so the directory contains none
+/// if the file is corrupt or incomplete, or if `amend` fails.
 pub async fn restore(
     file: &Path,
     dir: &Path,
@@ -155,7 +154,7 @@ pub async fn restore(
 /// Creates a new member without a backup, as the only one of a cluster whose metastore was lost, in a
 /// missing or empty directory. `fill` writes its keys.
 ///
-/// All numbers that it gives out are higher than any earlier ones, as after a [`restore`].
+/// All numbers that it issues are higher than any earlier ones, as after a [`restore`].
 pub async fn recreate(
     cluster: Uuid,
     dir: &Path,
@@ -177,7 +176,7 @@ pub async fn recreate(
     blocking(create).await
 }
 
-/// Returns the lowest number that may be given out after a restore at this time.
+/// Returns the lowest number that may be issued after a restore at this time.
 fn first_number(now: SystemTime) -> Result<u64, Error> {
     let since = now.duration_since(UNIX_EPOCH + FIRST_RESTORE).map_err(|_| Error::Clock)?;
     Ok(u64::try_from(since.as_millis()).unwrap_or(u64::MAX).saturating_mul(NUMBERS_PER_MS))
@@ -198,7 +197,7 @@ fn back_up(dir: &Path, path: &Path) -> Result<BackupSummary, Error> {
         let next = meta.last_log_id.map_or(0, |last| last.index + 1).max(recovered.entries.start);
         for index in next..recovered.entries.end {
             for entry in log.read(index..=index, usize::MAX)?.entries {
-                // The answer is not needed: no client waits for it.
+                // The response is not needed: no client waits for it.
                 let _ = apply_entry(rows, meta, entry, &mut Vec::new())?;
             }
         }
@@ -331,7 +330,11 @@ fn create_member(disk: &dyn Disk, identity: &MemberIdentity, last: LogId) -> Res
 /// Returns the first line and the first record of a backup, and the last entry that the backup
 /// includes. Fails if the state is still empty.
 fn header(cluster: Uuid, meta: &SnapshotMeta) -> Result<(Bytes, LogId), StateError> {
-    let empty = || StateError("nothing was ever written: there is nothing to back up".into());
+    let empty = || {
+        StateError(
+            "nothing was ever written to the metastore, so there is nothing to back up".into(),
+        )
+    };
     let last = meta.last_log_id.ok_or_else(empty)?;
     let header = proto::Header {
         cluster: Bytes::copy_from_slice(cluster.as_bytes()),
@@ -350,7 +353,7 @@ fn record(data: &[u8]) -> Bytes {
 /// The first record of a backup.
 struct Header {
     cluster: Uuid,
-    /// The last entry of the log that the backup includes.
+    /// The last Raft log entry in the backup.
     last: LogId,
     meta: SnapshotMeta,
 }
@@ -362,14 +365,14 @@ impl Records {
     fn open(path: &Path) -> Result<(Header, Self), String> {
         let file = File::open(path).map_err(|error| error.to_string())?;
         let mut records = Self(BufReader::new(file));
-        let version = records.version().ok_or("it is no backup of a metastore")?;
+        let version = records.version().ok_or("the file is not a metastore backup")?;
         if !VERSIONS.contains(&version) {
             return Err(format!(
-                "it has version {version}, and this program reads {VERSIONS:?}: run a newer one"
+                "the file has version {version}, but this release reads {VERSIONS:?}: upgrade Inkfast"
             ));
         }
-        let header = records.next()?.ok_or("it ends too early")?;
-        let unreadable = || "its first record cannot be read".to_string();
+        let header = records.next()?.ok_or("the file is truncated")?;
+        let unreadable = || "the header is corrupt".to_string();
         let header = proto::Header::decode(header).map_err(|_| unreadable())?;
         let meta = SnapshotMeta::from_message(header.meta.ok_or_else(unreadable)?);
         let meta = meta.map_err(|error| error.to_string())?;
@@ -378,7 +381,7 @@ impl Records {
         Ok((Header { cluster, last, meta }, records))
     }
 
-    /// Reads the first line. Returns the version of the format, or none if the file is no backup.
+    /// Reads the first line. Returns the version of the format, or none if the file is not a backup.
     fn version(&mut self) -> Option<u32> {
         let mut line = Vec::new();
         self.0.by_ref().take(FIRST_LINE_BYTES_MAX).read_until(b'\n', &mut line).ok()?;
@@ -390,16 +393,16 @@ impl Records {
         if self.0.fill_buf().map_err(|error| error.to_string())?.is_empty() {
             return Ok(None);
         }
-        let too_early = |_| "it ends too early".to_string();
+        let truncated = |_| "the file is truncated".to_string();
         let mut length = [0; 4];
-        self.0.read_exact(&mut length).map_err(too_early)?;
+        self.0.read_exact(&mut length).map_err(truncated)?;
         let bytes = u32::from_le_bytes(length) as usize;
         if bytes > RECORD_BYTES_MAX {
-            return Err("it is damaged".into());
+            return Err("the file is corrupt".into());
         }
         let mut sealed = vec![0; 4 + bytes];
-        self.0.read_exact(&mut sealed).map_err(too_early)?;
-        let data = unseal(&length, &sealed).ok_or("it is damaged")?;
+        self.0.read_exact(&mut sealed).map_err(truncated)?;
+        let data = unseal(&length, &sealed).ok_or("the file is corrupt")?;
         Ok(Some(Bytes::copy_from_slice(data)))
     }
 }

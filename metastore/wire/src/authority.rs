@@ -1,4 +1,4 @@
-//! Issues the certificates of a cluster.
+//! The cluster's certificate authority (CA).
 
 use std::{
     fs,
@@ -21,30 +21,34 @@ use crate::{
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// How long a certificate is valid, unless it is issued for another time.
+/// The default validity period of a certificate.
 const VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
 
-/// What is wrong with the authority of a company, say.
-const NO_CLUSTER: &str = "it does not name a cluster; only an authority that `inkfast certs create` has made can sign here";
+/// The error for a foreign CA, such as a company's.
+const NO_CLUSTER: &str =
+    "the CA certificate names no cluster; only a CA created by `inkfast certs create` can sign";
 
-/// Issues the identities of a cluster's processes.
+/// The certificate authority (CA) that issues the certificates of a cluster's processes.
 ///
-/// Keep its key (`ca.key`) secret: with it, any process can pose as any other one.
+/// Keep its key (`ca.key`) secret: anyone who has it can impersonate any process.
+///
+/// On Unix, the files are created with mode 0600. On Windows, they inherit the ACL of their directory, so use a
+/// directory that only their owner can read.
 pub struct CertificateAuthority {
     dir: PathBuf,
     cluster: String,
     issuer: Issuer<'static, KeyPair>,
-    /// The certificate of the authority.
+    /// The CA certificate.
     certificate: CertificateDer<'static>,
     /// How long the certificates of processes are valid.
     validity: Duration,
 }
 
 impl CertificateAuthority {
-    /// Opens a cluster's authority, which consists of the certificate `DIR/ca.pem` and the key
+    /// Opens a cluster's CA, which consists of the certificate `DIR/ca.pem` and the key
     /// `DIR/ca.key`. If there is no certificate, creates both files and the directory.
     ///
-    /// Fails if the directory has the authority of another cluster, or a certificate without its
+    /// Fails if the directory contains the CA of another cluster, or a certificate without its
     /// key.
     pub fn open_or_create(dir: &Path, cluster: &str) -> Result<Self, IdentityError> {
         check_label(cluster)?;
@@ -57,14 +61,14 @@ impl CertificateAuthority {
         if authority.cluster != cluster {
             let [found, name] = [&authority.cluster, cluster].map(authority_name);
             let why = format!(
-                "it belongs to the authority {found}, not {name}; choose another directory"
+                "the certificate belongs to the CA {found}, not {name}; choose another directory"
             );
             return Err(IdentityError::bad(&path, why));
         }
         Ok(authority)
     }
 
-    /// Opens the authority in a directory, whatever its cluster is.
+    /// Opens the CA in a directory, regardless of its cluster.
     pub fn open(dir: &Path) -> Result<Self, IdentityError> {
         let (path, key_path) = (dir.join("ca.pem"), dir.join("ca.key"));
         let bad = |error: String| IdentityError::bad(&path, error);
@@ -82,7 +86,10 @@ impl CertificateAuthority {
             let issuer = Issuer::new(params, key);
             return Ok(Self { dir: dir.into(), cluster, issuer, certificate, validity: VALIDITY });
         }
-        Err(IdentityError::bad(&key_path, "it is not the key of the ca.pem beside it"))
+        Err(IdentityError::bad(
+            &key_path,
+            "the file is not the key of the ca.pem in the same directory",
+        ))
     }
 
     /// Returns the name of the cluster.
@@ -90,7 +97,7 @@ impl CertificateAuthority {
         &self.cluster
     }
 
-    /// Issues certificates that are valid for this time from now on, instead of ten years.
+    /// Sets the validity period of the certificates that this CA issues. The default is ten years.
     #[must_use]
     pub fn with_validity(self, validity: Duration) -> Self {
         Self { validity, ..self }
@@ -98,7 +105,7 @@ impl CertificateAuthority {
 
     /// Creates the certificate and key of a process: `DIR/<role>.pem` and `.key`, or
     /// `DIR/<role>-<name>.pem` and `.key` if a name is given. Without a name, the process is named
-    /// like its role. Does nothing if the certificate exists.
+    /// after its role. Does nothing if the certificate exists.
     pub fn issue(&self, role: Role, name: Option<&str>) -> Result<(), IdentityError> {
         name.map_or(Ok(()), check_label)?;
         match self.dir.join(format!("{}.pem", file_stem(role, name))).exists() {
@@ -107,7 +114,7 @@ impl CertificateAuthority {
         }
     }
 
-    /// Does the same, but replaces the certificate and the key if they exist.
+    /// Like [`issue`](Self::issue), but replaces the certificate and the key if they exist.
     ///
     /// A process that uses these files continues with the old ones until both are replaced.
     pub fn renew(&self, role: Role, name: Option<&str>) -> Result<(), IdentityError> {
@@ -126,11 +133,11 @@ impl CertificateAuthority {
         write([(&key_path, key.serialize_pem()), (&path, certificate.pem())])
     }
 
-    /// Begins to replace the authority: creates a new one, which signs from now on, and keeps the certificate
-    /// of the old one behind the new one's in `ca.pem`. Does nothing, and returns false, if `ca.pem` has two
-    /// already. The key of the old one may be lost.
+    /// Starts a CA rotation: creates a new CA, which signs from now on, and keeps the old CA's certificate
+    /// after the new one in `ca.pem`. Does nothing, and returns false, if a rotation is already in progress.
+    /// The old CA's key is not required.
     ///
-    /// The next certificates are valid only for processes that have the new `ca.pem`.
+    /// Certificates issued from now on are accepted only by processes that have the new `ca.pem`.
     pub fn begin_rotation(dir: &Path) -> Result<bool, IdentityError> {
         let path = dir.join("ca.pem");
         let certificates = read_certificates(&path)?;
@@ -149,10 +156,10 @@ impl CertificateAuthority {
         Ok(true)
     }
 
-    /// Ends the replacement of the authority: removes the certificates of old ones from `ca.pem`. Does
-    /// nothing, and returns false, if there is none.
+    /// Completes a CA rotation: removes the old CA certificates from `ca.pem`. Does
+    /// nothing, and returns false, if there are none.
     ///
-    /// Fails if a certificate in the directory is still from an old one.
+    /// Fails if a certificate in the directory is still signed by an old CA.
     pub fn finish_rotation(dir: &Path) -> Result<bool, IdentityError> {
         let path = dir.join("ca.pem");
         let authority = Self::open(dir)?;
@@ -163,7 +170,7 @@ impl CertificateAuthority {
         let mut old =
             certificates.iter().filter(|it| it.role.is_some() && it.signer != Signer::Current);
         if let Some(old) = old.next() {
-            let why = "it is not from the new authority: renew the certificates first";
+            let why = "the certificate is not signed by the new CA: renew the certificates first";
             return Err(IdentityError::bad(&dir.join(&old.file), why));
         }
         write([(&path, pem(&authority.certificate))])?;
@@ -171,7 +178,7 @@ impl CertificateAuthority {
     }
 }
 
-/// Creates an authority. Its `ca.pem` also has the certificates of older ones.
+/// Creates a CA. Its `ca.pem` also contains the certificates of older CAs.
 fn create(dir: &Path, cluster: &str, older: &[CertificateDer<'_>]) -> Result<(), IdentityError> {
     let path = dir.join("ca.pem");
     let bad = |error| IdentityError::bad(&path, error);
@@ -183,7 +190,7 @@ fn create(dir: &Path, cluster: &str, older: &[CertificateDer<'_>]) -> Result<(),
     match older {
         // The certificate is written last: a key without one has signed nothing and is replaced.
         [] => write([key, certificate]),
-        // The old key is replaced last: until then, the old authority is complete.
+        // The old key is replaced last: until then, the old CA is complete.
         _ => write([certificate, key]),
     }
 }
@@ -206,7 +213,7 @@ fn authority_name(cluster: &str) -> String {
     format!("ca.{cluster}.inkfast")
 }
 
-/// Returns the cluster that an authority is for.
+/// Returns the cluster that a CA is for.
 fn cluster_of(authority: &CertificateDer<'_>) -> Option<String> {
     let authority = webpki::EndEntityCert::try_from(authority).ok()?;
     authority.valid_dns_names().find_map(|name| {
@@ -248,7 +255,7 @@ fn params(
     Ok(params)
 }
 
-/// Replaces files, one right after the other, each atomically. Only their owner can read them.
+/// Replaces files, one right after the other, each atomically. On Unix, only their owner can read them.
 fn write<const N: usize>(files: [(&PathBuf, String); N]) -> Result<(), IdentityError> {
     let temporary = |path: &PathBuf| {
         let mut temporary = path.as_os_str().to_owned();

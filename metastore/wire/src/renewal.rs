@@ -1,4 +1,4 @@
-//! The credentials that a process uses now. They follow their files.
+//! A process's current credentials, which are reloaded when their files change.
 
 use std::{
     fs,
@@ -16,7 +16,7 @@ use crate::{
     validity::date,
 };
 
-/// How often files are read that change meanwhile.
+/// The maximum number of attempts to read files that change during the read.
 const READS_MAX: usize = 10;
 
 /// Credentials that are replaced when their files change.
@@ -80,8 +80,8 @@ impl CurrentCredentials {
 
     /// Returns the credentials for a new connection. Reads the files first if they have changed.
     ///
-    /// Looks at them each time: connections are few, and their handshakes take much longer. So a step that is
-    /// complete on all machines holds for all later connections.
+    /// The files are checked on every call, which is cheap compared with a handshake. A rotation step that is
+    /// complete on all machines therefore applies to all later connections.
     pub(crate) fn get(&self) -> Arc<Credentials> {
         let mut state = self.state.lock();
         if let Some(files) = &self.files
@@ -97,7 +97,7 @@ impl CurrentCredentials {
         match files.read().and_then(|read| self.check_name(files, read)) {
             Ok((credentials, versions)) => {
                 let ends = date(credentials.ends_at_ms / 1000);
-                tracing::info!(name = %self.name, %ends, "certificates read again");
+                tracing::info!(name = %self.name, %ends, "certificates reloaded");
                 state.credentials = Arc::new(credentials);
                 state.versions = versions;
                 state.is_warned = false;
@@ -105,7 +105,7 @@ impl CurrentCredentials {
             Err(error) if !state.is_warned => {
                 tracing::warn!(
                     name = %self.name, %error,
-                    "the new files of the certificates cannot be used: those from before stay in use"
+                    "cannot reload the certificates, keeping the previous ones"
                 );
                 state.is_warned = true;
             }
@@ -113,7 +113,7 @@ impl CurrentCredentials {
         }
     }
 
-    /// Peers know a process by its name, so it keeps that until it ends.
+    /// Peers know a process by its name, so the name cannot change while it runs.
     fn check_name<T>(
         &self,
         files: &CredentialFiles,
@@ -123,8 +123,9 @@ impl CurrentCredentials {
         if found == name {
             return Ok(read);
         }
-        let why =
-            format!("it is for {found}, and this process is {name}: restart it to change its name");
+        let why = format!(
+            "the certificate is for {found}, but this process is {name}: restart it to change its name"
+        );
         Err(IdentityError::bad(&files.certificate, why))
     }
 }
@@ -140,7 +141,7 @@ impl CredentialFiles {
         }
     }
 
-    /// Keeps the files' place if the process changes its working directory.
+    /// Keeps the paths valid if the process changes its working directory.
     fn absolute(self) -> Self {
         let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
         Self {
@@ -175,7 +176,7 @@ impl CredentialFiles {
         match credentials.name.role {
             found if found == *role => Ok(credentials),
             found => {
-                let why = format!("it is for the role {found}, not {role}");
+                let why = format!("the certificate is for the role {found}, not {role}");
                 Err(IdentityError::bad(certificate, why))
             }
         }

@@ -20,13 +20,13 @@ const SIZE_MAX: usize = 1 << 20;
 
 #[derive(clap::Args)]
 pub(crate) struct BaselineArgs {
-    /// A directory on the disk to measure [default: that of temporary files]
+    /// A directory on the disk to measure [default: the temporary directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// The size of each frame that is sent over the network, in bytes
+    /// The size of each network frame, in bytes
     #[arg(long, value_name = "N", default_value_t = 1024)]
     size: usize,
-    /// The duration of each measurement
+    /// The duration of each measurement, in seconds
     #[arg(long, value_name = "N", default_value_t = 2,
         value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
@@ -47,10 +47,10 @@ impl BaselineArgs {
 /// names are part of the JSON output.
 #[derive(Serialize)]
 pub(super) struct Baseline {
-    /// Appends to a bookie's log, each durable before the next starts.
+    /// Appends to a bookie's journal, each durable before the next starts.
     append_4_kib_us: Quantiles,
     append_256_kib_us: Quantiles,
-    /// Sequential reads of the records just written, which bypassed the page cache.
+    /// Sequential reads of the records just written, from a cold page cache on Linux.
     disk_read_megabytes_per_second: f64,
     /// Small frames to a peer and back, on loopback, with many in flight.
     pub(super) echo_frames_per_second: f64,

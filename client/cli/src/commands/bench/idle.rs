@@ -18,10 +18,10 @@ use crate::output::Output;
 
 #[derive(clap::Args)]
 pub(crate) struct IdleArgs {
-    /// The number of new logs, which are deleted at the end
+    /// The number of logs to create; they are deleted afterwards
     #[arg(long, value_name = "N", default_value_t = 1000)]
     logs: usize,
-    /// How long their writers are idle
+    /// How long the writers stay idle, in seconds
     #[arg(long, value_name = "N", default_value_t = 10,
         value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
@@ -32,9 +32,9 @@ pub(crate) struct IdleArgs {
 /// The printed result. The field names are part of the JSON output.
 #[derive(Serialize)]
 struct IdleReport {
-    /// Logs that were created and got their first record.
+    /// The rate at which logs were created and received their first record.
     opened_per_second: f64,
-    /// The part of one processor that this process has used while the writers were idle.
+    /// The CPU usage of this process while the writers were idle; 100 is one core.
     cpu_percent: f64,
 }
 

@@ -1,4 +1,4 @@
-//! The transport on loopback, with both ends in this process.
+//! Measures the transport on loopback, with both ends in this process.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -29,7 +29,7 @@ const REPEAT: u8 = 2;
 
 pub(super) struct NetworkFigures {
     pub(super) echoes_per_second: f64,
-    /// The processor time of both ends.
+    /// The CPU time of both ends.
     pub(super) cpu_per_echo: Duration,
     pub(super) stream_bytes_per_second: f64,
 }
@@ -83,8 +83,8 @@ async fn measure_between(
     let streamed = count_streamed_bytes(&connection, &body, duration).await?;
     let stream_bytes_per_second = streamed as f64 / start.elapsed().as_secs_f64();
 
-    client.close("the baseline is measured").await;
-    server.close("the baseline is measured").await;
+    client.close("baseline finished").await;
+    server.close("baseline finished").await;
     Ok(NetworkFigures {
         echoes_per_second: echoes as f64 / elapsed.as_secs_f64(),
         cpu_per_echo: cpu.div_f64(echoes.max(1) as f64),
@@ -139,7 +139,7 @@ async fn count_streamed_bytes(
     Ok(bytes)
 }
 
-/// Answers frames of the kinds [`ECHO`] and [`REPEAT`].
+/// Responds to frames of the kinds [`ECHO`] and [`REPEAT`].
 #[derive(Clone)]
 struct EchoService;
 
@@ -170,7 +170,7 @@ async fn answer(Stream { mut sender, mut receiver }: Stream) -> Result<(), Error
     Ok(())
 }
 
-/// Returns the processor time that this process has used.
+/// Returns the CPU time that this process has used.
 fn cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
 }
