@@ -141,7 +141,8 @@ fn read_direct(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<usize>
     Ok(read)
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use rustix::io::Errno;
 
