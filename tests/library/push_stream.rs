@@ -222,5 +222,5 @@ async fn a_client_cannot_write_a_ledger_that_does_not_exist() {
     assert_eq!(answer.kind, kind::SESSION_REFUSED);
     let SessionRefused { refused, .. } = answer.decode().unwrap();
     let why = Refusal::from_message(refused).to_string();
-    assert_eq!(why, format!("bad request: there is no ledger {LEDGER}"));
+    assert_eq!(why, format!("bad request: ledger {LEDGER} does not exist"));
 }

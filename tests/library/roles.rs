@@ -105,6 +105,6 @@ async fn a_client_refuses_a_bookie_with_another_certificate_than_the_registered_
     let operator = Arc::new(metastore(&cluster));
     let renamed = |found| Registration { certificate: Some("other".into()), ..found };
     register(&operator, bookie, renamed).await.unwrap();
-    assert_refused(read().await, "the bookie has registered with 'other'");
+    assert_refused(read().await, "the bookie registered with 'other'");
     cluster.stop().await;
 }

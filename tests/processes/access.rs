@@ -33,7 +33,7 @@ fn clients_do_only_what_is_granted_in_a_closed_cluster() {
     let mut follower = bank.start(&["log", "tail", "bills", "--from", "0"]);
     assert_eq!(follower.next_line().unwrap(), b"a record\n");
     let refused = admin(&["close"]).expect_failure(1);
-    assert!(refused.contains("nothing is granted to them: bank"), "{refused}");
+    assert!(refused.contains("no grants and would lose access: bank"), "{refused}");
 
     admin(&["grant", "shop", "orders-*", "--write"]).expect_success();
     admin(&["grant", "bank", "bills", "--read"]).expect_success();

@@ -74,11 +74,11 @@ fn certs_say_what_they_have_made() {
         |args: &[&str]| Process::start(home.path(), None, &[&["certs"], args].concat()).wait();
     let text = |outcome: Outcome| String::from_utf8(outcome.expect_success()).unwrap();
     let made = text(certs(&["create", "--dir", "certs", "--cluster", "prod"]));
-    assert_eq!((made.matches(", made\n").count(), made.matches(", kept\n").count()), (5, 0));
+    assert_eq!((made.matches(", created\n").count(), made.matches(", kept\n").count()), (5, 0));
     fs::remove_file(home.path().join("certs/bookie.pem")).unwrap();
     // The authority knows its cluster.
     let made = text(certs(&["create", "--dir", "certs"]));
-    assert_eq!((made.matches(", made\n").count(), made.matches(", kept\n").count()), (1, 4));
+    assert_eq!((made.matches(", created\n").count(), made.matches(", kept\n").count()), (1, 4));
 
     certs(&["create", "--dir", "certs", "--name", "b1", "--days", "29"]).expect_success();
     let shown = certs(&["show", "-o", "json"]);

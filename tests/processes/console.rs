@@ -40,8 +40,8 @@ fn the_console_shows_the_cluster_and_names_as_text() {
 
     // On a busy machine, a bookie may not answer in time.
     let mut overviews = (0..5).map(|_| page(&home, &format!("http://{http}/")));
-    let overview = overviews.find(|page| page.contains("All is well")).expect("all is well");
-    assert!(overview.contains("3 of 3 take entries"), "{overview}");
+    let overview = overviews.find(|page| page.contains("Healthy")).expect("a healthy page");
+    assert!(overview.contains("3 of 3 writable"), "{overview}");
     assert!(overview.contains("&lt;img src=x") && !overview.contains("<img"), "{overview}");
 
     let url = format!("http://{http}/#log=%3Cimg%20src%3Dx%20onerror%3Dalert(1)%3E");

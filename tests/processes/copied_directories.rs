@@ -10,7 +10,7 @@ use crate::harness::{
 use crate::restarts::copy_dir;
 
 /// Logged by a bookie that waits for the end of another process with its identity.
-const WAITS: &str = "bookie registered by another process";
+const WAITS: &str = "another process is registered with this bookie id";
 
 /// Copies the directory of a bookie while it runs, and starts a bookie with the copy.
 fn start_copy(cluster: &Cluster, bookie: usize) -> StartingDaemon {
@@ -76,7 +76,7 @@ fn an_original_that_was_replaced_ends_and_leaves_the_registration_to_the_copy() 
     let original = cluster.bookies[0].process.take().unwrap();
     original.signal(Signal::Continue);
     let error = original.wait().expect_failure(1);
-    assert!(error.contains("another process has started with a copy of it"), "{error}");
+    assert!(error.contains("taken over this bookie id with a copy"), "{error}");
     wait_registered(&cluster, &copy);
 
     // A supervisor starts it again. It must not push out the copy, which is the newer one.

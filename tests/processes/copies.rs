@@ -43,7 +43,7 @@ fn the_disks_of_all_bookies_can_be_replaced_one_after_the_other() {
     }
     let shown = cluster.cli.run(&["bookie", "show", cluster.bookies[0].id.as_ref().unwrap()]);
     let shown = String::from_utf8(shown.expect_success()).unwrap();
-    assert!(!shown.contains("may lack entries"), "{shown}");
+    assert!(!shown.contains("may be missing entries"), "{shown}");
 }
 
 /// Kills a bookie, and removes its directory. Returns its id once its registration has expired.

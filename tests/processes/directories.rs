@@ -67,7 +67,7 @@ fn a_bookie_that_lost_a_directory_serves_the_others() {
     }
 
     restart(&mut cluster, bookie, &["--dir", "a"]);
-    assert_unhealthy(&cluster, "whose directory is not given or cannot be used");
+    assert_unhealthy(&cluster, "whose directory is not specified or is unusable");
     // Reads and recoveries that need the missing directory are repeated until their deadlines.
     let cli = cluster.cli.with_deadlines(&[("quorum", "5s"), ("recovery", "5s")]);
     let start_read = |ledger: &String| cli.start(&["ledger", "read", ledger]);
@@ -127,7 +127,7 @@ fn directories_of_different_bookies_are_rejected() {
     cluster.bookies[first].kill();
     cluster.bookies[second].kill();
     let error = start_error(&cluster, &["--dir", "a", "--dir", "c"]);
-    assert!(error.contains("of bookie"), "{error}");
+    assert!(error.contains("belongs to bookie"), "{error}");
     let error = start_error(&cluster, &["--dir", "a", "--dir", "./a"]);
     assert!(error.contains("twice"), "{error}");
     fs::create_dir(cluster.home().join("photos")).unwrap();
@@ -169,7 +169,7 @@ fn a_bookie_whose_directory_was_removed_rejects_writes() {
     fs::create_dir(cluster.home().join("a")).unwrap();
     wait_until("the removal is logged", || log(&cluster, removed).contains("removed or replaced"));
     wait_until("the status fails", || cluster.cli.run(&["status"]).status == Some(1));
-    assert_unhealthy(&cluster, "the data directory a takes no more writes");
+    assert_unhealthy(&cluster, "the data directory a is not writable");
     for _ in 0..LEDGERS {
         let ledger = write_single_copy(&cluster, &[], lines(0..100));
         assert_eq!(cluster.ensemble(&ledger), [other]);

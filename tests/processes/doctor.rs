@@ -55,7 +55,7 @@ fn a_killed_bookie_is_sound_and_its_files_do_not_change() {
     doctor(&cluster, &["dump", &ledger, "77", "--out", "77.txt"]).expect_success();
     assert_eq!(fs::read(cluster.home().join("77.txt")).unwrap(), b"line 77\n");
     let error = doctor(&cluster, &["dump", &ledger, "1000"]).expect_failure(1);
-    assert!(error.contains("missing or damaged"), "{error}");
+    assert!(error.contains("missing or corrupt"), "{error}");
     assert!(contents(&dir) == before, "the doctor changed a file");
 
     cluster.bookies[0].restart();
@@ -80,14 +80,14 @@ fn a_flipped_bit_and_a_missing_segment_are_found() {
     let shown = String::from_utf8(outcome.stdout.clone()).unwrap();
     let error = outcome.expect_failure(1);
     assert!(shown.contains("log-0000000000000001 is corrupt: "), "{shown}");
-    assert!(error.contains("the journal is damaged"), "{error}");
+    assert!(error.contains("the journal is corrupt"), "{error}");
     let listed = output(doctor(&cluster, &["records", "--segment", "1"]));
     assert_eq!(listed.matches("DAMAGE").count(), 1);
     doctor(&cluster, &["dump", &ledger, "77"]).expect_failure(1);
     assert_eq!(doctor(&cluster, &["dump", &ledger, "78"]).expect_success(), b"line 78\n");
     // Only the index still lists the lost entry.
     let error = doctor(&cluster, &["rebuild-index"]).expect_failure(1);
-    assert!(error.contains("it stays"), "{error}");
+    assert!(error.contains("the index is kept"), "{error}");
     assert!(contents(&dir) == before, "the doctor changed a file");
 
     fs::remove_file(&segment).unwrap();
@@ -125,7 +125,7 @@ fn a_missing_index_is_rebuilt() {
     assert!(error.contains("no entry is lost"), "{error}");
     assert!(!index.exists());
     let rebuilt = output(doctor(&cluster, &["rebuild-index"]));
-    assert!(rebuilt.contains("2000 entries of 2 ledgers"), "{rebuilt}");
+    assert!(rebuilt.contains("2000 entries in 2 ledgers"), "{rebuilt}");
     let shown = output(doctor(&cluster, &[]));
     assert!(shown.contains("sound, up to log-0000000000000001"), "{shown}");
     cluster.bookies[0].restart();
@@ -144,6 +144,6 @@ fn a_directory_without_a_bookie_is_rejected() {
     assert!(error.contains("no such directory"), "{error}");
     assert!(!cluster.home().join("missing").exists());
     let error = examine("certs").expect_failure(1);
-    assert!(error.contains("does not belong to a bookie"), "{error}");
+    assert!(error.contains("not a bookie's data directory"), "{error}");
     Process::start(cluster.home(), None, &["doctor", "bookie"]).wait().expect_failure(2);
 }

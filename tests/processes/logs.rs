@@ -33,7 +33,7 @@ fn a_log_continues_from_process_to_process() {
     let cluster = Cluster::start(3);
     let run = |args: &[&str]| cluster.cli.run(&[&["log"], args].concat()).expect_success();
     let missing = cluster.cli.run(&["log", "tail", "orders"]).expect_failure(1);
-    assert!(missing.contains("there is no log orders"), "{missing}");
+    assert!(missing.contains("log orders does not exist"), "{missing}");
 
     let mut first = Writer::start(&cluster, &["--segment-bytes", "2000"]);
     first.process.send(lines(0..1000));
@@ -70,7 +70,7 @@ fn a_log_continues_from_process_to_process() {
     assert!(list.contains("orders") && list.contains("1500"), "{list}");
     run(&["delete", "orders", "--yes"]);
     let gone = cluster.cli.run(&["log", "show", "orders"]).expect_failure(1);
-    assert!(gone.contains("there is no log orders"), "{gone}");
+    assert!(gone.contains("log orders does not exist"), "{gone}");
 }
 
 #[test]

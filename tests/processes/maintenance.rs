@@ -27,6 +27,54 @@ fn idle_writers_resume_on_replaced_disks_as_often_as_needed() {
 }
 
 #[test]
+fn scripts_take_one_of_three_bookies_out_of_service_with_a_warning() {
+    let mut cluster = Cluster::start_with_short_leases(3);
+    let id = cluster.bookies[0].id.clone().unwrap();
+    let run = |cluster: &Cluster, args: &[&str]| cluster.cli.run(&[&["bookie"], args].concat());
+    for (command, undo) in [
+        (&["read-only", &id, "on"][..], &["read-only", &id, "off"][..]),
+        (&["drain", &id], &["stop-drain", &id]),
+    ] {
+        let outcome = run(&cluster, command);
+        assert!(outcome.stderr.starts_with("warning: new logs need 3"), "{outcome}");
+        assert_eq!(outcome.stderr.lines().count(), 1, "{outcome}");
+        outcome.expect_success();
+        run(&cluster, undo).expect_success();
+    }
+    cluster.bookies[0].kill();
+    wait_until("the registration has expired", || {
+        String::from_utf8(run(&cluster, &["show", &id]).expect_success()).unwrap().contains("away")
+    });
+    run(&cluster, &["decommission", &id]).expect_success();
+}
+
+#[test]
+fn a_terminal_is_refused_the_third_bookie_unless_forced_or_the_bookie_is_down() {
+    let mut cluster = Cluster::start(3);
+    let id = cluster.bookies[0].id.clone().unwrap();
+    for command in [&["read-only", &id, "on"][..], &["drain", &id], &["decommission", &id]] {
+        let (status, screen) = at_terminal(&cluster, command);
+        assert!(status == Some(1) && screen.contains("only 2 would be left"), "{screen}");
+    }
+    let (status, screen) = at_terminal(&cluster, &["drain", &id, "--force"]);
+    assert!(status == Some(0) && screen.contains("moving ledgers ["), "{screen}");
+    cluster.cli.run(&["bookie", "stop-drain", &id]).expect_success();
+
+    cluster.bookies[0].kill();
+    let (status, screen) = at_terminal(&cluster, &["read-only", &id, "on"]);
+    assert!(status == Some(0) && screen.contains("warning: "), "{screen}");
+}
+
+/// Runs `inkfast bookie ARGS` in a pseudoterminal. Returns the exit status and all output.
+fn at_terminal(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String) {
+    let script = r#"TERM=xterm SHELL=/bin/sh exec script -qec "'$0' bookie $*" /dev/null"#;
+    let mut process = cluster.cli.start_by(script, args);
+    process.end_input();
+    let outcome = process.wait();
+    (outcome.status, String::from_utf8(outcome.stdout).unwrap())
+}
+
+#[test]
 fn an_idle_writer_does_not_hold_up_a_drain() {
     let cluster = Cluster::start(4);
     let mut writer = cluster.cli.writer(UNSTRIPED);

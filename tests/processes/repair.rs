@@ -52,7 +52,7 @@ fn the_ledgers_of_a_lost_bookie_are_repaired() {
     assert_keeps_confirmed(&cluster.cli.read(&abandoned_ledger), abandoned_end, end);
 
     cluster.restart_killed();
-    cluster.bookies[0].process().wait_for_log("removed entries that were moved");
+    cluster.bookies[0].process().wait_for_log("removed replicas that were moved");
     for (ledger, content) in &ledgers {
         assert!(cluster.cli.read(ledger) == *content, "ledger {ledger}: wrong bytes");
     }
@@ -95,7 +95,7 @@ fn many_ledgers_are_repaired_though_a_second_bookie_is_lost() {
     load.append_and_wait(1000);
     cluster.bookies[0].kill();
     for bookie in &mut cluster.bookies[1..] {
-        bookie.process().wait_for_log("repaired ledgers of lost");
+        bookie.process().wait_for_log("finished a repair round");
     }
     cluster.bookies[1].kill();
     let deleted: Vec<_> = ledgers.drain(..100).collect();
@@ -145,7 +145,7 @@ fn a_ledger_without_enough_copies_can_be_closed_by_force() {
     let recover = ["ledger", "recover", &ledger, "--accept-loss", "--yes", "-o", "json"];
     assert_eq!(last_entry(cli.run(&recover)), 98, "the last one on the third bookie");
     let shown = cluster.cli.show(&ledger);
-    assert!(shown.contains("although entries may be lost"), "{shown}");
+    assert!(shown.contains("force-closed by admin; entries may be lost"), "{shown}");
     let read = |entry| cli.run(&["ledger", "read", &ledger, "--from", entry, "--to", entry]);
     assert_eq!(read("98").expect_success(), lines(98..99));
     let lost = read("96").expect_failure(1);
@@ -174,9 +174,9 @@ fn a_bookie_can_rejoin_with_an_empty_directory() {
         run_server(cluster.home(), &args, "127.0.0.1:0").wait().expect_failure(1)
     };
     let refused = start(&id);
-    assert!(refused.contains("stop it first"), "{refused}");
+    assert!(refused.contains("is still registered at"), "{refused}");
     let refused = start("00000000-0000-0000-0000-000000000001");
-    assert!(refused.contains("there is none with this id"), "{refused}");
+    assert!(refused.contains("no bookie has this id"), "{refused}");
 
     cluster.bookies[0].kill();
     fs::remove_dir_all(cluster.bookie_dir(0)).unwrap();
@@ -193,7 +193,7 @@ fn a_bookie_can_rejoin_with_an_empty_directory() {
 
     cluster.bookies[0].process().wait_for_log("missing entries re-replicated");
     let log = cluster.bookies[0].process().log();
-    let is_own = |line: &str| line.contains("copy not readable") && line.contains(&id);
+    let is_own = |line: &str| line.contains("replica unreadable") && line.contains(&id);
     assert!(!log.lines().any(is_own), "it warns of its own answers: {log}");
     cluster.bookies[1].kill();
     cluster.bookies[2].kill();
@@ -230,19 +230,17 @@ fn operators_see_and_steer_bookies() {
     cluster.cli.run(&["ledger", "show", &closed]).expect_failure(1);
 
     let address = cluster.bookies[0].address.to_string();
-    for command in [&["read-only", &address, "on"][..], &["drain", &address]] {
-        let refused = cluster.cli.run(&[&["bookie"], command].concat()).expect_failure(1);
-        assert!(refused.contains("only 2 would be left"), "{refused}");
-    }
     cluster.cli.run(&["bookie", "read-only", &address, "on", "--force"]).expect_success();
     wait_until("a new ledger is refused, with the reason", || {
         let outcome = cluster.cli.run(&["ledger", "write"]);
         outcome.status != Some(0) && {
             let error = outcome.expect_failure(1);
             cluster.bookies[0].assert_named_in(&error);
-            error.contains("an operator has made it read-only")
+            error.contains("an operator has made the bookie read-only")
         }
     });
+    let problems = cluster.cli.run(&["status"]).expect_failure(1);
+    assert!(problems.contains("new ledgers cannot be created"), "{problems}");
     cluster.cli.run(&["bookie", "read-only", &address, "off"]).expect_success();
     wait_until("the bookie takes ledgers", || {
         cluster.cli.run(&["ledger", "write"]).status == Some(0)

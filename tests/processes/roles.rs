@@ -21,7 +21,7 @@ fn operators_need_the_certificate_of_an_admin() {
         &["ledger", "recover", &ledger, "--accept-loss"],
     ] {
         let error = cluster.cli.run(command).expect_failure(2);
-        assert!(error.contains("only an admin may do this"), "{error}");
+        assert!(error.contains("this requires an admin certificate"), "{error}");
         assert!(error.contains("certs/admin.pem is missing"), "{error}");
     }
     // A client's certificate is enough to look at the cluster.

@@ -134,7 +134,16 @@ fn range(segment: u32, offset: u32, end: u32) -> JournalDamage {
 #[tokio::test]
 async fn records_are_replayed_and_read_on_a_real_disk() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = Arc::new(OsDisk::open(dir.path()).unwrap());
+    replay_and_read(Arc::new(OsDisk::open(dir.path()).unwrap())).await;
+}
+
+#[tokio::test]
+async fn records_are_replayed_and_read_with_buffered_io() {
+    let dir = tempfile::tempdir().unwrap();
+    replay_and_read(Arc::new(OsDisk::open(dir.path()).unwrap().with_buffered_io())).await;
+}
+
+async fn replay_and_read(disk: Arc<OsDisk>) {
     create(&*disk, JOURNAL).unwrap();
     let mut expected = Vec::new();
     for round in 0..3 {

@@ -107,7 +107,7 @@ fn server_threads() -> usize {
 fn log_to_stderr(default_levels: &str, arguments: &Arguments) {
     let levels = std::env::var("RUST_LOG").ok().and_then(|levels| levels.parse::<Targets>().ok());
     let levels = levels.unwrap_or_else(|| default_levels.parse().unwrap_or_default());
-    let events = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    let events = tracing_subscriber::fmt::layer().with_writer(|| output::Stderr);
     let events = match arguments.log {
         LogFormat::Text => events.with_ansi(std::io::stderr().is_terminal()).boxed(),
         LogFormat::Json => events.json().flatten_event(true).boxed(),

@@ -54,6 +54,11 @@ impl Cluster {
         Self::start_with(&[], racks)
     }
 
+    /// Starts a cluster whose bookies use buffered I/O instead of direct I/O.
+    pub(crate) fn start_with_buffered_io(bookies: usize) -> Self {
+        Self::start_with(&["--buffered-io"], &vec![None; bookies])
+    }
+
     fn start_with(bookie_flags: &[&str], racks: &[Option<&str>]) -> Self {
         let home = TempDir::new().unwrap();
         create_certs(home.path(), "certs");

@@ -179,7 +179,7 @@ fn a_restored_log_continues_behind_a_gap() {
     wait_until("the log can be written", || write(&cluster.cli, 20..25).status == Some(0));
     let read = cluster.cli.run(&["log", "read", "orders"]);
     assert!(read.stdout == lines(0..10), "{read}");
-    assert!(read.expect_failure(1).contains("may have lost records from position 10 on"));
+    assert!(read.expect_failure(1).contains("may have lost records starting at position 10;"));
     let from = (ID_GAP + 10).to_string();
     let read = cluster.cli.run(&["log", "read", "orders", "--from", &from]).expect_success();
     assert!(read == lines(20..25), "the content differs");
@@ -257,7 +257,7 @@ fn a_restore_during_a_refill_loses_no_entry() {
 
     cluster.members[0].kill();
     restore(&mut cluster, "backup");
-    cluster.bookies[0].process().wait_for_log("ledger without a writer has lost copies");
+    cluster.bookies[0].process().wait_for_log("recovering an under-replicated ledger");
     cluster.bookies[1].restart();
     assert_eq!(cluster.cli.recover(&ledger), 99);
 }

@@ -4,15 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use futures::stream::{self, StreamExt};
 use inkfast::{Client, Error, LedgerId, LedgerWriter};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::{append, create, library, payload, read_and_check};
+use super::{append, create, library, payload, read_and_check, write_interleaved};
 use crate::harness::{Cluster, Library, Random, TIMEOUT, is_long_run, seed, wait_until};
 
 const BOOKIES: usize = 3;
@@ -40,9 +40,34 @@ fn payload_bytes(entry: u64) -> usize {
 
 #[test]
 fn no_confirmed_entry_is_lost_while_bookies_are_killed() {
+    kill_bookies_under_load(Cluster::start(BOOKIES));
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_confirmed_entry_is_lost_with_buffered_io() {
+    kill_bookies_under_load(Cluster::start_with_buffered_io(BOOKIES));
+}
+
+#[test]
+fn a_bookie_with_buffered_io_opens_no_direct_descriptor() {
+    /// Only the descriptors for direct writes have this flag.
+    const O_DSYNC: u32 = 0o10000;
+    let mut cluster = Cluster::start_with_buffered_io(1);
+    let (library, client) = library(&cluster);
+    library.run(write_interleaved(&client, 1, 2));
+    let pid = cluster.bookies[0].process().pid();
+    for descriptor in fs::read_dir(format!("/proc/{pid}/fdinfo")).unwrap() {
+        // The descriptor may have been closed in the meantime.
+        let Ok(info) = fs::read_to_string(descriptor.unwrap().path()) else { continue };
+        let flags = info.lines().find_map(|line| line.strip_prefix("flags:")).unwrap();
+        assert_eq!(u32::from_str_radix(flags.trim(), 8).unwrap() & O_DSYNC, 0, "{info}");
+    }
+}
+
+fn kill_bookies_under_load(mut cluster: Cluster) {
     let time = Duration::from_secs(if is_long_run() { 3600 } else { 20 });
     let seed = seed();
-    let mut cluster = Cluster::start(BOOKIES);
     let (library, client) = library(&cluster);
     let load = Load::start(&library, &client, seed);
     let mut random = Random::new(seed);

@@ -75,7 +75,16 @@ fn a_scan_reports_every_record_and_every_damaged_range() {
 #[test]
 fn a_scan_finds_records_of_all_sizes_on_a_real_disk() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = Arc::new(OsDisk::open(dir.path()).unwrap());
+    scan_records_of_all_sizes(Arc::new(OsDisk::open(dir.path()).unwrap()));
+}
+
+#[test]
+fn a_scan_finds_records_of_all_sizes_with_buffered_io() {
+    let dir = tempfile::tempdir().unwrap();
+    scan_records_of_all_sizes(Arc::new(OsDisk::open(dir.path()).unwrap().with_buffered_io()));
+}
+
+fn scan_records_of_all_sizes(disk: Arc<OsDisk>) {
     create(&*disk, JOURNAL).unwrap();
     let (mut writer, _) =
         open(disk.clone(), settings(SEGMENT_BYTES_MAX), None, &mut |_, _, _| Ok(())).unwrap();

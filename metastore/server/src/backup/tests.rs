@@ -155,7 +155,7 @@ async fn backup_of_a_newer_version_is_refused_with_that_reason() {
     let newer = dir.path("newer");
     fs::write(&newer, &bytes).unwrap();
     let refused = restore(&newer, &dir.path("new")).await.unwrap_err().to_string();
-    assert!(refused.contains("it has version 2"), "{refused}");
+    assert!(refused.contains("the file has version 2"), "{refused}");
 }
 
 #[tokio::test]

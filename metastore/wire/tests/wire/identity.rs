@@ -109,7 +109,7 @@ fn mismatched_files_are_rejected() {
 
     fs::copy(dir.join("bookie.pem"), dir.join("client.pem")).unwrap();
     fs::copy(dir.join("bookie.key"), dir.join("client.key")).unwrap();
-    assert!(load_error(load()).contains("it is for the role bookie, not client"));
+    assert!(load_error(load()).contains("the certificate is for the role bookie, not client"));
 
     fs::write(dir.join("client.pem"), "").unwrap();
     assert!(load_error(load()).contains("no PEM certificate"));

@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 use super::{CONCURRENT_LEDGERS_MAX, LEDGERS_MAX, check_range, with_client};
 use crate::error::CommandError;
-use crate::output::Output;
+use crate::output::{Output, note};
 
 #[derive(clap::Args)]
 pub(crate) struct IdleArgs {
@@ -63,7 +63,7 @@ impl IdleArgs {
         let opening = iter(logs).map(open).buffer_unordered(CONCURRENT_LEDGERS_MAX);
         let writers: Vec<_> = opening.try_collect().await?;
         let opened_per_second = logs.len() as f64 / start.elapsed().as_secs_f64();
-        eprintln!("{} writers are idle for {} s", writers.len(), self.seconds);
+        note(format_args!("{} writers are idle for {} s", writers.len(), self.seconds));
         let before = cpu_seconds();
         sleep(Duration::from_secs(self.seconds.into())).await;
         let cpu_percent = (cpu_seconds() - before) / f64::from(self.seconds) * 100.0;

@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 use super::schedule::Schedule;
 use super::{Latencies, LoadArgs, Measurement};
 use crate::error::CommandError;
+use crate::output::note;
 
 /// The default of `--fill`.
 const FILL_MIB_DEFAULT: u64 = 64;
@@ -192,10 +193,10 @@ fn drop_caches(dir: &Path) -> Result<(), CommandError> {
     let (files, bytes): (u64, u64) = drop_files().map_err(|error: io::Error| {
         CommandError::Failed(format!("cannot drop {} from the page cache: {error}", dir.display()))
     })?;
-    eprintln!(
+    note(format_args!(
         "dropped {files} files of {}, {} MB, from the page cache",
         dir.display(),
         bytes / 1_000_000
-    );
+    ));
     Ok(())
 }

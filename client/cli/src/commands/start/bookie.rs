@@ -76,6 +76,10 @@ pub(crate) struct BookieSettings {
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     #[serde(deserialize_with = "bytes")]
     scrub_rate: Option<u64>,
+    /// Writes the journal through the page cache, followed by fsync, instead of with direct I/O. Equally
+    /// durable. This is automatic on macOS, and if the file system refuses direct I/O
+    #[arg(long)]
+    buffered_io: bool,
     /// How long after its last heartbeat the bookie counts as down, such as 30s or 1m. New ledgers
     /// then avoid it [default: 10s]
     #[arg(long, value_name = "DURATION", value_parser = lease)]
@@ -113,6 +117,7 @@ impl BookieSettings {
             min_free: self.min_free.or(file.min_free),
             memory: self.memory.or(file.memory),
             scrub_rate: self.scrub_rate.or(file.scrub_rate),
+            buffered_io: self.buffered_io || file.buffered_io,
             lease: self.lease.or(file.lease),
             max_clients: self.max_clients.or(file.max_clients),
             http: self.http.or(file.http),
@@ -168,7 +173,7 @@ impl BookieSettings {
             identity: load_identity(&certs, Role::Bookie, self.identity.as_deref())?,
             rack: self.rack,
             net: Net::Os,
-            disks: Disks::Os,
+            disks: if self.buffered_io { Disks::buffered() } else { Disks::Os },
         })
     }
 }
@@ -325,7 +330,7 @@ mod tests {
         assert_eq!(read("'1m'").unwrap(), Some(Duration::from_secs(60)));
         assert_eq!(read("5").unwrap(), Some(Duration::from_secs(5)));
         for (value, expected) in [
-            ("'soon'", "`lease`: `soon` is no duration"),
+            ("'soon'", "`lease`: `soon` is not a valid duration"),
             ("'900ms'", "`lease`: 900ms is out of range: use 1s to 1d"),
             ("'25h'", "use 1s to 1d"),
         ] {

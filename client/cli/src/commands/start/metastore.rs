@@ -168,7 +168,7 @@ mod tests {
         };
         assert_eq!(read("'200ms'").unwrap(), Some(Duration::from_millis(200)));
         for (value, expected) in [
-            ("'soon'", "`round_trip`: `soon` is no duration"),
+            ("'soon'", "`round_trip`: `soon` is not a valid duration"),
             // Without a unit, these are seconds.
             ("200", "`round_trip`: 200s is out of range: the maximum is 300ms"),
         ] {
