@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use inkfast_metastore::validation::check_address;
+use inkfast_metastore::validation::usable_addresses;
 use inkfast_metastore::{Metastore, RemoteMetastore};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::Load;
@@ -136,9 +136,12 @@ impl Client {
         if config.metastore.is_empty() {
             return Err(Error::Invalid("no metastore address is configured".to_owned()));
         }
-        config.metastore.iter().try_for_each(|address| check_address(address))?;
+        let (addresses, skipped) = usable_addresses(&config.metastore)?;
+        for error in skipped {
+            tracing::warn!(%error, "metastore address ignored");
+        }
         let endpoint = Endpoint::client(&config.net, &config.identity, Uuid::new_v4(), None)?;
-        let store = RemoteMetastore::new(&endpoint, config.metastore, config.deadlines.metastore);
+        let store = RemoteMetastore::new(&endpoint, addresses, config.deadlines.metastore);
         store.cluster().await?;
         let catalog = Catalog::new(Arc::new(store));
         let name = config.identity.name().name.clone();

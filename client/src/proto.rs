@@ -90,6 +90,9 @@ pub struct Registration {
     /// do not say it.
     #[prost(string, optional, tag = "10")]
     pub certificate: ::core::option::Option<::prost::alloc::string::String>,
+    /// The bookie's release, such as 0.1.3. Releases before that one omit it.
+    #[prost(string, optional, tag = "11")]
+    pub release: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// How long a log keeps its records. Without a limit it keeps them for ever.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

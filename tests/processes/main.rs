@@ -43,6 +43,7 @@ mod places;
 mod racks;
 mod read_write;
 mod recovery;
+mod references;
 mod releases;
 mod repair;
 mod restarts;

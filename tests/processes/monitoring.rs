@@ -66,6 +66,8 @@ fn a_cluster_exports_every_metric_of_the_alerts_and_of_the_dashboard() {
     assert!(used.len() > 20, "{used:?}");
     let missing: Vec<_> = used.difference(&exported).filter(|name| !of_programs(name)).collect();
     assert!(missing.is_empty(), "{missing:?}");
+    let documented = metric_names(include_str!("../../bookie/docs/reference/metrics.md"));
+    assert!(exported.is_subset(&documented), "{:?}", exported.difference(&documented));
     assert_eq!(value(&metrics, "inkfast_bookie_added_entries_total"), 3000.0);
     assert_eq!(value(&metrics, "inkfast_metastore_leading"), 1.0);
     assert!(value(&metrics, "inkfast_bookie_add_seconds_count") >= 3.0);

@@ -159,6 +159,32 @@ fn programs_of_earlier_releases_run() {
 }
 
 #[test]
+fn status_shows_the_version_of_each_daemon() {
+    let cluster = crate::harness::Cluster::start(1);
+    let status = cluster.cli.run(&["status", "-o", "json"]).expect_success();
+    let status: Value = serde_json::from_slice(&status).unwrap();
+    assert_eq!(status["metastore"]["members"][0]["version"], env!("CARGO_PKG_VERSION"));
+    assert_eq!(status["bookies"][0]["version"], env!("CARGO_PKG_VERSION"));
+}
+
+/// 0.1.1 accepted these lists.
+#[test]
+fn a_malformed_address_among_valid_ones_is_a_warning() {
+    let cluster = crate::harness::Cluster::start(0);
+    let (home, address) = (cluster.home(), cluster.metastore.address);
+    let list = format!("{address},");
+    let bookie = ["bookie", "--dir", "b", "--metastore", &list, "--certs", "certs"];
+    let _bookie = Daemon::spawn(home, &[&bookie[..], &["--min-free", "0"]].concat()).wait_ready();
+
+    let config = write_config(home, "stray.toml", &[address], "certs");
+    let text = fs::read_to_string(&config).unwrap().replacen('[', "['', 'spare', ", 1);
+    fs::write(&config, text).unwrap();
+    let mut list = Cli::new(home, config).start(&["log", "list"]);
+    list.wait_for_log("warning: ignoring a metastore address");
+    list.wait().expect_success();
+}
+
+#[test]
 fn commands_and_options_of_earlier_releases_exist() {
     let mut released: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for folder in folders() {

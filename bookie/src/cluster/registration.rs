@@ -140,6 +140,7 @@ impl Registrar {
             certificate: self.certificate.as_ref().map(|it| it.name().name.clone()),
             certificate_ends_at_ms: self.certificate.as_ref().map(Identity::ends_at_ms),
             warnings: self.directories.warnings(),
+            release: Some(env!("CARGO_PKG_VERSION").to_owned()),
             ..Registration::default()
         };
         let catalog = Catalog::new(Arc::clone(&self.metastore));

@@ -18,6 +18,7 @@ use inkfast::{Client, Error, LedgerId};
 use inkfast_protocol::BookieId;
 use inkfast_wire::Backoff;
 use parking_lot::Mutex;
+use siphasher::sip::SipHasher13;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -241,17 +242,10 @@ fn owner(ledger: LedgerId, running: &BTreeSet<BookieId>) -> Option<BookieId> {
 
 /// Hashes a bookie and a ledger.
 ///
-/// Never change this function: two bookies that disagree on it can each leave a ledger to the other.
+/// Never change this function: two bookies that disagree on it can each leave a ledger to the other. Releases
+/// before 0.1.3 compute the same value with the standard library's default hasher.
 fn weight(bookie: BookieId, ledger: LedgerId) -> u64 {
-    let (high, low) = bookie.0.as_u64_pair();
-    mix(mix(mix(high) ^ low) ^ mix(ledger.get()))
-}
-
-/// The finalizer of SplitMix64. A CRC is linear, and would distribute the ledgers unevenly.
-const fn mix(value: u64) -> u64 {
-    let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    value ^ (value >> 31)
+    SipHasher13::new().hash(&[&bookie.0.as_bytes()[..], &ledger.get().to_le_bytes()].concat())
 }
 
 #[cfg(test)]
@@ -271,13 +265,12 @@ mod tests {
     }
 
     #[test]
-    fn owners_are_the_same_in_every_build() {
-        assert_eq!(weight(bookie(1), ledger(0)), 0x7ab4_0e09_0f36_3a7d);
-        assert_eq!(weight(bookie(RANDOM_ID), ledger(42)), 0xb55f_de30_ed49_8615);
-        assert_eq!(weight(bookie(u128::MAX), LedgerId::MAX), 0x4906_b384_b3a1_6738);
+    fn owners_are_the_same_as_in_earlier_releases() {
+        assert_eq!(weight(bookie(1), ledger(0)), 0x877a_336b_36bd_d010);
+        assert_eq!(weight(bookie(RANDOM_ID), ledger(42)), 0x308c_ea37_61c6_224e);
         let running = [1, 2, 3].map(bookie).into();
         let owners = [0, 1, 2, 3, 4, 5, 6, 7].map(|id| owner(ledger(id), &running).unwrap());
-        assert_eq!(owners, [3, 3, 3, 2, 2, 1, 3, 1].map(bookie));
+        assert_eq!(owners, [3, 3, 1, 3, 1, 1, 3, 2].map(bookie));
     }
 
     #[test]

@@ -1,15 +1,18 @@
 //! Loads the client configuration, and connects to the cluster.
 
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 
 use inkfast::config::CONFIG_VARIABLE;
 use inkfast::{Client, Config};
 use inkfast_metastore::RemoteMetastore;
+use inkfast_metastore::validation::usable_addresses;
 use inkfast_wire::{Endpoint, Identity, Net, Role};
 use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
 use crate::error::CommandError;
+use crate::output::note;
 
 /// The role in which a command connects. Each role has its own certificate.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -61,7 +64,25 @@ pub(crate) fn find(user: User, file: Option<&Path>) -> Result<Option<Config>, Co
         User::Client => Config::from_file(file),
         User::Admin => Config::from_file_for_admin(file),
     };
-    config.map(Some).map_err(|error| CommandError::Usage(error.to_string()))
+    let mut config = config.map_err(|error| CommandError::Usage(error.to_string()))?;
+    // If all are invalid, connecting reports that.
+    if let Ok(usable) = skip_invalid(&config.metastore) {
+        config.metastore = usable;
+    }
+    Ok(Some(config))
+}
+
+/// Returns the valid addresses of the metastore, and warns about the others. Fails if all are invalid.
+pub(crate) fn skip_invalid(addresses: &[String]) -> Result<Vec<String>, inkfast_metastore::Error> {
+    static WARNED: Once = Once::new();
+    let (usable, skipped) = usable_addresses(addresses)?;
+    // A command may read its configuration several times.
+    WARNED.call_once(|| {
+        for error in skipped {
+            note(format_args!("warning: ignoring a metastore address: {error}"));
+        }
+    });
+    Ok(usable)
 }
 
 /// Loads the configured certificate of a role.

@@ -18,7 +18,7 @@ use inkfast::catalog::Catalog;
 use inkfast::{Budgets, Client, Deadlines};
 use inkfast_metastore::{DEFAULT_TIMEOUT, RemoteMetastore};
 use inkfast_wire::{Backoff, Endpoint, Identity, Net};
-use metrics::gauge;
+use metrics::{describe_gauge, gauge};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use tokio::net::TcpListener;
 use tokio::sync::{Mutex, Semaphore};
@@ -93,6 +93,7 @@ impl HttpServer {
             metrics: recorder.map_err(|error| failed(error.to_string()))?,
             cluster: OnceLock::new(),
         });
+        describe_metrics();
         gauge!("inkfast_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
         let mut tasks = JoinSet::new();
         tasks.spawn(serve(listener, Arc::clone(&shared)));
@@ -284,4 +285,27 @@ fn text(status: StatusCode, body: impl Into<Bytes>) -> Answer {
 fn with_type(mut answer: Answer, kind: &'static str) -> Answer {
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
     answer
+}
+
+fn describe_metrics() {
+    describe_gauge!(
+        "inkfast_cluster_problems",
+        "Problems listed in /status; 1 if the status cannot be read"
+    );
+    describe_gauge!("inkfast_cluster_bookies", "Bookies that are running or still have ledgers");
+    describe_gauge!("inkfast_cluster_writable_bookies", "Bookies that accept writes");
+    describe_gauge!("inkfast_cluster_ledgers_lacking_copies", "Under-replicated ledgers");
+    describe_gauge!(
+        "inkfast_cluster_missing_bytes",
+        "Upper bound on the bytes that bookies must fetch to catch up, excluding open ledgers"
+    );
+    describe_gauge!("inkfast_build_info", "Always 1, with the label version");
+    describe_gauge!(
+        "inkfast_certificate_end_timestamp_seconds",
+        "Expiry of the daemon's certificate, in Unix time"
+    );
+    describe_gauge!(
+        "inkfast_suspended_seconds",
+        "Total time for which the process was suspended or starved of CPU"
+    );
 }

@@ -101,6 +101,30 @@ impl Catalog {
         }
         Ok(missing)
     }
+
+    /// Returns the [missing bookies](Self::missing_since_restore) that an operator must attend to.
+    ///
+    /// Releases before 0.1.2 raised no generation in a restore, and their bookies recorded no registration. A
+    /// bookie that registered after such a restore and was lost later looks missing, but blocks no takeover once
+    /// every log was taken over.
+    pub async fn blocking_since_restore(&self) -> Result<BTreeSet<BookieId>, Error> {
+        let missing = self.missing_since_restore().await?;
+        if missing.is_empty() || self.newest_generation() > 0 {
+            return Ok(missing);
+        }
+        let mut scan = Scan::new(LOGS);
+        loop {
+            let page = self.store.scan(scan.clone()).await?;
+            let mut logs = page.entries.iter().map(|found| LogMetadata::decode(&found.value));
+            if logs.any(|log| log.is_ok_and(|log| log.restored)) {
+                return Ok(missing);
+            }
+            if !page.more {
+                return Ok(BTreeSet::new());
+            }
+            scan.after = page.entries.last().map(|found| found.key.clone());
+        }
+    }
 }
 
 pub(super) fn apply(rows: &mut impl RowsMut, operation: Operation) -> Result<Answer, StateError> {
@@ -116,12 +140,33 @@ pub(super) fn state_error(error: impl ToString) -> StateError {
 
 #[cfg(test)]
 mod tests {
-    use inkfast_metastore::PAGE_ENTRIES_MAX;
+    use std::sync::Arc;
+
+    use bytes::Bytes;
     use inkfast_metastore::memory::MemoryRows;
+    use inkfast_metastore::{MemoryMetastore, PAGE_ENTRIES_MAX};
 
     use super::*;
     use crate::catalog::log_key;
     use crate::catalog::{ledger_key, test_ledger};
+
+    #[tokio::test]
+    async fn a_restore_without_a_generation_blocks_only_while_a_log_awaits_its_takeover() {
+        let catalog = Catalog::new(Arc::new(MemoryMetastore::new()));
+        let ledger = test_ledger::create_ledger(&catalog).await.value;
+        let lost = catalog.bookies().await.unwrap();
+        let commit = async |key: &str, value: Bytes| {
+            catalog.store.commit(Transaction::new().put(key, value)).await.unwrap();
+        };
+        commit(FIRST_LEDGER, encode_id(ledger.ledger).into()).await;
+        assert!(!lost.is_empty());
+        assert_eq!(catalog.missing_since_restore().await.unwrap(), lost);
+        for (restored, expected) in [(true, lost), (false, BTreeSet::new())] {
+            let log = LogMetadata { restored, ..LogMetadata::new(&ledger) };
+            commit(&log_key("orders"), log.encode().unwrap().into()).await;
+            assert_eq!(catalog.blocking_since_restore().await.unwrap(), expected);
+        }
+    }
 
     #[test]
     fn restored_open_ledgers_are_in_recovery_and_new_ids_are_higher() {

@@ -27,11 +27,22 @@ pub struct Connection {
     quinn: quinn::Connection,
     peer: Arc<Peer>,
     origin: Origin,
+    release: Option<Arc<str>>,
 }
 
 impl Connection {
-    pub(crate) fn new(quinn: quinn::Connection, peer: Peer, origin: Origin) -> Self {
-        Self { quinn, peer: Arc::new(peer), origin }
+    pub(crate) fn new(
+        quinn: quinn::Connection,
+        peer: Peer,
+        origin: Origin,
+        release: Option<String>,
+    ) -> Self {
+        Self { quinn, peer: Arc::new(peer), origin, release: release.map(Arc::from) }
+    }
+
+    /// Returns the server's release, such as `0.1.3`. Earlier releases do not report it.
+    pub fn release(&self) -> Option<&str> {
+        self.release.as_deref()
     }
 
     /// Returns the server at the other end.

@@ -42,7 +42,7 @@ pub(crate) async fn connect(
         }
     };
     match check_welcome(endpoint, &quinn, &welcome, expected_instance) {
-        Ok((peer, origin)) => Ok(Connection::new(quinn, peer, origin)),
+        Ok((peer, origin)) => Ok(Connection::new(quinn, peer, origin, welcome.release)),
         Err(why) => {
             quinn.close(CLOSE_REFUSED, why.as_bytes());
             Err(Error::WrongPeer { address, why })
@@ -137,6 +137,7 @@ pub(crate) async fn accept(
         instance: encode_uuid(endpoint.instance()),
         generation: endpoint.own_generation(),
         newest_generation: endpoint.announced_generation(),
+        release: Some(env!("CARGO_PKG_VERSION").to_owned()),
     };
     stream.sender.send(&Frame::message(KIND_WELCOME, &welcome)).await?;
     stream.sender.finish();

@@ -35,4 +35,7 @@ pub struct Welcome {
     pub generation: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "5")]
     pub newest_generation: ::core::option::Option<u64>,
+    /// The server's release, such as 0.1.3. Releases before that one omit it.
+    #[prost(string, optional, tag = "6")]
+    pub release: ::core::option::Option<::prost::alloc::string::String>,
 }

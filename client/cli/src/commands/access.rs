@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use inkfast::catalog::Catalog;
 use inkfast::catalog::access::{ALL_CLIENTS, AccessRules, ClientAccess, Grant, Right, Subject};
-use inkfast_metastore::RemoteMetastore;
+use inkfast_metastore::{Metastore, RemoteMetastore};
 use serde::Serialize;
 
 use crate::config::{self, User};
@@ -92,8 +92,8 @@ impl AccessCommand {
     }
 
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
-        let store: RemoteMetastore = config::metastore(self.user(), config)?;
-        let catalog = Catalog::new(Arc::new(store));
+        let store = Arc::new(config::metastore(self.user(), config)?);
+        let catalog = Catalog::new(Arc::clone(&store) as Arc<dyn Metastore>);
         match self {
             Self::Grant(args) => {
                 let client = args.client.client.clone();
@@ -133,6 +133,7 @@ impl AccessCommand {
                     return Err(CommandError::Usage(why.to_owned()));
                 }
                 catalog.change_access(&client, |access| access.is_blocked = true).await?;
+                check_enforced(&store, &catalog).await?;
                 Ok(print_line(format_args!("client {client} is blocked"))?)
             }
             Self::Unblock(ClientArg { client }) => {
@@ -182,6 +183,24 @@ async fn check_connected(catalog: &Catalog, config: Option<&Path>) -> Result<(),
     Err(CommandError::Failed(format!(
         "connected clients have no grants and would lose access: {names}; run `inkfast access \
          grant`, or pass --force"
+    )))
+}
+
+/// Fails if a running server is of a release before 0.1.2, which has no ACLs.
+async fn check_enforced(store: &RemoteMetastore, catalog: &Catalog) -> Result<(), CommandError> {
+    // That release added both the second version of the operations and certificate names.
+    let members = store.status().await.into_iter().filter_map(|(_, status)| status.ok());
+    let members = members.filter(|it| it.version < 2).map(|it| format!("metastore {}", it.address));
+    let bookies = catalog.registrations().await?.into_iter();
+    let bookies = bookies.filter(|(_, it)| it.certificate.is_none());
+    let old: Vec<_> = members.chain(bookies.map(|(id, _)| format!("bookie {id}"))).collect();
+    if old.is_empty() {
+        return Ok(());
+    }
+    Err(CommandError::Failed(format!(
+        "the block is stored, but these servers are older than 0.1.2 and do not enforce it: {}; \
+         upgrade them",
+        old.join(", ")
     )))
 }
 

@@ -151,14 +151,18 @@ pub(super) async fn status(store: &RemoteMetastore) -> Result<StatusView, Comman
     }
     let mut errors = BTreeMap::new();
     let mut reached = Vec::new();
+    let mut releases = BTreeMap::new();
     for (address, answer) in answers {
         match answer {
-            Ok(status) => reached.push(status),
+            Ok(status) => {
+                releases.extend(store.release(&address).await.map(|release| (status.id, release)));
+                reached.push(status);
+            }
             Err(error) => drop(errors.insert(address, error.to_string())),
         }
     }
     let cluster = store.cluster().await.map_err(request_error)?;
-    Ok(StatusView::new(cluster, reached, &errors))
+    Ok(StatusView::new(cluster, reached, &errors, &releases))
 }
 
 /// Returns the id of the member with this id or address.

@@ -144,7 +144,7 @@ impl ClusterView {
         let incomplete = status.incomplete();
         let missing_bytes = incomplete.values().sum();
         let incomplete_ledgers = IncompleteLedgers { count: incomplete.len(), missing_bytes };
-        let missing = catalog.missing_since_restore().await?;
+        let missing = catalog.blocking_since_restore().await?;
         let mut view = Self {
             metastore,
             bookies,
@@ -223,7 +223,13 @@ async fn describe_incomplete(catalog: &Catalog, incomplete: &BTreeMap<LedgerId, 
 impl fmt::Display for ClusterView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}\n", self.metastore)?;
-        write!(f, "{}", self.bookies)?;
+        writeln!(f, "{}\n", self.bookies)?;
+        write!(f, "VERSION  DAEMON")?;
+        let members = self.metastore.versions().map(|daemon| ("metastore", daemon));
+        let bookies = self.bookies.versions().map(|daemon| ("bookie", daemon));
+        for (kind, (name, version)) in members.chain(bookies) {
+            write!(f, "\n{:<7}  {kind} {name}", version.unwrap_or("<0.1.3"))?;
+        }
         for DegradedLedgers { bookies_away, ledgers } in &self.degraded_ledgers {
             let (ledgers, down) = (counted(*ledgers, "ledger"), counted(*bookies_away, "bookie"));
             write!(f, "\n\n{ledgers} with {down} down")?;

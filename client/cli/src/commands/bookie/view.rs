@@ -32,6 +32,8 @@ pub(crate) struct BookieView {
     missing_bytes: u64,
     /// Null if the bookie is down, or runs an earlier release.
     certificate_ends_at_ms: Option<u64>,
+    /// Null if the bookie is down, or runs a release before 0.1.3.
+    version: Option<String>,
     /// Problems that the bookie reports.
     warnings: Vec<String>,
     #[serde(skip)]
@@ -93,6 +95,7 @@ impl BookieView {
             incomplete_ledgers: copies.incomplete.len(),
             missing_bytes: copies.missing_bytes(),
             certificate_ends_at_ms: registration.and_then(|found| found.certificate_ends_at_ms),
+            version: registration.and_then(|found| found.release.clone()),
             warnings: registration.map(|found| found.warnings.clone()).unwrap_or_default(),
             is_down: registration.is_none(),
             is_read_only_by_operator: false,
@@ -126,8 +129,7 @@ impl BookieView {
         }
         if self.is_ending_refill {
             problems.push(format!(
-                "bookie {bookie} is still refilling a data directory: wait for \
-                                   it to finish"
+                "bookie {bookie} is still refilling a data directory: wait for it to finish"
             ));
         }
         let certificate = self.certificate_ends_at_ms.and_then(certificate_warning);
@@ -140,6 +142,11 @@ impl BookiesView {
     /// Returns one message per problem, for all bookies.
     pub(crate) fn problems(&self) -> impl Iterator<Item = String> {
         self.0.iter().flat_map(BookieView::problems)
+    }
+
+    /// Returns the name and the release of each running bookie.
+    pub(crate) fn versions(&self) -> impl Iterator<Item = (&str, Option<&str>)> {
+        self.0.iter().filter(|it| !it.is_down).map(|it| (it.name(), it.version.as_deref()))
     }
 
     /// Returns the number of writable bookies, and the total.

@@ -34,6 +34,8 @@ struct MemberView {
     applied: Option<u64>,
     /// Also null for members of earlier releases.
     certificate_ends_at_ms: Option<u64>,
+    /// Also null for releases before 0.1.3.
+    version: Option<String>,
     /// Why the member is unreachable.
     #[serde(skip)]
     error: Option<String>,
@@ -49,6 +51,7 @@ impl StatusView {
         cluster: Uuid,
         answers: Vec<MemberStatus>,
         errors: &BTreeMap<String, String>,
+        releases: &BTreeMap<Uuid, String>,
     ) -> Self {
         // After an election, the old leader may still claim to lead, in an older term.
         let term = answers.iter().map(|status| status.term).max().unwrap_or_default();
@@ -72,6 +75,7 @@ impl StatusView {
                 log: status.and_then(|status| status.log),
                 applied: status.and_then(|status| status.applied),
                 certificate_ends_at_ms: status.and_then(|status| status.certificate_ends_at_ms),
+                version: releases.get(id).cloned(),
                 error: errors.get(address).filter(|_| status.is_none()).cloned(),
             }
         };
@@ -105,6 +109,12 @@ impl StatusView {
         }
         problems.extend(self.warnings.iter().cloned());
         problems
+    }
+
+    /// Returns the address and the release of each reachable member.
+    pub(in crate::commands) fn versions(&self) -> impl Iterator<Item = (&str, Option<&str>)> {
+        let reachable = self.members.iter().filter(|it| it.reachable);
+        reachable.map(|it| (it.address.as_str(), it.version.as_deref()))
     }
 
     pub(super) const fn has_leader(&self) -> bool {
@@ -200,7 +210,7 @@ mod tests {
     }
 
     fn view(cluster: Uuid, answers: Vec<MemberStatus>) -> StatusView {
-        StatusView::new(cluster, answers, &BTreeMap::new())
+        StatusView::new(cluster, answers, &BTreeMap::new(), &BTreeMap::new())
     }
 
     #[test]

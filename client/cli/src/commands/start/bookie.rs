@@ -159,7 +159,8 @@ impl BookieSettings {
         let certs = required(self.certs, "certs")?;
         self.dir.iter().try_for_each(|dir| check_dir(dir))?;
         check_text("--rack", self.rack.as_ref())?;
-        let metastore = addresses("--metastore", self.metastore)?;
+        let usable = crate::config::skip_invalid(&self.metastore);
+        let metastore = addresses("--metastore", usable.unwrap_or(self.metastore))?;
         let metastore = (!metastore.is_empty()).then_some(metastore);
         Ok(Config {
             rejoin_empty: self.rejoin_empty.map(BookieId),
