@@ -191,7 +191,8 @@ fn a_bookie_can_rejoin_with_an_empty_directory() {
     cluster.bookies[1].restart();
     assert_eq!(last_entry(recovery.wait()), 999);
 
-    cluster.bookies[0].process().wait_for_log("missing entries re-replicated");
+    let refilled = format!("missing entries re-replicated ledger={closed} ");
+    cluster.bookies[0].process().wait_for_log(&refilled);
     let log = cluster.bookies[0].process().log();
     let is_own = |line: &str| line.contains("replica unreadable") && line.contains(&id);
     assert!(!log.lines().any(is_own), "it warns of its own answers: {log}");
@@ -205,6 +206,7 @@ fn operators_see_and_steer_bookies() {
     let cluster = Cluster::start(3);
     let closed = cluster.cli.write(&[], lines(0..10));
     let open = cluster.cli.write(&["--leave-open"], lines(0..10));
+    wait_until("all replicas are complete", || cluster.cli.run(&["status"]).status == Some(0));
     let ids: Vec<&str> =
         cluster.bookies.iter().map(|bookie| bookie.id.as_deref().unwrap()).collect();
     let impact = |ids: &[&str], status| {

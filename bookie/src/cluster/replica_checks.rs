@@ -30,9 +30,6 @@ const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(1);
 const WRITER_GRACE: Duration = Duration::from_secs(3);
 /// The longest time between two checks of an open ledger whose writer is not connected.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(60);
-/// How long after its writer has closed a ledger it is checked. The close waits only for an ack quorum, so the
-/// last adds may still be on their way to this bookie's disk, and would be fetched a second time.
-const CLOSE_GRACE: Duration = Duration::from_secs(1);
 /// How many ledgers are checked together, and how many of them at once: more than the repairer lets pass.
 const BATCH_LEDGERS: usize = 1024;
 const LEDGERS_IN_FLIGHT: usize = 64;
@@ -127,10 +124,6 @@ impl Checks {
         }
         if metadata.entry_count().is_none() {
             pending.poll_at += WRITER_GRACE;
-        } else if let Some(Pending { outcome: Some(Completion::Below(_)), .. }) =
-            self.pending.get(&ledger)
-        {
-            pending.retry_at += CLOSE_GRACE;
         }
         self.pending.insert(ledger, pending);
     }

@@ -238,7 +238,7 @@ mod tests {
         let other_journal = SegmentHeader { journal: Uuid::nil(), ..header() };
         let other_number = SegmentHeader { number: SegmentNumber(6), ..header() };
         for (bytes, reason) in [
-            (newer, "has format 9"),
+            (newer, "has format version 9"),
             (encoded(other_journal), "belongs to the journal 00000000-"),
             (encoded(other_number), "as log-0000000000000006"),
         ] {

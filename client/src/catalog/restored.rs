@@ -154,12 +154,13 @@ mod tests {
     async fn a_restore_without_a_generation_blocks_only_while_a_log_awaits_its_takeover() {
         let catalog = Catalog::new(Arc::new(MemoryMetastore::new()));
         let ledger = test_ledger::create_ledger(&catalog).await.value;
-        let lost = catalog.bookies().await.unwrap();
+        let bookie = BookieId(Uuid::new_v4());
+        let lost = BTreeSet::from([bookie]);
         let commit = async |key: &str, value: Bytes| {
             catalog.store.commit(Transaction::new().put(key, value)).await.unwrap();
         };
         commit(FIRST_LEDGER, encode_id(ledger.ledger).into()).await;
-        assert!(!lost.is_empty());
+        commit(&format!("bookies/{bookie}"), Bytes::new()).await;
         assert_eq!(catalog.missing_since_restore().await.unwrap(), lost);
         for (restored, expected) in [(true, lost), (false, BTreeSet::new())] {
             let log = LogMetadata { restored, ..LogMetadata::new(&ledger) };

@@ -168,16 +168,26 @@ mod tests {
 
     /// Panics unless the next datagram is the expected one. Returns its sender.
     fn assert_receives(socket: &UdpSocket, expected: &[u8]) -> SocketAddr {
-        socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-        let mut datagram = [0; 100];
-        let (bytes, from) = socket.recv_from(&mut datagram).unwrap();
-        assert_eq!(&datagram[..bytes], expected);
+        let (datagram, from) = receive(socket, Duration::from_secs(10)).expect("a datagram");
+        assert_eq!(datagram, expected);
         from
     }
 
     fn assert_receives_nothing(socket: &UdpSocket) {
-        socket.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
-        assert!(socket.recv_from(&mut [0; 100]).is_err(), "a datagram passed the partition");
+        assert_eq!(receive(socket, Duration::from_millis(300)), None);
+    }
+
+    /// Returns the next text. The port may have belonged to a server of another test, whose peers still send
+    /// QUIC packets to it.
+    fn receive(socket: &UdpSocket, timeout: Duration) -> Option<(Vec<u8>, SocketAddr)> {
+        socket.set_read_timeout(Some(timeout)).unwrap();
+        let mut datagram = [0; 100];
+        loop {
+            let (bytes, from) = socket.recv_from(&mut datagram).ok()?;
+            if datagram[..bytes].is_ascii() {
+                return Some((datagram[..bytes].to_vec(), from));
+            }
+        }
     }
 
     #[test]

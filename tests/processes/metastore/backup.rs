@@ -338,7 +338,7 @@ fn a_damaged_backup_is_rejected() {
         fs::write(cluster.home().join("damaged"), bad).unwrap();
         let error =
             run_offline(&cluster, &["restore", "damaged", "--dir", "restored"]).expect_failure(1);
-        assert!(error.contains("corrupt"), "{damage}: {error}");
+        assert!(error.contains("the backup damaged cannot be used"), "{damage}: {error}");
         let mut left = contents(&cluster.home().join("restored"));
         // The lock file stays.
         left.retain(|path, _| !path.ends_with("metastore.lock"));
