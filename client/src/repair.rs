@@ -35,6 +35,8 @@ const SMALL_BYTES: u64 = 256 << 10;
 const ENTRY_BYTES_GUESS: u64 = 64 << 10;
 /// The metadata is updated after this many bytes, so that a repair keeps its progress if it fails later.
 const COMMIT_BYTES: u64 = 256 << 20;
+/// Repairs run in bookies, within their memory limit, and are slower than their reads.
+const READ_AHEAD_BYTES: usize = 2 << 20;
 /// How often the metadata may change under a repair.
 const TRIES_MAX: usize = 16;
 
@@ -214,6 +216,7 @@ impl Repairer {
             LedgerReader::new(connections, self.catalog.clone(), known.clone()).without_patience();
         // The targets do not have the entries yet.
         let reader = reader.asking_last(replacements.values().copied().collect());
+        let reader = reader.with_window(READ_AHEAD_BYTES);
         // Otherwise the reader would stop at the last add confirmed that the bookies know.
         reader.note_confirmed(Some(last));
         let mut entries = pin!(reader.read(range));

@@ -46,6 +46,8 @@ pub struct Reader {
     largest_bytes: Option<usize>,
     /// The bytes of all entries that arrived and are not delivered yet.
     held_bytes: usize,
+    /// The limit of the held bytes, and of the requested ones.
+    window_bytes: usize,
     ended: bool,
     actions: VecDeque<ReaderAction>,
 }
@@ -109,6 +111,16 @@ impl Reader {
         entries: RangeInclusive<EntryId>,
         unresponsive: Vec<BookieId>,
     ) -> Self {
+        Self::with_window(metadata, entries, unresponsive, WINDOW_BYTES_MAX)
+    }
+
+    /// Like [`new`](Self::new), but requests and holds about `window_bytes` instead of 8 MiB.
+    pub fn with_window(
+        metadata: LedgerMetadata,
+        entries: RangeInclusive<EntryId>,
+        unresponsive: Vec<BookieId>,
+        window_bytes: usize,
+    ) -> Self {
         let mut reader = Self {
             metadata,
             last: *entries.end(),
@@ -117,6 +129,7 @@ impl Reader {
             unresponsive,
             largest_bytes: None,
             held_bytes: 0,
+            window_bytes,
             ended: false,
             actions: VecDeque::new(),
         };
@@ -132,7 +145,7 @@ impl Reader {
         }
         let bytes = entry.bytes().len();
         self.largest_bytes = self.largest_bytes.max(Some(bytes));
-        if self.held_bytes + bytes > WINDOW_BYTES_MAX && index > 0 {
+        if self.held_bytes + bytes > self.window_bytes && index > 0 {
             // The entries are larger than expected. Drop this one and the following ones, and
             // request them again when there is room.
             self.drop_from(index);
@@ -212,7 +225,7 @@ impl Reader {
             self.lowest = self.lowest.next();
         }
         let largest_bytes = self.largest_bytes.unwrap_or_else(|| self.guess_entry_bytes());
-        let window_entries = (WINDOW_BYTES_MAX / largest_bytes).clamp(1, WINDOW_ENTRIES_MAX);
+        let window_entries = (self.window_bytes / largest_bytes).clamp(1, WINDOW_ENTRIES_MAX);
         // Request many entries at a time, once a quarter of the window is free: a request for each
         // single entry would be expensive.
         if self.window.len() <= window_entries * 3 / 4 {

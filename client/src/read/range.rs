@@ -114,7 +114,10 @@ async fn try_read(
         let mut avoided = reader.asked_last.to_vec();
         let ensembles = metadata.fragments.iter().flat_map(|fragment| &fragment.ensemble);
         avoided.extend(reader.connections.registry().away(&ensembles.copied().collect()));
-        let state = Reader::new(metadata.clone(), *next..=last, avoided);
+        let state = match reader.window_bytes {
+            Some(bytes) => Reader::with_window(metadata.clone(), *next..=last, avoided, bytes),
+            None => Reader::new(metadata.clone(), *next..=last, avoided),
+        };
         let mut driver = RangeDriver::new(&reader.connections, ledger, patience);
         driver.asked_last = Arc::clone(&reader.asked_last);
         let ended = driver.run(state, delivery).await;

@@ -32,6 +32,8 @@ pub struct LedgerReader {
     pub(super) patience: Duration,
     /// These bookies are asked only if all others have refused.
     pub(super) asked_last: Arc<[BookieId]>,
+    /// How many bytes a range read requests ahead, if not the default.
+    pub(super) window_bytes: Option<usize>,
     known: Arc<Mutex<Known>>,
 }
 
@@ -61,12 +63,24 @@ impl LedgerReader {
     ) -> Self {
         let known = Arc::new(Mutex::new(Known { metadata, confirmed: None, written: None }));
         let patience = connections.deadlines().quorum;
-        Self { connections, catalog, patience, asked_last: Arc::default(), known }
+        Self {
+            connections,
+            catalog,
+            patience,
+            asked_last: Arc::default(),
+            window_bytes: None,
+            known,
+        }
     }
 
     /// Asks these bookies for an entry only if all others have refused.
     pub(crate) fn asking_last(self, bookies: Arc<[BookieId]>) -> Self {
         Self { asked_last: bookies, ..self }
+    }
+
+    /// Limits the read-ahead. A range read holds up to four windows for a slow consumer.
+    pub(crate) fn with_window(self, bytes: usize) -> Self {
+        Self { window_bytes: Some(bytes), ..self }
     }
 
     /// Lets reads fail as soon as an entry cannot be read. Their caller repeats them.
