@@ -38,8 +38,15 @@
 //! # let (ledger, writer) = (LedgerId::new(7).unwrap(), WriterId(uuid::Uuid::from_u128(1)));
 //! # let metadata = LedgerMetadata::new(ledger, writer, Replication::DEFAULT, ensemble);
 //! // The ledger has an ensemble of three bookies and an ack quorum of two.
+//! let mut writer = Writer::new(MetadataVersion(1), metadata);
+//! let entry = writer.append(b"hello", 0).unwrap();
 //!
 //! // The caller drains the actions and sends the entry to the bookies.
+//! let mut sent = Vec::new();
+//! while let Some(WriterAction::Send { places, .. }) = writer.next_action() {
+//!     sent.extend(places.iter());
+//! }
+//! assert_eq!(sent.len(), 3);
 //!
 //! // Two bookies acknowledge it.
 //! for place in sent.into_iter().take(2) {

@@ -194,6 +194,13 @@ impl World {
 
     /// Unblocks the writer: chooses bookies, or lets a request time out whose answer was lost.
     fn unblock_writer(&mut self, candidates: Candidates) {
+        // A lost request to the metastore times out even while a bookie keeps failing and returning.
+        let is_to_metastore = |request: &RequestId| {
+            matches!(self.requests[*request].action, MachineAction::Writer(_))
+        };
+        if let Some(lost) = self.open_requests.iter().copied().find(is_to_metastore) {
+            return self.fail_request(lost, Refusal::Unknown("lost".to_owned()));
+        }
         if self.find_bookies_for_writer(candidates) {
             return;
         }
