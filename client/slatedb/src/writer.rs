@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use async_trait::async_trait;
 use bytes::Bytes;
 use inkfast::{Append, Error, Log, LogWriter};
+use parking_lot::Mutex;
 use slatedb::RowEntry;
 use slatedb::wal::{
     WalError, WalEvent, WalFlushResult, WalObserver, WalStatus, WalStatusListener, WalWriter,
