@@ -89,7 +89,16 @@ async fn a_recovery_continues_after_a_restart_of_the_metastore() {
     writer.append("a").await.unwrap().await.unwrap();
     let mut config = cluster.config();
     config.deadlines.metastore = Duration::from_millis(100);
-    let other = Client::connect(config).await.unwrap();
+    // On a busy machine, the handshake alone can take longer than that.
+    let connect = async {
+        loop {
+            match Client::connect(config.clone()).await {
+                Err(error) if error.is_retryable() => {}
+                connected => return connected.unwrap(),
+            }
+        }
+    };
+    let other = tokio::time::timeout(TIMEOUT, connect).await.unwrap();
     cluster.stop_metastore(0).await;
     let (recovered, started) =
         join(other.recover_ledger(writer.id()), cluster.start_metastore(0)).await;
