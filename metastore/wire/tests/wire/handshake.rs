@@ -244,6 +244,7 @@ async fn handshake_is_laid_out_as_documented() {
         version: 2,
         cluster: CLUSTER.into_bytes().to_vec(),
         instance: SERVER.into_bytes().to_vec(),
+        release: Some(env!("CARGO_PKG_VERSION").to_owned()),
     };
     assert_eq!(answer, Frame::message(2, &welcome).encode());
     let echoed = raw_exchange(&connection, &[3, 0, 0, 0, 1, b'h', b'i']).await.unwrap();
@@ -278,6 +279,7 @@ async fn client_checks_the_welcome() {
         version,
         cluster: cluster.into_bytes().to_vec(),
         instance: instance.into_bytes().to_vec(),
+        release: None,
     };
     for (welcome, text) in [
         (welcome(3, CLUSTER, SERVER), "version 3"),

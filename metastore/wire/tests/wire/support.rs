@@ -241,6 +241,8 @@ pub(crate) struct Welcome {
     pub(crate) cluster: Vec<u8>,
     #[prost(bytes = "vec", tag = "3")]
     pub(crate) instance: Vec<u8>,
+    #[prost(string, optional, tag = "6")]
+    pub(crate) release: Option<String>,
 }
 
 /// The files of a raw peer: one that uses QUIC without this crate.
