@@ -17,6 +17,9 @@ mod backup;
 mod offline;
 mod view;
 
+/// How often a transfer of the leadership is tried.
+const TRANSFER_ATTEMPTS: usize = 3;
+
 #[derive(clap::Subcommand)]
 pub(crate) enum MetastoreCommand {
     /// Prints the Raft members, the leader, and each member's replication progress
@@ -121,11 +124,25 @@ impl MetastoreCommand {
             Self::TransferLeader { member } => {
                 let store = config::metastore(User::Admin, config)?;
                 let id = resolve_member(&store, &member).await?;
-                store.transfer_leader(id).await.map_err(request_error)?;
+                transfer_leader(&store, id).await.map_err(request_error)?;
                 Ok(print_line(format_args!("{id} is the leader"))?)
             }
         }
     }
+}
+
+/// Transfers the leadership. Retries while the member responds: under load it can fall behind, and lose the
+/// election.
+async fn transfer_leader(store: &RemoteMetastore, id: Uuid) -> Result<(), Error> {
+    for _ in 1..TRANSFER_ATTEMPTS {
+        let result = store.transfer_leader(id).await;
+        let Err(Error::BadRequest { .. }) = result else { return result };
+        let statuses = store.status().await;
+        if !statuses.iter().any(|(_, status)| status.as_ref().is_ok_and(|it| it.id == id)) {
+            return result;
+        }
+    }
+    store.transfer_leader(id).await
 }
 
 async fn print_status(store: &RemoteMetastore, output: &Output) -> Result<(), CommandError> {
