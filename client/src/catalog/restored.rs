@@ -116,7 +116,8 @@ impl Catalog {
         loop {
             let page = self.store.scan(scan.clone()).await?;
             let mut logs = page.entries.iter().map(|found| LogMetadata::decode(&found.value));
-            if logs.any(|log| log.is_ok_and(|log| log.restored)) {
+            // A log whose metadata cannot be decoded may be waiting too.
+            if !logs.all(|log| log.is_ok_and(|log| !log.restored)) {
                 return Ok(missing);
             }
             if !page.more {
@@ -167,6 +168,8 @@ mod tests {
             commit(&log_key("orders"), log.encode().unwrap().into()).await;
             assert_eq!(catalog.blocking_since_restore().await.unwrap(), expected);
         }
+        commit(&log_key("corrupt"), Bytes::from_static(&[0xff])).await;
+        assert_eq!(catalog.blocking_since_restore().await.unwrap(), BTreeSet::from([bookie]));
     }
 
     #[test]
