@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt, select_all};
-use inkfast::catalog::Catalog;
 use inkfast::{Budgets, Client, Deadlines};
+use inkfast_catalog::Catalog;
 use inkfast_disk::{Disks, MinFree};
 use inkfast_metastore::{DEFAULT_TIMEOUT, Metastore, RemoteMetastore};
 use inkfast_protocol::BookieId;

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use inkfast_catalog::CatalogError;
 use inkfast_protocol::BookieId;
 
 /// An error that prevents a bookie from starting, or shuts it down.
@@ -35,6 +36,12 @@ pub enum Error {
     /// A metastore request failed, or the cluster metadata does not allow the bookie to start.
     #[error(transparent)]
     Catalog(#[from] inkfast::Error),
+}
+
+impl From<CatalogError> for Error {
+    fn from(error: CatalogError) -> Self {
+        Self::Catalog(error.into())
+    }
 }
 
 impl Error {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
+use inkfast_catalog::replication_status::ReplicationStatus;
 use inkfast_protocol::messages::{CheckReplicas, ReplicaProgress, ReplicaSpans};
 use inkfast_protocol::replica::Progress;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, Refusal};
@@ -11,7 +12,6 @@ use inkfast_wire::Backoff;
 use tokio::time::{Duration, Instant};
 
 use crate::bookies::Connections;
-use crate::catalog::replication_status::ReplicationStatus;
 use crate::{Client, Error};
 
 /// The most spans in one request, unless a single ledger has more.

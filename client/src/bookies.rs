@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
+use inkfast_catalog::Catalog;
 use inkfast_protocol::messages::OpenSession;
 use inkfast_protocol::{BookieId, LedgerId};
 use inkfast_wire::Endpoint;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use crate::catalog::Catalog;
 use crate::{Budgets, Deadlines};
 
 use add_stream::AddStream;

@@ -5,7 +5,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::TryFutureExt;
 use futures::stream::{self, StreamExt, TryStreamExt};
+use inkfast_catalog::away::AwayBookie;
+use inkfast_catalog::{Catalog, Registration};
 use inkfast_metastore::validation::usable_addresses;
 use inkfast_metastore::{Metastore, RemoteMetastore};
 use inkfast_protocol::log::VersionedLedger;
@@ -16,8 +19,6 @@ use parking_lot::Mutex;
 use uuid::Uuid;
 
 use crate::bookies::Bookies;
-use crate::catalog::away::AwayBookie;
-use crate::catalog::{Catalog, Registration};
 use crate::clock::unix_time_ms;
 use crate::recover::forced_end;
 use crate::repair::Repairer;
@@ -301,7 +302,7 @@ impl Client {
     /// # }
     /// ```
     pub async fn open_ledger(&self, ledger: LedgerId) -> Result<LedgerReader, Error> {
-        Ok(self.reader(self.runtime().run(self.catalog.ledger(ledger)).await?))
+        Ok(self.reader(self.runtime().run(self.catalog.ledger(ledger).err_into()).await?))
     }
 
     /// Recovers and closes the ledger of a crashed writer, and opens it for reading. If the writer is still
@@ -371,7 +372,7 @@ impl Client {
             async move {
                 let Some(after) = after else { return Ok(None) };
                 let page = client.catalog.ledgers(namespace.as_deref(), after);
-                let page = client.runtime().run(page).await?;
+                let page = client.runtime().run(page.err_into()).await?;
                 let next = page.last().map(|metadata| Some(metadata.ledger));
                 let page = stream::iter(page).map(Ok::<_, Error>);
                 Ok::<_, Error>(Some((page, next)))
@@ -382,12 +383,12 @@ impl Client {
 
     /// Returns the metadata of a ledger.
     pub async fn ledger_metadata(&self, ledger: LedgerId) -> Result<LedgerMetadata, Error> {
-        Ok(self.runtime().run(self.catalog.ledger(ledger)).await?.value)
+        Ok(self.runtime().run(self.catalog.ledger(ledger).err_into()).await?.value)
     }
 
     /// Deletes a ledger in any state. Its id is never reused.
     pub async fn delete_ledger(&self, ledger: LedgerId) -> Result<(), Error> {
-        self.runtime().run(self.catalog.delete(ledger)).await
+        self.runtime().run(self.catalog.delete(ledger).err_into()).await
     }
 
     /// Returns a bookie's load counters since it started.

@@ -1,5 +1,6 @@
 //! The error type, and its classification by what the caller should do.
 
+use inkfast_catalog::CatalogError;
 use inkfast_protocol::reader::UnreadableEntry;
 use inkfast_protocol::recovery::RecoveryError;
 use inkfast_protocol::writer::WriteError;
@@ -197,6 +198,19 @@ impl From<inkfast_metastore::Error> for Error {
     }
 }
 
+impl From<CatalogError> for Error {
+    fn from(error: CatalogError) -> Self {
+        match error {
+            CatalogError::LedgerNotFound(ledger) => Self::LedgerNotFound(ledger),
+            CatalogError::LedgerDeleted(ledger) => Self::LedgerDeleted(ledger),
+            CatalogError::BookieLeaving(_) => Self::NotEnoughBookies(error.to_string()),
+            CatalogError::Metadata(error) => error.into(),
+            CatalogError::Metastore(error) => error.into(),
+            error => Self::Invalid(error.to_string()),
+        }
+    }
+}
+
 impl From<inkfast_wire::Error> for Error {
     fn from(error: inkfast_wire::Error) -> Self {
         Self::Network(NetworkError(error))
@@ -297,11 +311,6 @@ impl Error {
             }
             _ => self.is_metastore_unavailable(),
         }
-    }
-
-    /// Returns whether the request used a lease that has expired or was revoked.
-    pub(crate) const fn is_lease_ended(&self) -> bool {
-        matches!(self, Self::Metastore(MetastoreError(inkfast_metastore::Error::LeaseNotFound)))
     }
 
     /// Converts the error of a writer to `target`, a ledger or a log.

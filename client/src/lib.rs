@@ -97,8 +97,8 @@
 //! The protocol is implemented by the state machines of [`inkfast_protocol`], which do no I/O. This crate
 //! drives them: `log` chains ledgers, `write` appends (its module documentation traces one append through the
 //! code), `read` reads ranges and tails, `recover` recovers ledgers, and `repair` re-replicates the entries of
-//! lost bookies. All of them use the streams in `bookies`. `placement` chooses bookies, and `catalog` stores
-//! the metadata of logs, ledgers and bookies in the metastore.
+//! lost bookies. All of them use the streams in `bookies`. `placement` chooses bookies. The crate
+//! [`inkfast_catalog`] stores the metadata of logs, ledgers and bookies in the metastore.
 //!
 //! # Features
 //! `blocking` enables the [`blocking`] module, a synchronous API.
@@ -151,6 +151,8 @@ pub mod admin {
 #[doc(hidden)]
 pub use admin::{ForcedEnd, Impact, Remains};
 #[doc(hidden)]
+pub use inkfast_catalog as catalog;
+#[doc(hidden)]
 pub use ledger::{
     BookieId, CreateOptions, Entry, EntryAppend, EntryId, Fragment, LedgerId, LedgerMetadata,
     LedgerReader, LedgerState, LedgerWriter, RecoveryError, Refusal, UnreadableEntry,
@@ -169,13 +171,13 @@ mod audit;
 #[cfg(feature = "blocking")]
 pub mod blocking;
 mod bookies;
-#[doc(hidden)]
-pub mod catalog;
 mod client;
 mod clock;
 #[doc(hidden)]
 pub mod config;
 mod error;
+#[doc(hidden)]
+pub mod inventory;
 mod items;
 mod log;
 mod metrics;
@@ -189,4 +191,6 @@ mod recover;
 pub mod repair;
 pub mod replicated_service;
 mod runtime;
+#[cfg(test)]
+mod test_ledger;
 mod write;

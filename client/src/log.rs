@@ -243,7 +243,7 @@ impl Log {
     /// the lowest position.
     pub async fn cursors(&self) -> Result<BTreeMap<String, u64>, Error> {
         let cursors =
-            async { self.client.catalog().cursors(self.metadata().await?.value.id).await };
+            async { Ok(self.client.catalog().cursors(self.metadata().await?.value.id).await?) };
         self.client.runtime().run(cursors).await
     }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::ops::RangeInclusive;
 
+use inkfast_catalog::{Catalog, METASTORE_BACKOFF};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::recovery::{Recovery, RecoveryAction, Round};
 use inkfast_protocol::{
@@ -16,7 +17,6 @@ use tokio::time::{Instant, sleep_until};
 use crate::Error;
 use crate::bookies::read_stream::{self, ReadAnswer, ReadStream};
 use crate::bookies::{AddEvent, Bookies, Connections, SendQueue};
-use crate::catalog::{Catalog, METASTORE_BACKOFF};
 use crate::placement::{self, Vacancies};
 
 pub(crate) mod forced_end;
@@ -212,7 +212,7 @@ impl StoredMetadata<'_> {
                     tracing::warn!(ledger = %self.ledger, %error, "failed to read metadata, retrying");
                     backoff.wait().await;
                 }
-                read => return read,
+                read => return Ok(read?),
             }
         }
     }

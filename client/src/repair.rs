@@ -7,6 +7,8 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures::StreamExt;
+use inkfast_catalog::repair::DEFAULT_RATE;
+use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::repair::LostCopies;
 use inkfast_protocol::writer::CasOutcome;
@@ -14,8 +16,6 @@ use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, LedgerState}
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::bookies::Bookies;
-use crate::catalog::Catalog;
-use crate::catalog::repair::DEFAULT_RATE;
 use crate::placement::{self, Vacancies};
 use crate::{Error, LedgerReader, UnreadableEntry};
 
@@ -83,7 +83,7 @@ impl Repairer {
     ) -> Result<Repaired, Error> {
         for _ in 0..TRIES_MAX {
             let mut known = match self.catalog.ledger(ledger).await {
-                Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_)) => {
+                Err(CatalogError::LedgerDeleted(_) | CatalogError::LedgerNotFound(_)) => {
                     return Ok(Repaired::Complete);
                 }
                 found => found?,

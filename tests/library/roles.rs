@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use inkfast::catalog::repair::RepairSettings;
-use inkfast::catalog::{Catalog, Registration};
 use inkfast::{BookieId, Config, CreateOptions, Error, Replication};
+use inkfast_catalog::repair::RepairSettings;
+use inkfast_catalog::{Catalog, Registration};
 use inkfast_metastore::{Metastore, RemoteMetastore, Scan, Transaction};
 use inkfast_testing::Cluster;
 use inkfast_wire::{CertificateAuthority, Endpoint, Identity, Net, Role};
@@ -63,7 +63,7 @@ async fn register(
     let catalog = Catalog::new(store.clone());
     let found = catalog.registration(bookie).await?.expect("it is registered");
     let lease = store.grant_lease(crate::TIMEOUT).await?;
-    catalog.register(bookie, &change(found), lease).await
+    Ok(catalog.register(bookie, &change(found), lease).await?)
 }
 
 #[tokio::test]

@@ -163,9 +163,9 @@ impl Operator {
 }
 
 /// Repeats a command while the metastore is unavailable.
-async fn retry<T, F: Future<Output = Result<T, Error>>>(command: impl Fn() -> F) -> T {
+async fn retry<T, F: Future<Output = Result<T, impl Into<Error>>>>(command: impl Fn() -> F) -> T {
     loop {
-        match command().await {
+        match command().await.map_err(Into::<Error>::into) {
             Err(error) if error.is_metastore_unavailable() => sleep(RETRY_PAUSE).await,
             outcome => return outcome.unwrap(),
         }

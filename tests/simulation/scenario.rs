@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use inkfast::catalog::Catalog;
 use inkfast::{Client, CreateOptions, EntryId, Error, LedgerId, LedgerWriter, Replication};
+use inkfast_catalog::Catalog;
 use inkfast_disk::{Disk, Space};
 use inkfast_metastore::{DEFAULT_TIMEOUT, RemoteMetastore};
 use inkfast_wire::Endpoint;

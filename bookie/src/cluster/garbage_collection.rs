@@ -10,10 +10,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use inkfast::Error;
-use inkfast::catalog::Catalog;
-use inkfast::catalog::subscription::Update;
-use inkfast::catalog::watch::DeletedLedger;
+use inkfast_catalog::subscription::Update;
+use inkfast_catalog::watch::DeletedLedger;
+use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_metastore::{TRANSACTION_OPERATIONS_MAX, Version};
 use inkfast_protocol::{BookieId, LedgerId, Refusal};
 use inkfast_wire::Backoff;
@@ -87,7 +86,7 @@ impl Collector {
         read_at: Version,
         collected: &mut Option<(Version, Instant)>,
     ) -> Result<(), String> {
-        let error = |error: Error| error.to_string();
+        let error = |error: CatalogError| error.to_string();
         while let Some(last) = page.last() {
             let last = last.ledger;
             self.collect(&page).await?;
@@ -103,7 +102,7 @@ impl Collector {
     }
 
     /// Removes the deletion records up to this version that no bookie needs any more.
-    async fn remove_records(&self, upto: Version) -> Result<(), Error> {
+    async fn remove_records(&self, upto: Version) -> Result<(), CatalogError> {
         // A missing directory may still have entries of the ledgers.
         if !self.directories.has_unavailable() {
             self.catalog.set_collected(self.bookie, upto).await?;
@@ -197,7 +196,7 @@ impl Collector {
 mod tests {
     use std::sync::Arc;
 
-    use inkfast::catalog::Cookie;
+    use inkfast_catalog::Cookie;
     use inkfast_disk::{Disk, Executor, MemoryDisk};
     use inkfast_metastore::MemoryMetastore;
     use inkfast_protocol::{LedgerMetadata, Replication, WriterId};

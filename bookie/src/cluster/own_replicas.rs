@@ -8,9 +8,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use inkfast::catalog::incomplete::{Holding, MissingEntries};
 use inkfast::repair::Repairer;
 use inkfast::{Client, Error};
+use inkfast_catalog::CatalogError;
+use inkfast_catalog::incomplete::{Holding, MissingEntries};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::replica::{Span, is_verified};
 use inkfast_protocol::{BookieId, EntryId, LedgerId, Refusal};
@@ -245,8 +246,8 @@ impl OwnReplicas {
         ledger: LedgerId,
     ) -> Result<Option<VersionedLedger>, Error> {
         match self.client.catalog().ledger(ledger).await {
-            Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_)) => Ok(None),
-            found => found.map(Some),
+            Err(CatalogError::LedgerDeleted(_) | CatalogError::LedgerNotFound(_)) => Ok(None),
+            found => Ok(Some(found?)),
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use inkfast::Error as CatalogError;
-use inkfast::catalog::{Catalog, Registration};
+use inkfast_catalog::{Catalog, Registration};
 use inkfast_protocol::BookieId;
 use inkfast_wire::{Endpoint, Remote, Role, Target};
 

@@ -7,12 +7,12 @@
 //! that the previous process has exited.
 //!
 //! Conversely, a process shuts down when it detects a newer one. See
-//! [`inkfast::catalog::processes`].
+//! [`inkfast_catalog::processes`].
 
 use std::time::Duration;
 
 use inkfast::Error;
-use inkfast::catalog::{Catalog, Registration};
+use inkfast_catalog::{Catalog, Registration};
 use inkfast_metastore::Version;
 use inkfast_protocol::BookieId;
 use inkfast_wire::{Endpoint, Remote, Role, Target};

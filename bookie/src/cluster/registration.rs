@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use inkfast::catalog::processes::Registered as Outcome;
-use inkfast::catalog::{Catalog, Registration};
+use inkfast_catalog::processes::Registered as Outcome;
+use inkfast_catalog::{Catalog, Registration};
 use inkfast_disk::Space;
 use inkfast_metastore::{Error as StoreError, LeaseId, Metastore};
 use inkfast_protocol::BookieId;

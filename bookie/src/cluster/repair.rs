@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use futures::future::ready;
 use futures::stream::{self, StreamExt};
-use inkfast::catalog::Catalog;
 use inkfast::repair::{Repaired, Repairer};
 use inkfast::{Client, Error, LedgerId};
+use inkfast_catalog::Catalog;
 use inkfast_protocol::BookieId;
 use inkfast_wire::Backoff;
 use parking_lot::Mutex;

@@ -11,8 +11,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use inkfast::Error;
-use inkfast::catalog::incomplete::ReplicaUpdate;
-use inkfast::catalog::subscription::Update;
+use inkfast_catalog::CatalogError;
+use inkfast_catalog::incomplete::ReplicaUpdate;
+use inkfast_catalog::subscription::Update;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, LedgerState};
 use inkfast_wire::Backoff;
@@ -89,7 +90,7 @@ impl Checks {
     }
 
     /// Returns false after an error.
-    fn on_update(&mut self, update: Result<ReplicaUpdate, Error>) -> bool {
+    fn on_update(&mut self, update: Result<ReplicaUpdate, CatalogError>) -> bool {
         match update {
             Ok(Update::Snapshot(unverified)) => {
                 self.pending.extend(unverified.iter().map(|ledger| (*ledger, Pending::new())));

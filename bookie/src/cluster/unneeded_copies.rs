@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::future::ready;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast::Error;
-use inkfast::catalog::Catalog;
+use inkfast_catalog::Catalog;
 use inkfast_protocol::{BookieId, LedgerId};
 use tokio::time::Instant;
 

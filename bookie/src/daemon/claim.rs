@@ -4,8 +4,8 @@
 use std::net::SocketAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use inkfast::catalog::directories::DirectoryState;
-use inkfast::catalog::{Catalog, Cookie};
+use inkfast_catalog::directories::DirectoryState;
+use inkfast_catalog::{Catalog, Cookie};
 use inkfast_metastore::{Metastore, RemoteMetastore, Version};
 use inkfast_protocol::BookieId;
 use inkfast_protocol::admission::Admission;
@@ -233,5 +233,5 @@ async fn add_cookie(catalog: &Catalog, id: BookieId, name: &str) -> Result<(), i
     }
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let formatted_at_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
-    catalog.add_cookie(id, &Cookie { name: name.to_owned(), formatted_at_ms }).await
+    Ok(catalog.add_cookie(id, &Cookie { name: name.to_owned(), formatted_at_ms }).await?)
 }

@@ -5,11 +5,10 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use inkfast::Error as CatalogError;
-use inkfast::catalog::Catalog;
-use inkfast::catalog::access::{AccessRules, Right, Subject};
-use inkfast::catalog::guard::blocked;
-use inkfast::catalog::subscription::Subscription;
+use inkfast_catalog::access::{AccessRules, Right, Subject};
+use inkfast_catalog::guard::blocked;
+use inkfast_catalog::subscription::Subscription;
+use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_protocol::{LedgerId, Refusal};
 use inkfast_wire::{PeerName, Role};
 use parking_lot::Mutex;

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use inkfast::Error;
-use inkfast::catalog::Catalog;
+use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_protocol::admission::{Admission, Applicant, Decision};
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
 use parking_lot::{Mutex, MutexGuard};
@@ -47,7 +46,7 @@ impl Writers {
         };
         let state = match timeout(READ_TIMEOUT, catalog.ledger(ledger)).await {
             Ok(Ok(found)) => Some(found.value.state),
-            Ok(Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_))) => None,
+            Ok(Err(CatalogError::LedgerDeleted(_) | CatalogError::LedgerNotFound(_))) => None,
             Ok(Err(error)) => return Err(unknown(&error)),
             Err(_) => return Err(unknown(&"the metastore timed out")),
         };

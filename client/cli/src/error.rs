@@ -2,6 +2,7 @@
 
 use std::io;
 
+use inkfast_catalog::CatalogError;
 use inkfast_testing::Error as ClusterError;
 use inkfast_wire::IdentityError;
 
@@ -32,6 +33,12 @@ pub(crate) enum CommandError {
     /// Standard output failed.
     #[error("cannot write to standard output: {0}")]
     Output(#[from] io::Error),
+}
+
+impl From<CatalogError> for CommandError {
+    fn from(error: CatalogError) -> Self {
+        Self::Client(error.into())
+    }
 }
 
 /// Treats a broken output pipe, as caused by `head`, as success.

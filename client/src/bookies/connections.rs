@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::{Arc, Weak};
 
+use inkfast_catalog::{Catalog, Registration};
 use inkfast_protocol::messages::{
     CheckReplicas, Fence, FenceStatus, GetLoad, Load, Refused, ReplicasProgress, kind,
 };
@@ -15,7 +16,6 @@ use tokio::time::{Duration, sleep, sleep_until};
 
 use super::registry::Registry;
 use crate::Deadlines;
-use crate::catalog::{Catalog, Registration};
 use crate::clock::Clock;
 use crate::metrics::WriterMetrics;
 use crate::runtime::ClientRuntime;

@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use inkfast_catalog::subscription::Update;
+use inkfast_catalog::{Catalog, Registration};
 use inkfast_protocol::BookieId;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::catalog::subscription::Update;
-use crate::catalog::{Catalog, Registration};
 use crate::placement::Candidate;
 
 /// How long a bookie that has failed is chosen only if no other is left.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use inkfast_catalog::{Catalog, Registration};
 use inkfast_metastore::{MemoryMetastore, Metastore as _};
 use inkfast_protocol::BookieId;
 use inkfast_wire::{
@@ -13,7 +14,6 @@ use tempfile::TempDir;
 use uuid::Uuid;
 
 use crate::bookies::Bookies;
-use crate::catalog::{Catalog, Registration};
 use crate::{Budgets, Deadlines};
 
 /// The id of the bookie.

@@ -48,7 +48,7 @@ impl Cursor {
     pub async fn get(&self) -> Result<(u64, CursorVersion), Error> {
         let read = async {
             let log = self.log.metadata().await?.value;
-            self.log.client.catalog().cursor(log.id, &self.name).await
+            Ok(self.log.client.catalog().cursor(log.id, &self.name).await?)
         };
         let (position, version) = self.log.client.runtime().run(read).await?.unzip();
         Ok((position.unwrap_or_default(), CursorVersion(version)))
@@ -81,7 +81,7 @@ impl Cursor {
     pub async fn delete(&self) -> Result<(), Error> {
         let delete = async {
             let log = self.log.metadata().await?.value;
-            self.log.client.catalog().delete_cursor(log.id, &self.name).await
+            Ok(self.log.client.catalog().delete_cursor(log.id, &self.name).await?)
         };
         self.log.client.runtime().run(delete).await
     }

@@ -7,6 +7,9 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures::stream;
+use inkfast_catalog::METASTORE_BACKOFF;
+use inkfast_catalog::leaders::{Announcement, LogLeader};
+use inkfast_catalog::subscription::Subscription;
 use inkfast_protocol::LedgerId;
 use inkfast_protocol::log::check_name;
 use parking_lot::Mutex;
@@ -14,9 +17,6 @@ use tokio::sync::oneshot;
 use tokio::time::{Duration, sleep};
 
 use super::Log;
-use crate::catalog::METASTORE_BACKOFF;
-use crate::catalog::leaders::{Announcement, LogLeader};
-use crate::catalog::subscription::Subscription;
 use crate::write::WriterDriver;
 use crate::{Error, Items};
 

@@ -2,6 +2,8 @@
 
 use futures::future::{FutureExt, join};
 use futures::stream::{self, StreamExt, TryStreamExt};
+use inkfast_catalog::METASTORE_BACKOFF;
+use inkfast_catalog::logs::ChangeDetails;
 use inkfast_protocol::log::{
     LogAnswer, LogOperation, LogRequest, LogStep, VersionedLedger, check_name, check_new_name,
 };
@@ -11,8 +13,6 @@ use tokio::time::Instant;
 
 use super::Log;
 use super::times::LastSegment;
-use crate::catalog::METASTORE_BACKOFF;
-use crate::catalog::logs::ChangeDetails;
 use crate::client::{PreparedLedger, new_writer_id};
 use crate::{Error, recover};
 
@@ -162,9 +162,9 @@ async fn recover(log: &Log, ledger: LedgerId) -> Result<Vec<VersionedLedger>, Er
 
 /// Returns none for a ledger that was deleted.
 pub(super) async fn existing(
-    read: impl Future<Output = Result<VersionedLedger, Error>>,
+    read: impl Future<Output = Result<VersionedLedger, impl Into<Error>>>,
 ) -> Result<Option<VersionedLedger>, Error> {
-    match read.await {
+    match read.await.map_err(Into::into) {
         Err(Error::LedgerNotFound(_) | Error::LedgerDeleted(_)) => Ok(None),
         read => read.map(Some),
     }

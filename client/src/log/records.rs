@@ -5,11 +5,11 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures::stream::{self, TryStreamExt};
+use inkfast_catalog::METASTORE_BACKOFF;
 use inkfast_protocol::log::{Segment, VersionedLog, check_name};
 use inkfast_protocol::{Entry, EntryId, LedgerId, MetadataVersion};
 
 use super::Log;
-use crate::catalog::METASTORE_BACKOFF;
 use crate::clock::system_time;
 use crate::{Error, Items, LedgerReader};
 

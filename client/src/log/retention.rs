@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use inkfast_catalog::retention::LogRetention;
 use inkfast_protocol::log::{LogMetadata, VersionedLog};
 use inkfast_protocol::{LedgerId, LedgerState};
 
 use super::{Log, operations::existing};
-use crate::catalog::retention::LogRetention;
 use crate::clock::unix_time_ms;
 use crate::{Client, Error};
 
@@ -89,7 +89,7 @@ impl Log {
     async fn store_retention(&self, retention: Retention) -> Result<(), Error> {
         let catalog = self.client.catalog();
         if retention.age.is_none() && retention.bytes.is_none() {
-            return catalog.remove_retention(self.metadata().await?.value.id).await;
+            return Ok(catalog.remove_retention(self.metadata().await?.value.id).await?);
         }
         let age_ms = retention.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
         let message = LogRetention {
@@ -149,7 +149,9 @@ impl Client {
         let known = match log.metadata().await {
             Ok(VersionedLog { value, .. }) if value.id == id => value,
             // The log was deleted, and this is another one.
-            Ok(_) | Err(Error::LogNotFound(_)) => return self.catalog().remove_retention(id).await,
+            Ok(_) | Err(Error::LogNotFound(_)) => {
+                return Ok(self.catalog().remove_retention(id).await?);
+            }
             Err(error) => return Err(error),
         };
         let retention = Retention::of_message(message);

@@ -7,14 +7,14 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
+use inkfast_catalog::leaders::Announcement;
+use inkfast_catalog::logs::ChangeDetails;
 use inkfast_protocol::{LedgerId, log};
 use tokio::time::Duration;
 
 use super::operations::run_with;
 use super::{Log, LogWriter};
 use crate::Error;
-use crate::catalog::leaders::Announcement;
-use crate::catalog::logs::ChangeDetails;
 
 /// The maximum size of an announcement.
 const ANNOUNCEMENT_BYTES_MAX: usize = 4096;

@@ -4,6 +4,9 @@
 use std::sync::{Arc, Weak};
 
 use futures::future::{FutureExt, join_all};
+use inkfast_catalog::Catalog;
+use inkfast_catalog::away::AwayBookie;
+use inkfast_catalog::logs::ChangeDetails;
 use inkfast_protocol::log::{Fate, Fates, Roll, Settlement, VersionedLog};
 use inkfast_protocol::writer::Writer;
 use inkfast_protocol::{BookieId, LedgerMetadata, LedgerState, MetadataVersion};
@@ -16,9 +19,6 @@ use super::leader::failed;
 use super::operations::{prepare_ledger, run, run_with};
 use super::{Log, LogOptions};
 use crate::Error;
-use crate::catalog::Catalog;
-use crate::catalog::away::AwayBookie;
-use crate::catalog::logs::ChangeDetails;
 use crate::client::PreparedLedger;
 use crate::read::metadata_watch::MetadataWatch;
 use crate::write::{LogTaskRequest, WriterDriver, continue_in};

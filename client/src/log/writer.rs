@@ -6,6 +6,8 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use inkfast_catalog::away::AwayBookie;
+use inkfast_catalog::leaders::Announcement;
 use inkfast_protocol::LedgerState;
 use inkfast_protocol::log::OpenSegment;
 use inkfast_protocol::writer::{WriteError, Writer};
@@ -16,8 +18,6 @@ use super::Log;
 use super::leader::keep_announced;
 use super::task::{LogTask, watch_fence};
 use crate::bookies::InFlightPermit;
-use crate::catalog::away::AwayBookie;
-use crate::catalog::leaders::Announcement;
 use crate::write::{Confirmations, NewLedger, PendingAppend, WriterStatus};
 use crate::{Error, LedgerWriter};
 
@@ -251,7 +251,7 @@ impl LogWriter {
         // While the log is rolled, it has no open ledger.
         let turn = self.rolling.read().await;
         let read = self.log.client.catalog().ledger(self.writer.id()).await;
-        match read {
+        match read.map_err(Error::from) {
             Ok(ledger) if ledger.value.state == LedgerState::Open => {}
             Ok(_) | Err(Error::LedgerNotFound(_) | Error::LedgerDeleted(_)) => {
                 // It may take a roll to learn that the log was taken over.

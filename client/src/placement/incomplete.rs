@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use inkfast_catalog::away::AwayBookie;
 use inkfast_protocol::{BookieId, Places, Replication};
 
 use super::{Candidate, Ensemble, common};
-use crate::catalog::away::AwayBookie;
 
 /// Chooses the ensemble of a new ledger when there are fewer candidates than places. Unwritable bookies
 /// get the other places, the first ones before the others.

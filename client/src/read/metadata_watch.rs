@@ -1,11 +1,11 @@
 //! Watches the metadata of one ledger in a background task.
 
+use inkfast_catalog::Catalog;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::{LedgerId, MetadataVersion};
 use tokio::sync::mpsc;
 
 use crate::Error;
-use crate::catalog::Catalog;
 
 /// Reports newer metadata of a ledger. Dropping it ends the task behind it.
 pub(crate) struct MetadataWatch {
@@ -44,7 +44,7 @@ async fn run(
 ) {
     let mut versions = catalog.subscribe_to_ledger(ledger);
     loop {
-        let found = versions.next().await;
+        let found = versions.next().await.map_err(Error::from);
         match &found {
             Ok(found) if found.version <= known => continue,
             Ok(found) => known = found.version,
@@ -67,7 +67,7 @@ mod tests {
     use tokio::time::{Duration, timeout};
 
     use super::*;
-    use crate::catalog::test_ledger;
+    use crate::test_ledger;
 
     /// How long a test waits for a change.
     const PATIENCE: Duration = Duration::from_secs(10);

@@ -325,7 +325,7 @@ mod tests {
 
     use super::*;
     use crate::bookies::test_bookie;
-    use crate::catalog::test_ledger;
+    use crate::test_ledger;
 
     /// A bookie with two entries. It cannot read the second one at first.
     #[derive(Clone, Default)]

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures::stream::{FuturesUnordered, StreamExt};
+use inkfast_catalog::Catalog;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, LedgerState, Places, Refusal};
 use parking_lot::Mutex;
@@ -11,7 +12,6 @@ use tokio::time::{Duration, sleep};
 
 use crate::Error;
 use crate::bookies::Connections;
-use crate::catalog::Catalog;
 
 /// The first interval at which bookies are polled until their last entry is confirmed. It doubles each time,
 /// without jitter, so that a live writer always has a full second to send its last add confirmed.
@@ -160,7 +160,7 @@ impl LedgerReader {
                 Err(error) if error.is_metastore_unavailable() => {
                     tracing::warn!(%ledger, %error, "failed to read metadata, using the cached version");
                 }
-                Err(error) => return Err(error),
+                Err(error) => return Err(error.into()),
             }
         }
         if !self.known_end().is_closed {

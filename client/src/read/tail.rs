@@ -199,7 +199,9 @@ impl TailDriver {
                 TailAction::ReadMetadata => {
                     self.is_reading_metadata = true;
                     let catalog = self.reader.catalog.clone();
-                    let read = async move { Answer::Metadata(catalog.ledger(ledger).await) };
+                    let read = async move {
+                        Answer::Metadata(catalog.ledger(ledger).await.map_err(Error::from))
+                    };
                     self.requests.push(Box::pin(read));
                 }
                 TailAction::Retry => {

@@ -1,6 +1,7 @@
 //! Force-closing a ledger: an operator closes it although replicas that recovery needs are lost.
 
 use futures::future::join_all;
+use inkfast_catalog::Catalog;
 use inkfast_protocol::Refusal;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::writer::CasOutcome;
@@ -10,7 +11,6 @@ use tokio::sync::mpsc;
 use crate::Error;
 use crate::bookies::Connections;
 use crate::bookies::read_stream::{self, ReadStream};
-use crate::catalog::Catalog;
 use crate::clock::unix_time_ms;
 
 /// How many entries are read at once to find the last one with an intact replica.

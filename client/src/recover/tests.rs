@@ -8,7 +8,7 @@ use tokio::time::{Duration, timeout};
 
 use super::*;
 use crate::bookies::test_bookie;
-use crate::catalog::test_ledger;
+use crate::test_ledger;
 use crate::{Budgets, Deadlines};
 
 /// The longest time that a test waits for a recovery.

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::Repairer;
 use super::copies::Copies;
 use crate::bookies::test_bookie;
-use crate::catalog::test_ledger;
+use crate::test_ledger;
 use crate::{Deadlines, Error};
 
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::{Arc, Weak};
 
+use inkfast_catalog::away::AwayBookie;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::writer::{ByPlace, WriteError, Writer, WriterAction};
@@ -23,7 +24,6 @@ use super::confirmations::{Confirmations, PendingAppend};
 use super::timers::{Overdue, Timers, Waiting};
 use crate::Error;
 use crate::bookies::{Bookies, InFlight, InFlightBudget, InFlightPermit, SendQueue};
-use crate::catalog::away::AwayBookie;
 use crate::clock::unix_time_ms;
 use crate::metrics::WriterMetrics;
 use crate::placement::{self, Vacancies};

@@ -2,6 +2,8 @@
 
 use std::sync::{Arc, Weak};
 
+use inkfast_catalog::away::AwayBookie;
+use inkfast_catalog::{Catalog, CatalogError, METASTORE_BACKOFF};
 use inkfast_protocol::log::OpenSegment;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::writer::Writer;
@@ -11,10 +13,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::driver::{MetadataRequest, NewLedger, NextRun, WriterDriver};
 use super::timers::Timers;
-use crate::Error;
 use crate::bookies::Bookies;
-use crate::catalog::away::AwayBookie;
-use crate::catalog::{Catalog, METASTORE_BACKOFF};
 
 /// The writer makes one metadata request at a time.
 const METADATA_REQUESTS_MAX: usize = 1;
@@ -113,7 +112,7 @@ async fn run_metadata_requests(
                     backoff.reset();
                     notify(&|writer| writer.on_metadata(known.version, known.value.clone()));
                 }
-                Err(Error::LedgerNotFound(_) | Error::LedgerDeleted(_)) => {
+                Err(CatalogError::LedgerNotFound(_) | CatalogError::LedgerDeleted(_)) => {
                     notify(&Writer::on_deleted);
                 }
                 Err(error) if error.is_metastore_unavailable() => {

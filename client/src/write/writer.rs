@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use inkfast_catalog::Catalog;
+use inkfast_catalog::away::AwayBookie;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::writer::WriteError;
@@ -19,8 +21,6 @@ use super::driver::{NewLedger, WriterDriver};
 use super::{spans, tasks};
 use crate::Error;
 use crate::bookies::{Bookies, Connections, InFlightBudget, InFlightPermit};
-use crate::catalog::Catalog;
-use crate::catalog::away::AwayBookie;
 
 /// The only writer of an open ledger.
 ///

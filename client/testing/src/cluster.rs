@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use futures::future::{BoxFuture, FutureExt, join_all, pending, select_all, try_join_all};
-use inkfast::catalog::CatalogGuard;
 use inkfast::{BookieId, Client};
 use inkfast_bookie::{Bookie, MinFree};
+use inkfast_catalog::CatalogGuard;
 use inkfast_disk::Disks;
 use inkfast_metastore_server::{LogLimits, MetastoreServer};
 use inkfast_wire::{CertificateAuthority, Identity, Net, Role};

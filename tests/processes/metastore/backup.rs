@@ -5,8 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use futures::TryStreamExt;
-use inkfast::catalog::Catalog;
 use inkfast::{CreateOptions, EntryId, Error, LedgerId, LedgerWriter};
+use inkfast_catalog::Catalog;
 
 use crate::harness::{
     Cli, Cluster, Counters, Daemon, LedgerCreations, MetastoreCluster, Outcome, Process, STRIPED,

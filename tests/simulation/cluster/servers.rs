@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use inkfast::catalog::CatalogGuard;
 use inkfast_bookie::Bookie;
+use inkfast_catalog::CatalogGuard;
 use inkfast_metastore_server::{MetastoreServer, Options};
 use tokio::sync::oneshot;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use inkfast::BookieId;
-use inkfast::catalog::Catalog;
+use inkfast_catalog::Catalog;
 use tokio::time::sleep;
 
 use super::{Operator, retry};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use inkfast::Replication;
-use inkfast::catalog::Catalog;
+use inkfast_catalog::Catalog;
 use tokio::time::sleep;
 
 use crate::process::simulate;

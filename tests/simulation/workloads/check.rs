@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use futures::future::join_all;
-use inkfast::catalog::Catalog;
 use inkfast::{Client, CreateOptions, EntryId, Error, LedgerId, LedgerMetadata, LedgerState};
+use inkfast_catalog::Catalog;
 use inkfast_protocol::BookieId;
 use tokio::time::sleep;
 

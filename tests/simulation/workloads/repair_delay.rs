@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use inkfast::catalog::Catalog;
-use inkfast::catalog::repair::RepairSettings;
+use inkfast_catalog::Catalog;
+use inkfast_catalog::repair::RepairSettings;
 use tokio::time::sleep;
 
 use super::{RETRY_PAUSE, Session};

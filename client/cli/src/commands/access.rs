@@ -5,8 +5,8 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-use inkfast::catalog::Catalog;
-use inkfast::catalog::access::{ALL_CLIENTS, AccessRules, ClientAccess, Grant, Right, Subject};
+use inkfast_catalog::Catalog;
+use inkfast_catalog::access::{ALL_CLIENTS, AccessRules, ClientAccess, Grant, Right, Subject};
 use inkfast_metastore::{Metastore, RemoteMetastore};
 use serde::Serialize;
 

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use inkfast::catalog::{Catalog, Registration};
 use inkfast::config::parse_duration;
 use inkfast::repair::Repaired;
 use inkfast::{BookieId, LedgerId, Replication};
+use inkfast_catalog::{Catalog, Registration};
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 

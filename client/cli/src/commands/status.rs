@@ -7,9 +7,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use inkfast::catalog::Catalog;
-use inkfast::catalog::replication_status::ReplicationStatus;
 use inkfast::{BookieId, LedgerId};
+use inkfast_catalog::Catalog;
+use inkfast_catalog::replication_status::ReplicationStatus;
 use inkfast_metastore::{Metastore, RemoteMetastore};
 use metrics::gauge;
 use serde::Serialize;

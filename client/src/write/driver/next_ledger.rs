@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 
+use inkfast_catalog::away::AwayBookie;
 use inkfast_protocol::log::{OpenSegment, VersionedLedger};
 use inkfast_protocol::writer::{ByPlace, WriteError, Writer};
 use inkfast_protocol::{EntryId, LedgerMetadata, Refusal};
@@ -13,7 +14,6 @@ use tokio::time::Duration;
 use super::{LogTaskRequest, MetadataRequest, WriterDriver};
 use crate::Error;
 use crate::bookies::{Bookies, SendQueue};
-use crate::catalog::away::AwayBookie;
 use crate::write::confirmations::Outcome;
 
 impl WriterDriver {

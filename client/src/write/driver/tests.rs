@@ -12,7 +12,7 @@ use tokio::time::{Duration, timeout};
 use super::*;
 use crate::bookies::AddEvent;
 use crate::bookies::test_bookie::{self, BOOKIE};
-use crate::catalog::test_ledger;
+use crate::test_ledger;
 use crate::{Budgets, Deadlines, LedgerWriter};
 
 #[derive(Clone)]

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use inkfast::catalog::Catalog;
 use inkfast::{BookieId, Error};
+use inkfast_catalog::Catalog;
 use serde::Serialize;
 
 use super::view::megabytes;

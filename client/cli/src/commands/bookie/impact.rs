@@ -5,6 +5,7 @@ use std::fmt;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast::{BookieId, Client, Error, Impact, LedgerId};
+use inkfast_catalog::CatalogError;
 use serde::Serialize;
 
 use crate::output::counted;
@@ -43,7 +44,7 @@ impl ImpactView {
         let ledgers: BTreeSet<_> = named.flat_map(|copies| copies.ledgers.clone()).collect();
         let read = |ledger: LedgerId| async move {
             match catalog.ledger(ledger).await {
-                Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_)) => Ok(None),
+                Err(CatalogError::LedgerDeleted(_) | CatalogError::LedgerNotFound(_)) => Ok(None),
                 found => found.map(|found| Some(found.value)),
             }
         };

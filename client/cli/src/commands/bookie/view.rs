@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use inkfast::catalog::Catalog;
-use inkfast::catalog::replication_status::{BookieCopies, ReplicationStatus};
 use inkfast::{BookieId, Error, Replication};
+use inkfast_catalog::Catalog;
+use inkfast_catalog::replication_status::{BookieCopies, ReplicationStatus};
 use inkfast_wire::certificate_warning;
 use serde::Serialize;
 
@@ -231,7 +231,7 @@ impl fmt::Display for BookiesView {
 
 #[cfg(test)]
 mod tests {
-    use inkfast::catalog::Registration;
+    use inkfast_catalog::Registration;
     use uuid::Uuid;
 
     use super::*;

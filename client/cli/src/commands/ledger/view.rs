@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use inkfast::catalog::Registration;
 use inkfast::{BookieId, EntryId, ForcedEnd, LedgerMetadata, LedgerState};
+use inkfast_catalog::Registration;
 use serde::Serialize;
 
 use crate::output::date;

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use inkfast::catalog::rebuilt::Inventory;
-use inkfast::catalog::restored::fence_writers;
+use inkfast::inventory;
+use inkfast_catalog::restored::fence_writers;
 use inkfast_metastore_server::{
     RestoreSummary, backup_directory, recreate, restore as restore_directory,
 };
@@ -43,7 +43,7 @@ pub(super) async fn rebuild(
     bookies: &[String],
     endpoint: &Endpoint,
 ) -> Result<(), CommandError> {
-    let inventory = Inventory::read(endpoint, bookies).await?;
+    let inventory = inventory::read(endpoint, bookies).await?;
     let cluster = endpoint.cluster().ok_or_else(|| {
         CommandError::Failed("the bookies did not report a cluster id".to_owned())
     })?;

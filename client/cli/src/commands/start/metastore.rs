@@ -4,8 +4,8 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use inkfast::catalog::CatalogGuard;
 use inkfast::config::{parse_duration, read_duration, relative_to};
+use inkfast_catalog::CatalogGuard;
 use inkfast_disk::{Disks, MinFree};
 use inkfast_metastore_server::{Config, LogLimits, MetastoreServer, Options};
 use inkfast_wire::{Net, Role};

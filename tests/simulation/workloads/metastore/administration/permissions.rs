@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fastrand::Rng;
-use inkfast::catalog::Catalog;
-use inkfast::catalog::access::{ALL_CLIENTS, ClientAccess, Grant};
 use inkfast::{Client, Config, LogOptions, Replication};
+use inkfast_catalog::Catalog;
+use inkfast_catalog::access::{ALL_CLIENTS, ClientAccess, Grant};
 use inkfast_metastore::{Condition, Error, Metastore, RemoteMetastore, Transaction, Version};
 use inkfast_protocol::log::LogMetadata;
 use inkfast_protocol::messages::kind;

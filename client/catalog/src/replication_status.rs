@@ -8,7 +8,7 @@ use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, Refusal};
 
 use super::incomplete::{Holding, IncompleteCopies, MissingEntries, copy_bytes};
 use super::{Catalog, Registration};
-use crate::Error;
+use crate::CatalogError;
 
 /// How many bookies' replicas are read concurrently.
 const BOOKIES_IN_FLIGHT_MAX: usize = 16;
@@ -40,8 +40,8 @@ pub struct BookieCopies {
 
 impl Catalog {
     /// Returns the replicas of all bookies, and which of them are marked. Only
-    /// [`Client::replication_status`](crate::Client::replication_status) also finds incomplete ones without a mark.
-    pub async fn replication_status(&self) -> Result<ReplicationStatus, Error> {
+    /// `Client::replication_status` also finds incomplete ones without a mark.
+    pub async fn replication_status(&self) -> Result<ReplicationStatus, CatalogError> {
         let running: BTreeMap<_, _> = self.registrations().await?.into_iter().collect();
         let read = |bookie: BookieId| {
             let registration = running.get(&bookie).cloned();
@@ -50,7 +50,10 @@ impl Catalog {
                 let ledgers = holdings.keys().copied().collect();
                 let marks = holdings.iter().filter_map(|(id, it)| Some((*id, it.missing?)));
                 let copies = BookieCopies { incomplete: marks.collect(), ..Default::default() };
-                Ok::<_, Error>((bookie, BookieCopies { registration, ledgers, holdings, ..copies }))
+                Ok::<_, CatalogError>((
+                    bookie,
+                    BookieCopies { registration, ledgers, holdings, ..copies },
+                ))
             }
         };
         let bookies = stream::iter(self.bookies().await?).map(read);
@@ -60,10 +63,10 @@ impl Catalog {
 
     /// Returns the ledgers with replicas that neither a mark nor a record decides, each with the bookies to ask.
     /// For an open ledger these are all of its bookies: they tell how far it has got.
-    pub(crate) async fn unverified_ledgers(
+    pub async fn unverified_ledgers(
         &self,
         status: &ReplicationStatus,
-    ) -> Result<Vec<(LedgerMetadata, BTreeSet<BookieId>)>, Error> {
+    ) -> Result<Vec<(LedgerMetadata, BTreeSet<BookieId>)>, CatalogError> {
         let mut unverified = Vec::new();
         let mut visit = |known: VersionedLedger| {
             let mut bookies = known.value.bookies();
@@ -89,7 +92,7 @@ impl ReplicationStatus {
     }
 
     /// Notes that a bookie has not shown that its replica of a ledger is complete.
-    pub(crate) fn note_incomplete(&mut self, bookie: BookieId, metadata: &LedgerMetadata) {
+    pub fn note_incomplete(&mut self, bookie: BookieId, metadata: &LedgerMetadata) {
         let copies = self.bookies.entry(bookie).or_default();
         if let Err(index) = copies.ledgers.binary_search(&metadata.ledger) {
             copies.ledgers.insert(index, metadata.ledger);
@@ -155,7 +158,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::catalog::{Cookie, test_ledger};
+    use crate::{Cookie, test_ledger};
 
     const PROCESS: Uuid = Uuid::from_u128(5);
 

@@ -39,37 +39,39 @@ use inkfast_wire::Backoff;
 use prost::Message;
 use uuid::Uuid;
 
-use crate::{Error, MetastoreError};
-
 pub use crate::proto::{Cookie, Registration};
+pub use error::CatalogError;
 pub use guard::CatalogGuard;
 
 use away::AwayBookie;
 use group_commit::GroupCommit;
 
 pub mod access;
-pub(crate) mod away;
+pub mod away;
 mod cursors;
 pub mod deletions;
 pub mod directories;
+mod error;
 mod group_commit;
 pub mod guard;
 pub mod incomplete;
-pub(crate) mod leaders;
+pub mod leaders;
 pub mod logs;
 pub mod processes;
+#[rustfmt::skip]
+mod proto;
 pub mod rebuilt;
 pub mod repair;
 pub mod replication_status;
 pub mod restored;
-pub(crate) mod retention;
+pub mod retention;
 pub mod subscription;
 #[cfg(test)]
-pub(crate) mod test_ledger;
+mod test_ledger;
 pub mod watch;
 
 /// The backoff for requests to an unavailable metastore. Failover waits for these, so it stays short.
-pub(crate) const METASTORE_BACKOFF: Backoff = Backoff::from_millis(100, 200);
+pub const METASTORE_BACKOFF: Backoff = Backoff::from_millis(100, 200);
 /// The sequence of the ledgers' ids.
 const LEDGER_IDS: &str = "ledgers";
 const LEDGERS: &str = "ledgers/";
@@ -89,11 +91,11 @@ pub struct Catalog {
 }
 
 impl Registration {
-    pub(super) fn to_stored(&self) -> Vec<u8> {
+    fn to_stored(&self) -> Vec<u8> {
         Self { is_read_only: self.read_only.is_some(), ..self.clone() }.encode_to_vec()
     }
 
-    pub(super) fn from_stored(found: &KeyValue) -> Result<Self, Error> {
+    fn from_stored(found: &KeyValue) -> Result<Self, CatalogError> {
         let stored = Self::decode(found.value.clone()).map_err(|it| damaged(&found.key, &it))?;
         let Self { is_read_only, read_only, .. } = stored;
         let reason = || "no reason given".to_owned();
@@ -110,10 +112,11 @@ impl Catalog {
     }
 
     /// Returns an id that was never given to a ledger.
-    pub async fn next_ledger_id(&self) -> Result<LedgerId, Error> {
+    pub async fn next_ledger_id(&self) -> Result<LedgerId, CatalogError> {
         let block = self.store.next_sequence(LEDGER_IDS, 1).await?;
-        LedgerId::new(block.start)
-            .ok_or_else(|| Error::Invalid("the cluster has run out of ledger ids".to_owned()))
+        LedgerId::new(block.start).ok_or_else(|| {
+            CatalogError::Invalid("the cluster has run out of ledger ids".to_owned())
+        })
     }
 
     /// Creates a ledger. Returns none, and creates nothing, if its request id has created one
@@ -121,18 +124,18 @@ impl Catalog {
     pub async fn create(
         &self,
         metadata: &LedgerMetadata,
-    ) -> Result<Option<MetadataVersion>, Error> {
+    ) -> Result<Option<MetadataVersion>, CatalogError> {
         self.create_without(&[], metadata).await
     }
 
     /// Creates a ledger as [`create`](Self::create) does, although some of its bookies are down or read-only.
     ///
-    /// Fails with [`Error::NotEnoughBookies`] if one of these is being drained or was removed.
-    pub(crate) async fn create_without(
+    /// Fails with [`CatalogError::BookieLeaving`] if one of these is being drained or was removed.
+    pub async fn create_without(
         &self,
         away: &[AwayBookie],
         metadata: &LedgerMetadata,
-    ) -> Result<Option<MetadataVersion>, Error> {
+    ) -> Result<Option<MetadataVersion>, CatalogError> {
         let transaction = away::require(with_new_ledger(Transaction::new(), metadata)?, away);
         match self.store.commit(transaction).await {
             Ok(version) => Ok(Some(metadata_version(version))),
@@ -145,21 +148,21 @@ impl Catalog {
     }
 
     /// Returns the ledger that a request id has created.
-    pub async fn created_by(&self, request: Uuid) -> Result<Option<LedgerId>, Error> {
+    pub async fn created_by(&self, request: Uuid) -> Result<Option<LedgerId>, CatalogError> {
         self.id_at(&request_key(request)).await
     }
 
     /// Returns the ledger id that is stored under a key.
-    async fn id_at(&self, key: &str) -> Result<Option<LedgerId>, Error> {
+    async fn id_at(&self, key: &str) -> Result<Option<LedgerId>, CatalogError> {
         let Some(found) = self.store.get(key).await? else { return Ok(None) };
         let id = found.value.as_ref().try_into().ok().map(u64::from_le_bytes);
         id.and_then(LedgerId::new)
             .map(Some)
-            .ok_or_else(|| Error::Invalid(format!("metastore key {} is corrupt", found.key)))
+            .ok_or_else(|| CatalogError::Invalid(format!("metastore key {} is corrupt", found.key)))
     }
 
     /// Returns a ledger's metadata.
-    pub async fn ledger(&self, id: LedgerId) -> Result<VersionedLedger, Error> {
+    pub async fn ledger(&self, id: LedgerId) -> Result<VersionedLedger, CatalogError> {
         match self.store.get(&ledger_key(id)).await? {
             Some(found) => decode(&found),
             None => Err(self.missing(id).await?),
@@ -167,9 +170,13 @@ impl Catalog {
     }
 
     /// Returns the error for a ledger without metadata: it was deleted, or never existed.
-    async fn missing(&self, id: LedgerId) -> Result<Error, Error> {
+    async fn missing(&self, id: LedgerId) -> Result<CatalogError, CatalogError> {
         let was_there = self.store.get(&deleted_key(id)).await?.is_some();
-        Ok(if was_there { Error::LedgerDeleted(id) } else { Error::LedgerNotFound(id) })
+        Ok(if was_there {
+            CatalogError::LedgerDeleted(id)
+        } else {
+            CatalogError::LedgerNotFound(id)
+        })
     }
 
     /// Replaces a ledger's metadata if it still has `version`, the version that the caller's
@@ -180,13 +187,13 @@ impl Catalog {
     /// once. An error means that this replacement can never succeed.
     ///
     /// The replicas on the `incomplete` bookies are marked in the same transaction.
-    pub(crate) async fn replace_and_mark(
+    pub async fn replace_and_mark(
         &self,
         known: &mut VersionedLedger,
         version: MetadataVersion,
         metadata: LedgerMetadata,
         incomplete: &BTreeSet<BookieId>,
-    ) -> Result<CasOutcome, Error> {
+    ) -> Result<CasOutcome, CatalogError> {
         if known.version != version {
             return Ok(CasOutcome::Lost);
         }
@@ -212,11 +219,11 @@ impl Catalog {
     }
 
     /// Deletes a ledger, and records that it was deleted.
-    pub async fn delete(&self, id: LedgerId) -> Result<(), Error> {
+    pub async fn delete(&self, id: LedgerId) -> Result<(), CatalogError> {
         for _ in 0..DELETE_TRIES_MAX {
             let VersionedLedger { version, value: metadata } = self.ledger(id).await?;
             if let Some(log) = &metadata.log {
-                return Err(Error::Invalid(format!(
+                return Err(CatalogError::Invalid(format!(
                     "ledger {id} belongs to log {log}: trim or delete the log instead"
                 )));
             }
@@ -227,7 +234,7 @@ impl Catalog {
                 Err(error) => return Err(error.into()),
             }
         }
-        Err(Error::Invalid(format!(
+        Err(CatalogError::Invalid(format!(
             "ledger {id} was not deleted: its metadata keeps changing; try again"
         )))
     }
@@ -238,7 +245,7 @@ impl Catalog {
         &self,
         namespace: Option<&str>,
         after: Option<LedgerId>,
-    ) -> Result<Vec<LedgerMetadata>, Error> {
+    ) -> Result<Vec<LedgerMetadata>, CatalogError> {
         let prefix = namespace.map_or_else(|| LEDGERS.to_owned(), namespace_prefix);
         let after = after.map(|id| format!("{prefix}{:016}", id.get()));
         let mut ledgers = Vec::new();
@@ -253,7 +260,7 @@ impl Catalog {
                 }
                 match self.ledger(id_in(&found.key)?).await {
                     Ok(found) => ledgers.push(found.value),
-                    Err(Error::LedgerNotFound(_) | Error::LedgerDeleted(_)) => {}
+                    Err(CatalogError::LedgerNotFound(_) | CatalogError::LedgerDeleted(_)) => {}
                     Err(error) => return Err(error),
                 }
             }
@@ -266,14 +273,14 @@ impl Catalog {
     }
 
     /// Stores the cookie of a bookie that was just formatted.
-    pub async fn add_cookie(&self, bookie: BookieId, cookie: &Cookie) -> Result<(), Error> {
+    pub async fn add_cookie(&self, bookie: BookieId, cookie: &Cookie) -> Result<(), CatalogError> {
         let transaction = Transaction::new().put(cookie_key(bookie), cookie.encode_to_vec());
         self.store.commit(transaction).await?;
         Ok(())
     }
 
     /// Returns the cookie of a bookie; none if no such bookie was ever formatted.
-    pub async fn cookie(&self, bookie: BookieId) -> Result<Option<Cookie>, Error> {
+    pub async fn cookie(&self, bookie: BookieId) -> Result<Option<Cookie>, CatalogError> {
         let Some(found) = self.store.get(&cookie_key(bookie)).await? else { return Ok(None) };
         Cookie::decode(found.value).map(Some).map_err(|error| damaged(&found.key, &error))
     }
@@ -284,7 +291,7 @@ impl Catalog {
         bookie: BookieId,
         registration: &Registration,
         lease: LeaseId,
-    ) -> Result<(), Error> {
+    ) -> Result<(), CatalogError> {
         let key = registration_key(bookie);
         let transaction = Transaction::new().put_leased(key, registration.to_stored(), lease);
         self.store.commit(transaction).await?;
@@ -292,7 +299,10 @@ impl Catalog {
     }
 
     /// Returns the registration of a bookie; none if it does not run.
-    pub async fn registration(&self, bookie: BookieId) -> Result<Option<Registration>, Error> {
+    pub async fn registration(
+        &self,
+        bookie: BookieId,
+    ) -> Result<Option<Registration>, CatalogError> {
         let Some(found) = self.store.get(&registration_key(bookie)).await? else {
             return Ok(None);
         };
@@ -301,7 +311,7 @@ impl Catalog {
 
     /// Returns the registrations of all running bookies. Of several at the same addresses only the latest
     /// one counts: the others are of bookies that have lost their directories.
-    pub async fn registrations(&self) -> Result<Vec<(BookieId, Registration)>, Error> {
+    pub async fn registrations(&self) -> Result<Vec<(BookieId, Registration)>, CatalogError> {
         let (all, _) = self.registrations_at().await?;
         let by_address = all.into_iter().map(|(id, found)| (found.addresses.clone(), (id, found)));
         // A later one replaces an earlier one.
@@ -309,17 +319,19 @@ impl Catalog {
     }
 
     /// Returns all registrations, the latest last, and the revision to watch them from.
-    async fn registrations_at(&self) -> Result<(Vec<(BookieId, Registration)>, Version), Error> {
+    async fn registrations_at(
+        &self,
+    ) -> Result<(Vec<(BookieId, Registration)>, Version), CatalogError> {
         let (mut found, revision) = self.all_under(REGISTRATIONS).await?;
         found.sort_by_key(|found| found.version);
         let parse = |found: &KeyValue| {
-            Ok::<_, Error>((bookie_in(&found.key)?, Registration::from_stored(found)?))
+            Ok::<_, CatalogError>((bookie_in(&found.key)?, Registration::from_stored(found)?))
         };
         Ok((found.iter().map(parse).collect::<Result<_, _>>()?, revision))
     }
 
     /// Returns all keys with a prefix, and the revision to watch them from. Use it only where they are few.
-    async fn all_under(&self, prefix: &str) -> Result<(Vec<KeyValue>, Version), Error> {
+    async fn all_under(&self, prefix: &str) -> Result<(Vec<KeyValue>, Version), CatalogError> {
         let mut all = Vec::new();
         let mut push = |found: &KeyValue| {
             all.push(found.clone());
@@ -333,8 +345,8 @@ impl Catalog {
     async fn for_each_under(
         &self,
         prefix: &str,
-        visit: &mut (dyn FnMut(&KeyValue) -> Result<(), Error> + Send),
-    ) -> Result<Version, Error> {
+        visit: &mut (dyn FnMut(&KeyValue) -> Result<(), CatalogError> + Send),
+    ) -> Result<Version, CatalogError> {
         let mut revision = None;
         let mut scan = Scan::new(prefix);
         loop {
@@ -353,10 +365,10 @@ impl Catalog {
 fn cas_outcome(
     committed: Result<Version, StoreError>,
     changed: fmt::Arguments<'_>,
-) -> Result<CasOutcome, Error> {
-    match committed.map_err(Error::from) {
+) -> Result<CasOutcome, CatalogError> {
+    match committed.map_err(CatalogError::from) {
         Ok(version) => Ok(CasOutcome::Won(metadata_version(version))),
-        Err(Error::Metastore(MetastoreError(StoreError::Conflict { .. }))) => Ok(CasOutcome::Lost),
+        Err(CatalogError::Metastore(StoreError::Conflict { .. })) => Ok(CasOutcome::Lost),
         Err(error) if error.is_metastore_unavailable() || error.is_lease_ended() => {
             tracing::warn!(%changed, %error, "metadata change has an unknown outcome");
             Ok(CasOutcome::Unknown)
@@ -369,7 +381,7 @@ fn cas_outcome(
 fn with_new_ledger(
     transaction: Transaction,
     metadata: &LedgerMetadata,
-) -> Result<Transaction, Error> {
+) -> Result<Transaction, CatalogError> {
     let id = metadata.ledger;
     let mut transaction = transaction
         .create(ledger_key(id), metadata.encode()?)
@@ -390,7 +402,7 @@ fn without_ledger(
     transaction: Transaction,
     version: MetadataVersion,
     metadata: &LedgerMetadata,
-) -> Result<Transaction, Error> {
+) -> Result<Transaction, CatalogError> {
     let id = metadata.ledger;
     let mut transaction = transaction
         .remove(ledger_key(id), Version::new(version.0))
@@ -445,21 +457,21 @@ fn registration_key(bookie: BookieId) -> String {
     format!("{REGISTRATIONS}{bookie}")
 }
 
-fn bookie_in(key: &str) -> Result<BookieId, Error> {
+fn bookie_in(key: &str) -> Result<BookieId, CatalogError> {
     let id = key.rsplit('/').next().and_then(|id| Uuid::parse_str(id).ok());
-    id.map(BookieId).ok_or_else(|| Error::Invalid(format!("metastore key {key} is corrupt")))
+    id.map(BookieId).ok_or_else(|| CatalogError::Invalid(format!("metastore key {key} is corrupt")))
 }
 
-fn id_in(key: &str) -> Result<LedgerId, Error> {
+fn id_in(key: &str) -> Result<LedgerId, CatalogError> {
     let id = key.rsplit('/').next().and_then(|id| id.parse().ok());
-    id.ok_or_else(|| Error::Invalid(format!("metastore key {key} is corrupt")))
+    id.ok_or_else(|| CatalogError::Invalid(format!("metastore key {key} is corrupt")))
 }
 
 fn encode_id(id: LedgerId) -> Vec<u8> {
     id.get().to_le_bytes().to_vec()
 }
 
-fn decode(found: &KeyValue) -> Result<VersionedLedger, Error> {
+fn decode(found: &KeyValue) -> Result<VersionedLedger, CatalogError> {
     let value = LedgerMetadata::decode(&found.value)?;
     Ok(VersionedLedger { version: metadata_version(found.version), value })
 }
@@ -468,8 +480,8 @@ const fn metadata_version(version: Version) -> MetadataVersion {
     MetadataVersion(version.get())
 }
 
-fn damaged(key: &str, error: &prost::DecodeError) -> Error {
-    Error::Invalid(format!("metastore key {key} is corrupt: {error}"))
+fn damaged(key: &str, error: &prost::DecodeError) -> CatalogError {
+    CatalogError::Invalid(format!("metastore key {key} is corrupt: {error}"))
 }
 
 #[cfg(test)]

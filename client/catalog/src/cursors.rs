@@ -7,15 +7,15 @@ use inkfast_protocol::LedgerId;
 use inkfast_protocol::log::VersionedLog;
 
 use super::{Catalog, log_key};
-use crate::Error;
+use crate::CatalogError;
 
 impl Catalog {
     /// Returns the position and version of a log's cursor; none if it does not exist.
-    pub(crate) async fn cursor(
+    pub async fn cursor(
         &self,
         log: LedgerId,
         name: &str,
-    ) -> Result<Option<(u64, Version)>, Error> {
+    ) -> Result<Option<(u64, Version)>, CatalogError> {
         let Some(found) = self.store.get(&cursor_key(log, name)).await? else { return Ok(None) };
         Ok(Some((position_in(&found)?, found.version)))
     }
@@ -23,13 +23,13 @@ impl Catalog {
     /// Moves a cursor that has this version, or creates it if there is none. `log` is the log and the
     /// version at which it was read. Returns none if another client has moved the cursor, or if the log has
     /// changed before the cursor was created.
-    pub(crate) async fn move_cursor(
+    pub async fn move_cursor(
         &self,
         (log_name, log): (&str, &VersionedLog),
         name: &str,
         version: Option<Version>,
         position: u64,
-    ) -> Result<Option<Version>, Error> {
+    ) -> Result<Option<Version>, CatalogError> {
         let key = cursor_key(log.value.id, name);
         let value = position.to_le_bytes().to_vec();
         let transaction = match version {
@@ -50,7 +50,7 @@ impl Catalog {
     }
 
     /// Returns the positions of all cursors of a log, by their names.
-    pub(crate) async fn cursors(&self, log: LedgerId) -> Result<BTreeMap<String, u64>, Error> {
+    pub async fn cursors(&self, log: LedgerId) -> Result<BTreeMap<String, u64>, CatalogError> {
         let prefix = cursor_key(log, "");
         let mut cursors = BTreeMap::new();
         let mut scan = Scan::new(prefix.clone());
@@ -68,13 +68,13 @@ impl Catalog {
     }
 
     /// Deletes a cursor, if it exists.
-    pub(crate) async fn delete_cursor(&self, log: LedgerId, name: &str) -> Result<(), Error> {
+    pub async fn delete_cursor(&self, log: LedgerId, name: &str) -> Result<(), CatalogError> {
         self.store.commit(Transaction::new().delete(cursor_key(log, name))).await?;
         Ok(())
     }
 
     /// Deletes all cursors of a log.
-    pub(crate) async fn delete_cursors(&self, log: LedgerId) -> Result<(), Error> {
+    pub async fn delete_cursors(&self, log: LedgerId) -> Result<(), CatalogError> {
         loop {
             let page = self.store.scan(Scan::new(cursor_key(log, ""))).await?;
             let keys = page.entries.into_iter().map(|found| found.key);
@@ -93,7 +93,7 @@ fn cursor_key(log: LedgerId, name: &str) -> String {
     format!("cursors/{:016}/{name}", log.get())
 }
 
-fn position_in(found: &KeyValue) -> Result<u64, Error> {
+fn position_in(found: &KeyValue) -> Result<u64, CatalogError> {
     let position = found.value.as_ref().try_into().map(u64::from_le_bytes);
-    position.map_err(|_| Error::Invalid(format!("metastore key {} is corrupt", found.key)))
+    position.map_err(|_| CatalogError::Invalid(format!("metastore key {} is corrupt", found.key)))
 }

@@ -4,7 +4,7 @@ use inkfast_metastore::{Transaction, Version};
 use inkfast_protocol::BookieId;
 
 use super::{Catalog, deleted_key};
-use crate::Error;
+use crate::CatalogError;
 
 const COLLECTED: &str = "collected/";
 /// How many records one transaction removes.
@@ -13,7 +13,7 @@ const RECORDS_MAX: usize = 256;
 impl Catalog {
     /// Notes that a bookie has nothing left of the ledgers whose deletion records have at most this
     /// version.
-    pub async fn set_collected(&self, bookie: BookieId, upto: Version) -> Result<(), Error> {
+    pub async fn set_collected(&self, bookie: BookieId, upto: Version) -> Result<(), CatalogError> {
         let transaction =
             Transaction::new().put(collected_key(bookie), upto.get().to_le_bytes().to_vec());
         self.store.commit(transaction).await?;
@@ -22,11 +22,12 @@ impl Catalog {
 
     /// Removes the deletion records of all ledgers that every bookie has collected, running or not.
     /// Returns how many.
-    pub async fn remove_collected_deletions(&self) -> Result<usize, Error> {
+    pub async fn remove_collected_deletions(&self) -> Result<usize, CatalogError> {
         let mut upto = None;
         for bookie in self.bookies().await? {
             let Some(found) = self.store.get(&collected_key(bookie)).await? else { return Ok(0) };
-            let damaged = || Error::Invalid(format!("metastore key {} is corrupt", found.key));
+            let damaged =
+                || CatalogError::Invalid(format!("metastore key {} is corrupt", found.key));
             let collected = found.value.as_ref().try_into().map_err(|_| damaged())?;
             let collected = Version::new(u64::from_le_bytes(collected));
             upto = Some(upto.map_or(collected, |upto: Version| upto.min(collected)));
@@ -49,7 +50,7 @@ impl Catalog {
     }
 }
 
-pub(super) fn collected_key(bookie: BookieId) -> String {
+pub(crate) fn collected_key(bookie: BookieId) -> String {
     format!("{COLLECTED}{bookie}")
 }
 
@@ -61,8 +62,8 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::catalog::Cookie;
-    use crate::catalog::test_ledger::create_ledger;
+    use crate::Cookie;
+    use crate::test_ledger::create_ledger;
 
     #[tokio::test]
     async fn a_record_goes_when_the_last_bookie_has_collected_it() {

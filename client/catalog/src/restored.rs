@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::processes::PLACES;
 use super::{Catalog, LEDGER_IDS, LEDGERS, LOGS, bookie_in, decode, encode_id};
-use crate::Error;
+use crate::CatalogError;
 
 const FIRST_LEDGER: &str = "restored/first-ledger";
 
@@ -67,7 +67,7 @@ fn mark_logs(rows: &mut impl RowsMut) -> Result<(), StateError> {
 impl Catalog {
     /// Returns the lowest ledger id since the metastore was last restored from a backup; none if it
     /// never was. The writers of all ledgers with lower ids are fenced.
-    pub async fn first_ledger_since_restore(&self) -> Result<Option<LedgerId>, Error> {
+    pub async fn first_ledger_since_restore(&self) -> Result<Option<LedgerId>, CatalogError> {
         self.id_at(FIRST_LEDGER).await
     }
 
@@ -79,7 +79,7 @@ impl Catalog {
     /// Returns the bookies that have not registered since the metastore was last restored from a backup. They
     /// may still accept writers that the restored metastore does not know, so no log from before the restore
     /// can be taken over until they have registered, or are removed.
-    pub async fn missing_since_restore(&self) -> Result<BTreeSet<BookieId>, Error> {
+    pub async fn missing_since_restore(&self) -> Result<BTreeSet<BookieId>, CatalogError> {
         let Some(restored) = self.store.get(FIRST_LEDGER).await? else {
             return Ok(BTreeSet::new());
         };
@@ -107,7 +107,7 @@ impl Catalog {
     /// Releases before 0.1.2 raised no generation in a restore, and their bookies recorded no registration. A
     /// bookie that registered after such a restore and was lost later looks missing, but blocks no takeover once
     /// every log was taken over.
-    pub async fn blocking_since_restore(&self) -> Result<BTreeSet<BookieId>, Error> {
+    pub async fn blocking_since_restore(&self) -> Result<BTreeSet<BookieId>, CatalogError> {
         let missing = self.missing_since_restore().await?;
         if missing.is_empty() || self.newest_generation() > 0 {
             return Ok(missing);
@@ -128,14 +128,14 @@ impl Catalog {
     }
 }
 
-pub(super) fn apply(rows: &mut impl RowsMut, operation: Operation) -> Result<Answer, StateError> {
+pub(crate) fn apply(rows: &mut impl RowsMut, operation: Operation) -> Result<Answer, StateError> {
     let time_ms = state::time_ms(rows)?;
     let command = Command { request: Uuid::new_v4(), time_ms, operation };
     // No metastore serves this state, so there are no watches to notify.
     state::apply(rows, command, &mut Vec::new())?.map_err(state_error)
 }
 
-pub(super) fn state_error(error: impl ToString) -> StateError {
+pub(crate) fn state_error(error: impl ToString) -> StateError {
     StateError(error.to_string())
 }
 
@@ -148,8 +148,8 @@ mod tests {
     use inkfast_metastore::{MemoryMetastore, PAGE_ENTRIES_MAX};
 
     use super::*;
-    use crate::catalog::log_key;
-    use crate::catalog::{ledger_key, test_ledger};
+    use crate::log_key;
+    use crate::{ledger_key, test_ledger};
 
     #[tokio::test]
     async fn a_restore_without_a_generation_blocks_only_while_a_log_awaits_its_takeover() {

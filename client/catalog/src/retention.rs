@@ -9,24 +9,25 @@ use inkfast_protocol::log::VersionedLog;
 use prost::Message;
 
 use super::{Catalog, damaged, log_key};
-use crate::Error;
-pub(crate) use crate::proto::LogRetention;
+use crate::CatalogError;
+pub use crate::proto::LogRetention;
 
-pub(super) const PREFIX: &str = "retention/";
+pub(crate) const PREFIX: &str = "retention/";
 
 impl Catalog {
-    pub(crate) async fn retention(&self, log: LedgerId) -> Result<Option<LogRetention>, Error> {
+    /// Returns the retention policy of a log.
+    pub async fn retention(&self, log: LedgerId) -> Result<Option<LogRetention>, CatalogError> {
         let key = key(log);
         let Some(found) = self.store.get(&key).await? else { return Ok(None) };
         LogRetention::decode(found.value).map(Some).map_err(|error| damaged(&key, &error))
     }
 
     /// Sets the retention of a log. Returns false if the log has changed since it was read.
-    pub(crate) async fn set_retention(
+    pub async fn set_retention(
         &self,
         log: &VersionedLog,
         retention: &LogRetention,
-    ) -> Result<bool, Error> {
+    ) -> Result<bool, CatalogError> {
         let mut transaction = Transaction::new().put(key(log.value.id), retention.encode_to_vec());
         let version = Version::new(log.version.0);
         let key = log_key(&retention.log);
@@ -39,14 +40,15 @@ impl Catalog {
         }
     }
 
-    pub(crate) async fn remove_retention(&self, log: LedgerId) -> Result<(), Error> {
+    /// Removes the retention policy of a log.
+    pub async fn remove_retention(&self, log: LedgerId) -> Result<(), CatalogError> {
         self.store.commit(Transaction::new().delete(key(log))).await?;
         Ok(())
     }
 
     /// Returns the logs that do not keep their records forever. A corrupt policy is skipped, so that it does
     /// not stop the retention of other logs.
-    pub(crate) async fn all_retentions(&self) -> Result<Vec<(LedgerId, LogRetention)>, Error> {
+    pub async fn all_retentions(&self) -> Result<Vec<(LedgerId, LogRetention)>, CatalogError> {
         let (found, _) = self.all_under(PREFIX).await?;
         let parse = |found: KeyValue| {
             let policy = log_of(&found.key).zip(LogRetention::decode(found.value).ok());
@@ -60,12 +62,12 @@ impl Catalog {
 }
 
 /// Returns the id in the key of a policy; none if [`key`] does not produce that key.
-pub(super) fn log_of(found: &str) -> Option<LedgerId> {
+pub(crate) fn log_of(found: &str) -> Option<LedgerId> {
     let log = LedgerId::new(found.strip_prefix(PREFIX)?.parse().ok()?)?;
     (key(log) == found).then_some(log)
 }
 
-pub(super) fn key(log: LedgerId) -> String {
+pub(crate) fn key(log: LedgerId) -> String {
     format!("{PREFIX}{:016}", log.get())
 }
 

@@ -9,7 +9,7 @@ use prost::Message;
 
 use super::subscription::Subscription;
 use super::{Catalog, LOG_NAME_END, damaged, log_key};
-use crate::Error;
+use crate::CatalogError;
 use crate::proto::AnnouncedLeader;
 
 const LEADERS: &str = "leaders/";
@@ -18,24 +18,25 @@ const READ_TRIES_MAX: usize = 10;
 
 /// What a writer tells about itself.
 #[derive(Clone, Debug)]
-pub(crate) struct Announcement {
-    pub(crate) bytes: Bytes,
+pub struct Announcement {
+    /// The content, such as the writer's address.
+    pub bytes: Bytes,
     /// How long it outlives the writer's process.
-    pub(crate) lease: Duration,
+    pub lease: Duration,
 }
 
 /// The epoch of a log's writer and its announcement; none if there is no log.
-pub(crate) type LogLeader = Option<(LedgerId, Option<Bytes>)>;
+pub type LogLeader = Option<(LedgerId, Option<Bytes>)>;
 
 impl Catalog {
     /// Adds the announcement of a writer to a transaction, under a new lease.
-    pub(super) async fn with_announcement(
+    pub(crate) async fn with_announcement(
         &self,
         transaction: Transaction,
         log: &str,
         epoch: LedgerId,
         Announcement { bytes, lease }: &Announcement,
-    ) -> Result<(Transaction, LeaseId), Error> {
+    ) -> Result<(Transaction, LeaseId), CatalogError> {
         let lease = self.store.grant_lease(*lease).await?;
         let leader = AnnouncedLeader { epoch: epoch.get(), announcement: bytes.clone() };
         Ok((transaction.put_leased(leader_key(log), leader.encode_to_vec(), lease), lease))
@@ -43,12 +44,12 @@ impl Catalog {
 
     /// Announces a writer again, under a new lease, which is returned; none if another client has taken the
     /// log over.
-    pub(crate) async fn announce(
+    pub async fn announce(
         &self,
         log: &str,
         epoch: LedgerId,
         announcement: &Announcement,
-    ) -> Result<Option<LeaseId>, Error> {
+    ) -> Result<Option<LeaseId>, CatalogError> {
         loop {
             let Some(found) = self.log_of_writer(log, epoch).await? else { return Ok(None) };
             let version = Version::new(found.version.0);
@@ -65,20 +66,20 @@ impl Catalog {
     }
 
     /// Has the announcement stay for the time of its lease from now on.
-    pub(crate) async fn renew_announcement(&self, lease: LeaseId) -> Result<(), Error> {
+    pub async fn renew_announcement(&self, lease: LeaseId) -> Result<(), CatalogError> {
         Ok(self.store.keep_alive(lease).await?)
     }
 
     /// Takes an announcement back.
-    pub(crate) async fn end_announcement(&self, lease: LeaseId) -> Result<(), Error> {
+    pub async fn end_announcement(&self, lease: LeaseId) -> Result<(), CatalogError> {
         Ok(self.store.end_lease(lease).await?)
     }
 
     /// Returns the writer that has announced itself, and the revision to watch it from.
-    pub(crate) async fn announced_leader(
+    pub async fn announced_leader(
         &self,
         log: &str,
-    ) -> Result<(Option<AnnouncedLeader>, Version), Error> {
+    ) -> Result<(Option<AnnouncedLeader>, Version), CatalogError> {
         let page = self.store.scan(Scan { limit: 1, ..Scan::new(leader_key(log)) }).await?;
         let leader = page.entries.first().map(|found| {
             AnnouncedLeader::decode(found.value.clone()).map_err(|it| damaged(&found.key, &it))
@@ -88,7 +89,7 @@ impl Catalog {
 
     /// Subscribes to the writer of a log. This takes two watches: a takeover or a deletion may change only
     /// the log, and an announcement begins and ends without a change of the log.
-    pub(crate) fn subscribe_to_leader(&self, log: &str) -> Subscription<LogLeader> {
+    pub fn subscribe_to_leader(&self, log: &str) -> Subscription<LogLeader> {
         let keys = vec![leader_key(log), log_key(log)];
         let log = log.to_owned();
         let read = move |catalog: Self| {
@@ -104,11 +105,13 @@ impl Catalog {
     /// them. If takeovers keep interfering, this fails as if the metastore were unavailable, so that the
     /// subscription backs off and reads again. A mixed result could show a live leader without its
     /// announcement, and make a standby take over.
-    async fn leader_at<F: Future<Output = Result<(Option<AnnouncedLeader>, Version), Error>>>(
+    async fn leader_at<
+        F: Future<Output = Result<(Option<AnnouncedLeader>, Version), CatalogError>>,
+    >(
         &self,
         log: &str,
         read_announcement: impl Fn() -> F,
-    ) -> Result<(LogLeader, Version), Error> {
+    ) -> Result<(LogLeader, Version), CatalogError> {
         let mut before = self.epoch(log).await?;
         for _ in 0..READ_TRIES_MAX {
             let (announced, revision) = read_announcement().await?;
@@ -125,7 +128,7 @@ impl Catalog {
     }
 
     /// Returns the epoch of a log's writer; none if there is no log, or its deletion has begun.
-    async fn epoch(&self, log: &str) -> Result<Option<LedgerId>, Error> {
+    async fn epoch(&self, log: &str) -> Result<Option<LedgerId>, CatalogError> {
         Ok(self.log(log).await?.filter(|log| !log.value.deleting).map(|log| log.value.epoch))
     }
 }
@@ -143,8 +146,8 @@ mod tests {
     use inkfast_protocol::log::{LogMetadata, LogTransaction};
 
     use super::*;
-    use crate::catalog::logs::ChangeDetails;
-    use crate::catalog::test_ledger::open_ledger;
+    use crate::logs::ChangeDetails;
+    use crate::test_ledger::open_ledger;
 
     /// Gives the log `orders` a new writer with an announcement.
     async fn take_over(catalog: &Catalog) {
@@ -157,7 +160,7 @@ mod tests {
     }
 
     /// Reads the leader while a takeover follows each of the first `takeovers` reads of the announcement.
-    async fn read_during(catalog: &Catalog, takeovers: usize) -> Result<LogLeader, Error> {
+    async fn read_during(catalog: &Catalog, takeovers: usize) -> Result<LogLeader, CatalogError> {
         let reads = Cell::new(0);
         let read = || async {
             let announced = catalog.announced_leader("orders").await;

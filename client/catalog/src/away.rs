@@ -9,18 +9,19 @@ use prost::Message;
 
 use super::repair::DRAINS;
 use super::{Catalog, Cookie, Registration, bookie_in, cookie_key, damaged};
-use crate::Error;
+use crate::CatalogError;
 
 const BOOKIES: &str = "bookies/";
 
 /// A bookie that is down or read-only, and is expected to become writable again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct AwayBookie {
-    pub(crate) bookie: BookieId,
+pub struct AwayBookie {
+    /// The bookie.
+    pub bookie: BookieId,
     /// Whether it runs, and is only read-only. It can be fenced then.
-    pub(crate) is_running: bool,
+    pub is_running: bool,
     /// The version of its cookie, which is written only once.
-    pub(crate) cookie: Version,
+    pub cookie: Version,
 }
 
 impl Catalog {
@@ -29,10 +30,10 @@ impl Catalog {
     ///
     /// Bookies do not come back that are drained, that an operator has made read-only, or whose name a
     /// running bookie has now. `running` are the registrations of all running bookies.
-    pub(crate) async fn away_bookies(
+    pub async fn away_bookies(
         &self,
         running: &[(BookieId, Registration)],
-    ) -> Result<Vec<AwayBookie>, Error> {
+    ) -> Result<Vec<AwayBookie>, CatalogError> {
         let cookies = self.cookies().await?;
         let mut leaving = self.drained_bookies().await?;
         leaving.extend(self.read_only_bookies().await?);
@@ -60,7 +61,7 @@ impl Catalog {
     }
 
     /// Returns the cookies of all bookies, with their versions.
-    async fn cookies(&self) -> Result<Vec<(BookieId, Version, Cookie)>, Error> {
+    async fn cookies(&self) -> Result<Vec<(BookieId, Version, Cookie)>, CatalogError> {
         let mut cookies = Vec::new();
         let mut scan = Scan::new(BOOKIES);
         loop {
@@ -82,7 +83,7 @@ impl Catalog {
 /// was removed meanwhile, and no repair would replace it.
 ///
 /// These must be the last conditions: a [violation](violation) then means that all others hold.
-pub(super) fn require(mut transaction: Transaction, away: &[AwayBookie]) -> Transaction {
+pub(crate) fn require(mut transaction: Transaction, away: &[AwayBookie]) -> Transaction {
     for AwayBookie { bookie, cookie, .. } in away {
         let exists = Condition::At { key: cookie_key(*bookie), version: *cookie };
         let is_kept = Condition::Absent { key: format!("{DRAINS}{bookie}") };
@@ -93,12 +94,10 @@ pub(super) fn require(mut transaction: Transaction, away: &[AwayBookie]) -> Tran
 
 /// Returns the error for a transaction that has failed because of [`require`]; none if it has failed for
 /// another reason.
-pub(super) fn violation(error: &StoreError) -> Option<Error> {
+pub(crate) fn violation(error: &StoreError) -> Option<CatalogError> {
     let StoreError::Conflict { key, .. } = error else { return None };
-    let bookie = key.strip_prefix(BOOKIES).or_else(|| key.strip_prefix(DRAINS))?;
-    Some(Error::NotEnoughBookies(format!(
-        "bookie {bookie} was chosen for the new ledger, but is being drained or was removed"
-    )))
+    let is_required = key.starts_with(BOOKIES) || key.starts_with(DRAINS);
+    bookie_in(key).ok().filter(|_| is_required).map(CatalogError::BookieLeaving)
 }
 
 #[cfg(test)]
@@ -109,7 +108,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::catalog::test_ledger::open_ledger;
+    use crate::test_ledger::open_ledger;
 
     const fn id(number: u128) -> BookieId {
         BookieId(Uuid::from_u128(number))
@@ -163,8 +162,8 @@ mod tests {
         };
         assert!(matches!(create().await, Ok(Some(_))));
         catalog.set_drained(id(2), true).await.unwrap();
-        assert!(matches!(create().await, Err(Error::NotEnoughBookies(_))));
+        assert!(matches!(create().await, Err(CatalogError::BookieLeaving(_))));
         catalog.remove_bookie(id(2)).await.unwrap();
-        assert!(matches!(create().await, Err(Error::NotEnoughBookies(_))));
+        assert!(matches!(create().await, Err(CatalogError::BookieLeaving(_))));
     }
 }

@@ -10,14 +10,14 @@ use inkfast_metastore::{Change, Error as StoreError, Version, Watch};
 use inkfast_wire::Backoff;
 
 use super::{Catalog, METASTORE_BACKOFF};
-use crate::Error;
+use crate::CatalogError;
 
 /// The backoff after a failed watch. A subscription that cannot get its watches, for example because the
 /// process has too many, polls at the maximum delay.
 const WATCH_BACKOFF: Backoff = Backoff::from_millis(200, 5000);
 
 /// The result of a read, and then an item whenever it may have changed. It has no end.
-pub struct Subscription<T>(BoxStream<'static, Result<T, Error>>);
+pub struct Subscription<T>(BoxStream<'static, Result<T, CatalogError>>);
 
 /// An item of a subscription to many keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl Catalog {
     ///
     /// `item_of` makes an item of changes. If it returns none, the watches are dropped and `read` makes the
     /// item.
-    pub(crate) fn subscribe<T, F>(
+    pub fn subscribe<T, F>(
         &self,
         prefixes: Vec<String>,
         read: impl Fn(Self) -> F + Send + 'static,
@@ -63,7 +63,7 @@ impl Catalog {
     ) -> Subscription<T>
     where
         T: Send + 'static,
-        F: Future<Output = Result<(T, Version), Error>> + Send + 'static,
+        F: Future<Output = Result<(T, Version), CatalogError>> + Send + 'static,
     {
         let (catalog, step, backoff) = (self.clone(), Step::Read, WATCH_BACKOFF);
         let subscriber =
@@ -80,7 +80,7 @@ impl<T> Subscription<T> {
     /// Dropping the future loses nothing: the next call continues its work.
     ///
     /// An error is that of a read, and would probably happen again. The next call reads after a backoff.
-    pub async fn next(&mut self) -> Result<T, Error> {
+    pub async fn next(&mut self) -> Result<T, CatalogError> {
         self.0.next().await.expect("a subscription has no end")
     }
 }
@@ -88,9 +88,9 @@ impl<T> Subscription<T> {
 impl<T, R, F> Subscriber<T, R>
 where
     R: Fn(Catalog) -> F,
-    F: Future<Output = Result<(T, Version), Error>>,
+    F: Future<Output = Result<(T, Version), CatalogError>>,
 {
-    async fn next(&mut self) -> Result<T, Error> {
+    async fn next(&mut self) -> Result<T, CatalogError> {
         let mut read_backoff = METASTORE_BACKOFF;
         loop {
             match &mut self.step {
@@ -175,7 +175,7 @@ mod tests {
         catalog.store.commit(Transaction::new().put(key, vec![0; bytes])).await.unwrap();
     }
 
-    async fn next<T>(subscription: &mut Subscription<T>) -> Result<T, Error> {
+    async fn next<T>(subscription: &mut Subscription<T>) -> Result<T, CatalogError> {
         timeout(Duration::from_secs(60), subscription.next()).await.unwrap()
     }
 
@@ -204,7 +204,7 @@ mod tests {
             let number = reads.fetch_add(1, Ordering::Relaxed);
             // The metastore refuses to watch from a revision in the future.
             let read = Ok((number, Version::new(1000)));
-            async move { if number == 2 { Err(Error::Metadata("corrupt".into())) } else { read } }
+            async move { if number == 2 { Err(CatalogError::Invalid("corrupt".into())) } else { read } }
         };
         let mut numbers = catalog.subscribe(vec!["a/".into()], read, |_| None);
         for (number, backoff_ms) in (0..).zip([0, 200, 400, 800, 1600, 3200, 5000, 5000]) {

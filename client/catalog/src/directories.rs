@@ -9,7 +9,7 @@ use prost::Message;
 use uuid::Uuid;
 
 use super::{Catalog, damaged};
-use crate::Error;
+use crate::CatalogError;
 pub use crate::proto::DirectoryState;
 
 const DIRECTORIES: &str = "directories/";
@@ -27,7 +27,7 @@ impl Catalog {
         &self,
         bookie: BookieId,
         log: Uuid,
-    ) -> Result<Option<(Version, DirectoryState)>, Error> {
+    ) -> Result<Option<(Version, DirectoryState)>, CatalogError> {
         let found = self.store.get(&directory_key(bookie, log)).await?;
         found.map(|found| Ok((found.version, decode(&found)?))).transpose()
     }
@@ -36,13 +36,14 @@ impl Catalog {
     pub async fn directories_of(
         &self,
         bookie: BookieId,
-    ) -> Result<Vec<(Uuid, Version, DirectoryState)>, Error> {
+    ) -> Result<Vec<(Uuid, Version, DirectoryState)>, CatalogError> {
         // A bookie has far fewer directories than a page has entries.
         let page = self.store.scan(Scan::new(format!("{DIRECTORIES}{bookie}/"))).await?;
         let known = page.entries.iter().map(|found| {
             let log = found.key.rsplit('/').next().and_then(|log| Uuid::parse_str(log).ok());
-            let log = log
-                .ok_or_else(|| Error::Invalid(format!("metastore key {} is corrupt", found.key)));
+            let log = log.ok_or_else(|| {
+                CatalogError::Invalid(format!("metastore key {} is corrupt", found.key))
+            });
             Ok((log?, found.version, decode(found)?))
         });
         known.collect()
@@ -56,7 +57,7 @@ impl Catalog {
         log: Uuid,
         expected: Option<Version>,
         state: &DirectoryState,
-    ) -> Result<(), Error> {
+    ) -> Result<(), CatalogError> {
         let key = directory_key(bookie, log);
         let transaction = match expected {
             Some(version) => Transaction::new().replace(key, version, state.encode_to_vec()),
@@ -75,7 +76,7 @@ impl Catalog {
         bookie: BookieId,
         kept: &BTreeSet<Uuid>,
         new: &[Uuid],
-    ) -> Result<(), Error> {
+    ) -> Result<(), CatalogError> {
         for (log, version, mut state) in self.directories_of(bookie).await? {
             if !kept.contains(&log) {
                 state.incarnation += 1;
@@ -90,10 +91,10 @@ impl Catalog {
     }
 }
 
-pub(super) fn directory_key(bookie: BookieId, log: Uuid) -> String {
+pub(crate) fn directory_key(bookie: BookieId, log: Uuid) -> String {
     format!("{DIRECTORIES}{bookie}/{log}")
 }
 
-fn decode(found: &KeyValue) -> Result<DirectoryState, Error> {
+fn decode(found: &KeyValue) -> Result<DirectoryState, CatalogError> {
     DirectoryState::decode(found.value.clone()).map_err(|error| damaged(&found.key, &error))
 }

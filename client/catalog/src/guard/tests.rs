@@ -5,8 +5,8 @@ use inkfast_metastore::{KeyValue, LeaseId, Version};
 use inkfast_protocol::{EntryId, ForcedEnd, LedgerId, LedgerState, MetadataVersion};
 
 use super::*;
-use crate::catalog::access::{ClientAccess, Grant};
-use crate::catalog::{LOG_NAME_END, log_key, test_ledger, with_new_ledger, without_ledger};
+use crate::access::{ClientAccess, Grant};
+use crate::{LOG_NAME_END, log_key, test_ledger, with_new_ledger, without_ledger};
 
 const VERSION: MetadataVersion = MetadataVersion(3);
 const BOOKIE: BookieId = BookieId(Uuid::from_u128(5));

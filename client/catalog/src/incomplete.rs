@@ -21,7 +21,7 @@ use super::{
     Catalog, LEDGERS, VersionedLedger, damaged, decode, holding_key, holdings_prefix, id_in,
     ledger_key, metadata_version, registration_key,
 };
-use crate::Error;
+use crate::CatalogError;
 pub use crate::proto::MissingEntries;
 
 /// How many replicas are marked at once when a bookie has lost its disk.
@@ -46,20 +46,20 @@ pub type ReplicaUpdate = Update<Vec<LedgerId>, (LedgerId, Option<LedgerMetadata>
 impl Catalog {
     /// Replaces a ledger's metadata if it still has `version`, and marks no replica as incomplete. See
     /// [`replace_and_mark`](Self::replace_and_mark).
-    pub(crate) async fn replace(
+    pub async fn replace(
         &self,
         known: &mut VersionedLedger,
         version: MetadataVersion,
         metadata: LedgerMetadata,
-    ) -> Result<CasOutcome, Error> {
+    ) -> Result<CasOutcome, CatalogError> {
         self.replace_and_mark(known, version, metadata, &BTreeSet::new()).await
     }
 
     /// Returns the records of all replicas of a bookie.
-    pub(super) async fn holdings_of(
+    pub(crate) async fn holdings_of(
         &self,
         bookie: BookieId,
-    ) -> Result<BTreeMap<LedgerId, Holding>, Error> {
+    ) -> Result<BTreeMap<LedgerId, Holding>, CatalogError> {
         let mut holdings = BTreeMap::new();
         let mut insert = |found: &KeyValue| {
             holdings.insert(id_in(&found.key)?, Holding::parse(found)?);
@@ -74,7 +74,7 @@ impl Catalog {
         &self,
         bookie: BookieId,
         ledger: LedgerId,
-    ) -> Result<Option<Holding>, Error> {
+    ) -> Result<Option<Holding>, CatalogError> {
         self.store.get(&holding_key(bookie, ledger)).await?.as_ref().map(Holding::parse).transpose()
     }
 
@@ -93,10 +93,10 @@ impl Catalog {
         })
     }
 
-    pub(super) async fn unverified_replicas(
+    pub(crate) async fn unverified_replicas(
         &self,
         bookie: BookieId,
-    ) -> Result<(Vec<LedgerId>, Version), Error> {
+    ) -> Result<(Vec<LedgerId>, Version), CatalogError> {
         let holdings = self.holdings_of(bookie).await?;
         let mut unverified = Vec::new();
         let mut visit = |known: VersionedLedger| {
@@ -112,10 +112,10 @@ impl Catalog {
     }
 
     /// Visits all ledgers whose metadata this release can read. Returns the revision to watch them from.
-    pub(super) async fn for_each_ledger(
+    pub(crate) async fn for_each_ledger(
         &self,
         visit: &mut (dyn FnMut(VersionedLedger) + Send),
-    ) -> Result<Version, Error> {
+    ) -> Result<Version, CatalogError> {
         let mut visit = |found: &KeyValue| {
             match decode(found) {
                 Ok(known) => visit(known),
@@ -136,7 +136,7 @@ impl Catalog {
         ledger: LedgerId,
         version: MetadataVersion,
         missing: MissingEntries,
-    ) -> Result<Option<MetadataVersion>, Error> {
+    ) -> Result<Option<MetadataVersion>, CatalogError> {
         let (key, version) = (holding_key(bookie, ledger), Version::new(version.0));
         let transaction = Transaction::new().replace(key, version, missing.encode_to_vec());
         match self.group_commit.commit(transaction).await {
@@ -156,7 +156,7 @@ impl Catalog {
         process: Uuid,
         known: &VersionedLedger,
         version: MetadataVersion,
-    ) -> Result<bool, Error> {
+    ) -> Result<bool, CatalogError> {
         let Some(registered) = self.registered(bookie, process).await? else { return Ok(false) };
         let ledger = known.value.ledger;
         let (key, version) = (holding_key(bookie, ledger), Version::new(version.0));
@@ -173,7 +173,11 @@ impl Catalog {
 
     /// Records that all data directories of a bookie are refilled. The caller has completed all
     /// replicas. Fails if `process` is not the registered one of the bookie.
-    pub async fn complete_directories(&self, bookie: BookieId, process: Uuid) -> Result<(), Error> {
+    pub async fn complete_directories(
+        &self,
+        bookie: BookieId,
+        process: Uuid,
+    ) -> Result<(), CatalogError> {
         let known = self.directories_of(bookie).await?.into_iter();
         let mut transaction = Transaction::new();
         for (log, version, state) in known.filter(|(.., state)| state.incomplete_below.is_some()) {
@@ -185,7 +189,7 @@ impl Catalog {
             return Ok(());
         }
         let registered = self.registered(bookie, process).await?.ok_or_else(|| {
-            Error::Invalid(format!("bookie {bookie} is not registered by process {process}"))
+            CatalogError::Invalid(format!("bookie {bookie} is not registered by process {process}"))
         })?;
         transaction.conditions.push(registered);
         self.store.commit(transaction).await?;
@@ -197,7 +201,7 @@ impl Catalog {
         &self,
         bookie: BookieId,
         process: Uuid,
-    ) -> Result<Option<Condition>, Error> {
+    ) -> Result<Option<Condition>, CatalogError> {
         let found = self.versioned_registration(bookie).await?;
         let own = found.filter(|(_, found)| found.process == process.to_string());
         Ok(own.map(|(version, _)| Condition::At { key: registration_key(bookie), version }))
@@ -205,9 +209,9 @@ impl Catalog {
 
     /// Marks a bookie's replica of a ledger as incomplete, unless it is marked or the ledger does not name the
     /// bookie.
-    pub async fn mark_copy(&self, bookie: BookieId, ledger: LedgerId) -> Result<(), Error> {
+    pub async fn mark_copy(&self, bookie: BookieId, ledger: LedgerId) -> Result<(), CatalogError> {
         let metadata = match self.ledger(ledger).await {
-            Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_)) => return Ok(()),
+            Err(CatalogError::LedgerDeleted(_) | CatalogError::LedgerNotFound(_)) => return Ok(()),
             found => found?.value,
         };
         if let Some(Holding { version, missing: None }) = self.holding(bookie, ledger).await? {
@@ -220,7 +224,11 @@ impl Catalog {
 
     /// Marks all of a bookie's replicas of ledgers below this id as incomplete: its disk was replaced or rolled
     /// back.
-    pub async fn mark_copies_below(&self, bookie: BookieId, end: LedgerId) -> Result<(), Error> {
+    pub async fn mark_copies_below(
+        &self,
+        bookie: BookieId,
+        end: LedgerId,
+    ) -> Result<(), CatalogError> {
         let lost = self.holdings_of(bookie).await?.into_keys().take_while(|ledger| *ledger < end);
         let marked = stream::iter(lost).map(|ledger| self.mark_copy(bookie, ledger));
         marked.buffer_unordered(MARKS_IN_FLIGHT_MAX).try_collect().await
@@ -229,11 +237,11 @@ impl Catalog {
 
 impl Holding {
     /// Returns whether the record is evidence that the replica has all entries of this ledger.
-    pub(super) fn proves(&self, ledger: &VersionedLedger) -> bool {
+    pub(crate) fn proves(&self, ledger: &VersionedLedger) -> bool {
         self.missing.is_none() && is_verified(ledger, self.version)
     }
 
-    fn parse(found: &KeyValue) -> Result<Self, Error> {
+    fn parse(found: &KeyValue) -> Result<Self, CatalogError> {
         let mark = (!found.value.is_empty()).then(|| MissingEntries::decode(found.value.clone()));
         let missing = mark.transpose().map_err(|error| damaged(&found.key, &error))?;
         Ok(Self { version: metadata_version(found.version), missing })
@@ -242,7 +250,7 @@ impl Holding {
 
 /// Adds to a transaction that these bookies are missing entries of a ledger. `metadata` is what the transaction
 /// writes: bookies that it does not name are left out, since they need no replica.
-pub(crate) fn mark_incomplete(
+pub fn mark_incomplete(
     mut transaction: Transaction,
     metadata: &LedgerMetadata,
     bookies: &BTreeSet<BookieId>,
@@ -257,7 +265,7 @@ pub(crate) fn mark_incomplete(
 
 /// Returns about how many payload bytes a complete replica has: the bookie's share of each fragment that names
 /// it and has an end.
-pub(super) fn copy_bytes(metadata: &LedgerMetadata, bookie: BookieId) -> u64 {
+pub(crate) fn copy_bytes(metadata: &LedgerMetadata, bookie: BookieId) -> u64 {
     let named = metadata.fragments.iter().filter(|it| it.ensemble.contains(&bookie));
     let bytes: u64 = named.map(|fragment| metadata.payload_bytes(fragment)).sum();
     let (copies, places) = (metadata.replication.write_quorum(), metadata.replication.ensemble());
@@ -272,7 +280,7 @@ mod tests {
     use inkfast_protocol::{EntryId, LedgerState};
 
     use super::*;
-    use crate::catalog::test_ledger::create_ledger;
+    use crate::test_ledger::create_ledger;
 
     #[tokio::test]
     async fn only_bookies_that_the_ledger_names_are_marked() {

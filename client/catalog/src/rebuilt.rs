@@ -1,22 +1,16 @@
 //! Rebuilds the ledger and bookie metadata of a lost metastore from the data on the bookies.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use inkfast_metastore::Transaction;
 use inkfast_metastore::state::{Operation, RowsMut, StateError};
-use inkfast_protocol::messages::{Holding, Holdings, ListHoldings, kind};
+use inkfast_protocol::messages::Holding;
 use inkfast_protocol::rebuild::rebuild;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
-use inkfast_wire::{Endpoint, Frame, Remote, Role, Target};
 use prost::Message;
 
 use super::restored::{apply, state_error};
 use super::{Cookie, cookie_key, holding_key, ledger_key, namespace_key};
-use crate::Error;
-
-/// How long a bookie may take to respond: it reads up to 256 ledgers from its index.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What the bookies of a cluster have.
 #[derive(Debug, Default)]
@@ -36,35 +30,14 @@ pub struct Rebuilt {
 }
 
 impl Inventory {
-    /// Asks bookies at these addresses for everything that they have. Fails if one does not respond.
-    pub async fn read(endpoint: &Endpoint, addresses: &[String]) -> Result<Self, Error> {
-        let mut inventory = Self::default();
-        for address in addresses {
-            let addresses = vec![address.clone()];
-            let target = Target { role: Role::Bookie, instance: None, addresses };
-            let remote = Remote::new(endpoint, target);
-            let connection = remote.connection().await?;
-            let bookie = BookieId(connection.peer().instance);
-            inventory.bookies.insert(bookie, connection.peer().name.name.clone());
-            let mut after = None;
-            loop {
-                let request = Frame::message(kind::LIST_HOLDINGS, &ListHoldings { after });
-                let answer = remote.request(request, ANSWER_TIMEOUT).await?;
-                if answer.kind != kind::HOLDINGS {
-                    let why = crate::bookies::refusal(&answer);
-                    return Err(Error::Invalid(format!("bookie {bookie} at {address}: {why}")));
-                }
-                let Holdings { ledgers } = answer.decode()?;
-                let Some(last) = ledgers.last() else { break };
-                after = Some(last.ledger);
-                for holding in ledgers {
-                    if let Some(ledger) = LedgerId::new(holding.ledger) {
-                        inventory.ledgers.entry(ledger).or_default().insert(bookie, holding);
-                    }
-                }
+    /// Adds a bookie, with the name in its certificate and everything that it has.
+    pub fn add(&mut self, bookie: BookieId, name: String, holdings: Vec<Holding>) {
+        self.bookies.insert(bookie, name);
+        for holding in holdings {
+            if let Some(ledger) = LedgerId::new(holding.ledger) {
+                self.ledgers.entry(ledger).or_default().insert(bookie, holding);
             }
         }
-        Ok(inventory)
     }
 
     /// Reconstructs the metadata of all ledgers that have entries and were not deleted.

@@ -9,9 +9,9 @@ use inkfast_wire::Role;
 use prost::Message;
 
 use super::{Change, Objection, log_name};
-use crate::catalog::access::{AccessRules, Right, Subject};
-use crate::catalog::retention::{self, LogRetention};
-use crate::catalog::{ledger_key, log_key};
+use crate::access::{AccessRules, Right, Subject};
+use crate::retention::{self, LogRetention};
+use crate::{ledger_key, log_key};
 
 pub(super) const CURSORS: &str = "cursors/";
 /// Consumers move their cursors, and the deletion of a log removes them.

@@ -15,43 +15,46 @@ use super::{
     Catalog, LOG_NAME_END, LOGS, cas_outcome, ledger_key, log_key, metadata_version,
     with_new_ledger, without_ledger,
 };
-use crate::Error;
+use crate::CatalogError;
 
 /// What belongs to a change of a log beside its transaction.
 #[derive(Default)]
-pub(crate) struct ChangeDetails {
+pub struct ChangeDetails {
     /// The bookies of the new ledger that are down or read-only.
-    pub(crate) away: Vec<AwayBookie>,
+    pub away: Vec<AwayBookie>,
     /// The bookies that are missing entries of the ledger that is closed.
-    pub(crate) incomplete: BTreeSet<BookieId>,
+    pub incomplete: BTreeSet<BookieId>,
     /// What a new writer tells about itself.
-    pub(crate) announcement: Option<Announcement>,
+    pub announcement: Option<Announcement>,
 }
 
 impl Catalog {
     /// Returns a log; none if it does not exist.
-    pub async fn log(&self, name: &str) -> Result<Option<VersionedLog>, Error> {
+    pub async fn log(&self, name: &str) -> Result<Option<VersionedLog>, CatalogError> {
         let Some(found) = self.store.get(&log_key(name)).await? else { return Ok(None) };
         decode(&found).map(Some)
     }
 
     /// Returns a log; none if it does not exist, or has another writer than the one with this epoch.
-    pub(crate) async fn log_of_writer(
+    pub async fn log_of_writer(
         &self,
         name: &str,
         epoch: LedgerId,
-    ) -> Result<Option<VersionedLog>, Error> {
+    ) -> Result<Option<VersionedLog>, CatalogError> {
         Ok(self.log(name).await?.filter(|log| log.value.epoch == epoch))
     }
 
     /// Returns a log, and the revision to watch it from.
-    pub async fn log_at(&self, name: &str) -> Result<(Option<VersionedLog>, Version), Error> {
+    pub async fn log_at(
+        &self,
+        name: &str,
+    ) -> Result<(Option<VersionedLog>, Version), CatalogError> {
         let page = self.store.scan(Scan { limit: 1, ..Scan::new(log_key(name)) }).await?;
         Ok((page.entries.first().map(decode).transpose()?, page.revision))
     }
 
     /// Subscribes to a log, which is none while it does not exist.
-    pub(crate) fn subscribe_to_log(&self, name: &str) -> Subscription<Option<VersionedLog>> {
+    pub fn subscribe_to_log(&self, name: &str) -> Subscription<Option<VersionedLog>> {
         let (key, name) = (log_key(name), name.to_owned());
         let read = move |catalog: Self| {
             let name = name.clone();
@@ -62,13 +65,17 @@ impl Catalog {
 
     /// Returns a page of the logs after `after`, in the order of their names. An empty page is the
     /// end.
-    pub async fn logs(&self, after: Option<&str>) -> Result<Vec<(String, LogMetadata)>, Error> {
+    pub async fn logs(
+        &self,
+        after: Option<&str>,
+    ) -> Result<Vec<(String, LogMetadata)>, CatalogError> {
         let scan = Scan { after: after.map(log_key), ..Scan::new(LOGS) };
         let page = self.store.scan(scan).await?;
         let log = |found: &KeyValue| {
             let name = found.key.strip_prefix(LOGS).and_then(|key| key.strip_suffix(LOG_NAME_END));
-            let name = name
-                .ok_or_else(|| Error::Invalid(format!("metastore key {} is corrupt", found.key)))?;
+            let name = name.ok_or_else(|| {
+                CatalogError::Invalid(format!("metastore key {} is corrupt", found.key))
+            })?;
             Ok((name.to_owned(), LogMetadata::decode(&found.value)?))
         };
         page.entries.iter().map(log).collect()
@@ -76,14 +83,14 @@ impl Catalog {
 
     /// Changes a log and its ledgers.
     ///
-    /// An error means that the transaction can never succeed. With [`Error::NotEnoughBookies`], one of the
+    /// An error means that the transaction can never succeed. With [`CatalogError::BookieLeaving`], one of the
     /// bookies that are down is being drained or was removed.
-    pub(crate) async fn commit_log(
+    pub async fn commit_log(
         &self,
         name: &str,
         change: &LogTransaction,
         details: &ChangeDetails,
-    ) -> Result<CasOutcome, Error> {
+    ) -> Result<CasOutcome, CatalogError> {
         let key = log_key(name);
         let condition = match change.version {
             Some(version) => Condition::At { key: key.clone(), version: Version::new(version.0) },
@@ -120,7 +127,7 @@ impl Catalog {
     }
 }
 
-fn decode(found: &KeyValue) -> Result<VersionedLog, Error> {
+fn decode(found: &KeyValue) -> Result<VersionedLog, CatalogError> {
     let value = LogMetadata::decode(&found.value)?;
     Ok(VersionedLog { version: metadata_version(found.version), value })
 }
@@ -132,7 +139,7 @@ mod tests {
     use inkfast_metastore::MemoryMetastore;
 
     use super::*;
-    use crate::catalog::test_ledger::create_ledger;
+    use crate::test_ledger::create_ledger;
 
     #[tokio::test]
     async fn a_fenced_writer_has_no_log() {

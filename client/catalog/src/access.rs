@@ -12,7 +12,7 @@ use prost::Message;
 
 use super::subscription::Subscription;
 use super::{Catalog, damaged};
-use crate::Error;
+use crate::CatalogError;
 pub use crate::proto::{ClientAccess, Grant};
 
 /// Stands for all clients, in place of a name.
@@ -99,7 +99,7 @@ impl Grant {
 
 impl AccessRules {
     /// Reads the rules for one client.
-    pub(crate) fn for_client<E>(
+    pub fn for_client<E>(
         client: &str,
         read: impl Fn(&str) -> Result<Option<KeyValue>, E>,
     ) -> Result<Self, E> {
@@ -128,7 +128,7 @@ impl AccessRules {
     }
 
     /// Fails if a client is blocked. The error says how an admin can change that.
-    pub(crate) fn check_unblocked(&self, client: &str) -> Result<(), String> {
+    pub fn check_unblocked(&self, client: &str) -> Result<(), String> {
         if self.is_blocked(client) { Err(blocked(client)) } else { Ok(()) }
     }
 
@@ -143,7 +143,7 @@ impl AccessRules {
     }
 
     /// Fails if a client is blocked, or has none of these rights.
-    pub(crate) fn check_any(
+    pub fn check_any(
         &self,
         client: &str,
         rights: &[Right],
@@ -166,7 +166,7 @@ impl AccessRules {
     }
 
     /// Returns the names and patterns of the logs for which a client is granted one of these rights.
-    pub(crate) fn log_patterns(&self, client: &str, rights: &[Right]) -> Vec<&str> {
+    pub fn log_patterns(&self, client: &str, rights: &[Right]) -> Vec<&str> {
         let matches =
             |grant: &&Grant| !grant.is_namespace && rights.iter().any(|it| grant.has(*it));
         self.grants(client).filter(matches).map(|grant| grant.pattern.as_str()).collect()
@@ -189,7 +189,7 @@ impl AccessRules {
 
 impl Catalog {
     /// Returns what clients may do.
-    pub async fn access_rules(&self) -> Result<AccessRules, Error> {
+    pub async fn access_rules(&self) -> Result<AccessRules, CatalogError> {
         Ok(self.access_rules_at().await?.0)
     }
 
@@ -204,7 +204,7 @@ impl Catalog {
         &self,
         client: &str,
         change: impl Fn(&mut ClientAccess),
-    ) -> Result<ClientAccess, Error> {
+    ) -> Result<ClientAccess, CatalogError> {
         let key = key(client);
         loop {
             let found = self.store.get(&key).await?;
@@ -228,7 +228,7 @@ impl Catalog {
         }
     }
 
-    async fn access_rules_at(&self) -> Result<(AccessRules, Version), Error> {
+    async fn access_rules_at(&self) -> Result<(AccessRules, Version), CatalogError> {
         let (found, revision) = self.all_under(ACCESS).await?;
         let mut rules = AccessRules::default();
         for KeyValue { key, value, .. } in &found {

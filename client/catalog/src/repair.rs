@@ -15,13 +15,13 @@ use super::processes::place_key;
 use super::{
     Catalog, Cookie, bookie_in, cookie_key, damaged, holdings_prefix, id_in, registration_key,
 };
-use crate::Error;
+use crate::CatalogError;
 pub use crate::proto::RepairSettings;
 
 /// How many bytes a second are copied, unless that is set.
-pub(crate) const DEFAULT_RATE: u64 = 32 << 20;
+pub const DEFAULT_RATE: u64 = 32 << 20;
 const SETTINGS: &str = "settings/repair";
-pub(super) const DRAINS: &str = "drains/";
+pub(crate) const DRAINS: &str = "drains/";
 const READ_ONLY: &str = "read-only/";
 /// How long a bookie may be down before its ledgers are repaired, unless that is set.
 const DELAY: Duration = Duration::from_secs(60);
@@ -40,39 +40,51 @@ impl RepairSettings {
 
 impl Catalog {
     /// Returns all bookies that were ever formatted, except those that were removed.
-    pub async fn bookies(&self) -> Result<BTreeSet<BookieId>, Error> {
+    pub async fn bookies(&self) -> Result<BTreeSet<BookieId>, CatalogError> {
         self.bookies_under("bookies/").await
     }
 
     /// Returns the bookies that are being drained: their ledgers are moved to other bookies.
-    pub async fn drained_bookies(&self) -> Result<BTreeSet<BookieId>, Error> {
+    pub async fn drained_bookies(&self) -> Result<BTreeSet<BookieId>, CatalogError> {
         self.bookies_under(DRAINS).await
     }
 
     /// Begins to drain a bookie, or stops that. What was moved until then stays where it is.
-    pub async fn set_drained(&self, bookie: BookieId, is_drained: bool) -> Result<(), Error> {
+    pub async fn set_drained(
+        &self,
+        bookie: BookieId,
+        is_drained: bool,
+    ) -> Result<(), CatalogError> {
         self.set_listed(format!("{DRAINS}{bookie}"), is_drained).await
     }
 
     /// Returns the bookies that an operator has made read-only.
-    pub async fn read_only_bookies(&self) -> Result<BTreeSet<BookieId>, Error> {
+    pub async fn read_only_bookies(&self) -> Result<BTreeSet<BookieId>, CatalogError> {
         self.bookies_under(READ_ONLY).await
     }
 
     /// Makes a bookie refuse new entries, or take them again.
-    pub async fn set_read_only(&self, bookie: BookieId, is_read_only: bool) -> Result<(), Error> {
+    pub async fn set_read_only(
+        &self,
+        bookie: BookieId,
+        is_read_only: bool,
+    ) -> Result<(), CatalogError> {
         self.set_listed(format!("{READ_ONLY}{bookie}"), is_read_only).await
     }
 
     /// Lets the processes with a certificate of this name be a bookie, instead of those with the name before.
-    pub async fn accept_certificate(&self, bookie: BookieId, name: &str) -> Result<(), Error> {
+    pub async fn accept_certificate(
+        &self,
+        bookie: BookieId,
+        name: &str,
+    ) -> Result<(), CatalogError> {
         let known = self.cookie(bookie).await?;
-        let known =
-            known.ok_or_else(|| Error::Invalid(format!("bookie {bookie} does not exist")))?;
+        let known = known
+            .ok_or_else(|| CatalogError::Invalid(format!("bookie {bookie} does not exist")))?;
         self.add_cookie(bookie, &Cookie { name: name.to_owned(), ..known }).await
     }
 
-    async fn set_listed(&self, key: String, is_listed: bool) -> Result<(), Error> {
+    async fn set_listed(&self, key: String, is_listed: bool) -> Result<(), CatalogError> {
         let transaction = match is_listed {
             true => Transaction::new().put(key, Vec::new()),
             false => Transaction::new().delete(key),
@@ -82,7 +94,7 @@ impl Catalog {
     }
 
     /// Forgets a bookie permanently. The caller has made sure that no ledger names it.
-    pub async fn remove_bookie(&self, bookie: BookieId) -> Result<(), Error> {
+    pub async fn remove_bookie(&self, bookie: BookieId) -> Result<(), CatalogError> {
         let mut transaction = Transaction::new()
             .delete(cookie_key(bookie))
             .delete(registration_key(bookie))
@@ -98,7 +110,7 @@ impl Catalog {
     }
 
     /// Returns the bookies whose ids are keys with this prefix.
-    async fn bookies_under(&self, prefix: &str) -> Result<BTreeSet<BookieId>, Error> {
+    async fn bookies_under(&self, prefix: &str) -> Result<BTreeSet<BookieId>, CatalogError> {
         let (found, _) = self.all_under(prefix).await?;
         found.iter().map(|found| bookie_in(&found.key)).collect()
     }
@@ -108,7 +120,7 @@ impl Catalog {
         &self,
         bookie: BookieId,
         after: Option<LedgerId>,
-    ) -> Result<Vec<LedgerId>, Error> {
+    ) -> Result<Vec<LedgerId>, CatalogError> {
         let prefix = holdings_prefix(bookie);
         let after = after.map(|id| format!("{prefix}{:016}", id.get()));
         let page = self.store.scan(Scan { after, ..Scan::new(prefix) }).await?;
@@ -116,7 +128,7 @@ impl Catalog {
     }
 
     /// Returns all ledgers that name a bookie, in ascending order.
-    pub async fn all_ledgers_of(&self, bookie: BookieId) -> Result<Vec<LedgerId>, Error> {
+    pub async fn all_ledgers_of(&self, bookie: BookieId) -> Result<Vec<LedgerId>, CatalogError> {
         let mut ledgers = Vec::new();
         loop {
             let page = self.ledgers_of(bookie, ledgers.last().copied()).await?;
@@ -132,9 +144,15 @@ impl Catalog {
     ///
     /// The metadata gets a new version for that: a repair that has copied entries to the bookie names it
     /// only if the metadata of a closed ledger has not changed since.
-    pub async fn renounce_copies(&self, ledger: LedgerId, bookie: BookieId) -> Result<bool, Error> {
+    pub async fn renounce_copies(
+        &self,
+        ledger: LedgerId,
+        bookie: BookieId,
+    ) -> Result<bool, CatalogError> {
         let mut known = match self.ledger(ledger).await {
-            Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_)) => return Ok(false),
+            Err(CatalogError::LedgerDeleted(_) | CatalogError::LedgerNotFound(_)) => {
+                return Ok(false);
+            }
             found => found?,
         };
         let is_closed = matches!(known.value.state, LedgerState::Closed { .. });
@@ -147,7 +165,7 @@ impl Catalog {
     }
 
     /// Returns the settings of repairs.
-    pub async fn repair_settings(&self) -> Result<RepairSettings, Error> {
+    pub async fn repair_settings(&self) -> Result<RepairSettings, CatalogError> {
         let Some(found) = self.store.get(SETTINGS).await? else {
             return Ok(RepairSettings::default());
         };
@@ -155,7 +173,7 @@ impl Catalog {
     }
 
     /// Changes the settings of repairs.
-    pub async fn set_repair_settings(&self, settings: &RepairSettings) -> Result<(), Error> {
+    pub async fn set_repair_settings(&self, settings: &RepairSettings) -> Result<(), CatalogError> {
         self.store.commit(Transaction::new().put(SETTINGS, settings.encode_to_vec())).await?;
         Ok(())
     }

@@ -19,7 +19,7 @@ const SINGLES_IN_FLIGHT_MAX: usize = 64;
 
 /// Commits transactions in groups. Clones share the queue.
 #[derive(Clone)]
-pub(super) struct GroupCommit(Arc<Shared>);
+pub(crate) struct GroupCommit(Arc<Shared>);
 
 struct Shared {
     store: Arc<dyn Metastore>,
@@ -35,14 +35,14 @@ struct Pending {
 }
 
 impl GroupCommit {
-    pub(super) fn new(store: Arc<dyn Metastore>) -> Self {
+    pub(crate) fn new(store: Arc<dyn Metastore>) -> Self {
         let group_turn = tokio::sync::Mutex::default();
         Self(Arc::new(Shared { store, queue: Mutex::default(), group_turn }))
     }
 
     /// Commits a transaction, perhaps together with others. The outcome is the same as if it were
     /// committed alone.
-    pub(super) async fn commit(&self, transaction: Transaction) -> Result<Version, Error> {
+    pub(crate) async fn commit(&self, transaction: Transaction) -> Result<Version, Error> {
         let (outcome, committed) = oneshot::channel();
         self.0.queue.lock().push_back(Pending { transaction, outcome });
         // In a task of its own: if this future is dropped, the changes of others continue.

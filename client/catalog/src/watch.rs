@@ -12,10 +12,10 @@ use super::{
     Catalog, DELETED, REGISTRATIONS, Registration, VersionedLedger, bookie_in, decode, deleted_key,
     id_in, ledger_key,
 };
-use crate::Error;
+use crate::CatalogError;
 
 /// All registrations, the latest last, or their changes. A bookie without a registration has stopped.
-pub(crate) type RegistrationUpdate =
+pub type RegistrationUpdate =
     Update<Vec<(BookieId, Registration)>, (BookieId, Option<Registration>)>;
 
 /// The first page of the [deleted ledgers](Catalog::deleted_ledgers) with its revision, or further deletions.
@@ -34,7 +34,7 @@ pub struct DeletedLedger {
 
 impl Catalog {
     /// Subscribes to the registrations of the running bookies.
-    pub(crate) fn subscribe_to_registrations(&self) -> Subscription<RegistrationUpdate> {
+    pub fn subscribe_to_registrations(&self) -> Subscription<RegistrationUpdate> {
         let read = |catalog: Self| async move {
             let (registrations, revision) = catalog.registrations_at().await?;
             Ok((Update::Snapshot(registrations), revision))
@@ -49,7 +49,7 @@ impl Catalog {
     }
 
     /// Returns a ledger's metadata, and the revision to watch it from.
-    async fn ledger_at(&self, id: LedgerId) -> Result<(VersionedLedger, Version), Error> {
+    async fn ledger_at(&self, id: LedgerId) -> Result<(VersionedLedger, Version), CatalogError> {
         // A scan returns the metastore's revision, and no key of a ledger is a prefix of another's.
         // The version of the key would not do: the metastore can watch only from recent revisions.
         let page = self.store.scan(Scan { limit: 1, ..Scan::new(ledger_key(id)) }).await?;
@@ -60,7 +60,7 @@ impl Catalog {
     }
 
     /// Subscribes to a ledger's metadata. Fails once the ledger does not exist.
-    pub(crate) fn subscribe_to_ledger(&self, id: LedgerId) -> Subscription<VersionedLedger> {
+    pub fn subscribe_to_ledger(&self, id: LedgerId) -> Subscription<VersionedLedger> {
         let read = move |catalog: Self| async move { catalog.ledger_at(id).await };
         self.subscribe(vec![ledger_key(id)], read, |mut changes| {
             let newest = changes.pop()?;
@@ -73,7 +73,7 @@ impl Catalog {
     pub async fn deleted_ledgers(
         &self,
         after: Option<LedgerId>,
-    ) -> Result<(Vec<DeletedLedger>, Version), Error> {
+    ) -> Result<(Vec<DeletedLedger>, Version), CatalogError> {
         let scan = Scan { after: after.map(deleted_key), ..Scan::new(DELETED) };
         let page = self.store.scan(scan).await?;
         let deleted = page.entries.iter().map(DeletedLedger::parse);
@@ -103,7 +103,7 @@ impl Catalog {
     pub async fn confirm_deletions(
         &self,
         deleted: &[DeletedLedger],
-    ) -> Result<Vec<LedgerId>, Error> {
+    ) -> Result<Vec<LedgerId>, CatalogError> {
         let mut left = deleted.to_vec();
         while !left.is_empty() {
             let conditions = left.iter().flat_map(|DeletedLedger { ledger, version, .. }| {
@@ -134,7 +134,7 @@ impl Catalog {
 }
 
 impl DeletedLedger {
-    fn parse(found: &KeyValue) -> Result<Self, Error> {
+    fn parse(found: &KeyValue) -> Result<Self, CatalogError> {
         let metadata = decode(found)?.value;
         let ledger = id_in(&found.key)?;
         Ok(Self { ledger, version: found.version, bookies: metadata.bookies() })
@@ -148,7 +148,7 @@ mod tests {
     use inkfast_metastore::{MemoryMetastore, Metastore};
 
     use super::*;
-    use crate::catalog::test_ledger::create_ledger;
+    use crate::test_ledger::create_ledger;
 
     #[tokio::test]
     async fn only_a_ledger_with_a_deletion_record_and_without_metadata_is_certainly_deleted() {
@@ -184,6 +184,6 @@ mod tests {
         let written = store.get(&key).await.unwrap().unwrap().value;
         store.commit(Transaction::new().put(key, written)).await.unwrap();
         catalog.delete(ledger).await.unwrap();
-        assert!(matches!(watch.next().await, Err(Error::LedgerDeleted(_))));
+        assert!(matches!(watch.next().await, Err(CatalogError::LedgerDeleted(_))));
     }
 }

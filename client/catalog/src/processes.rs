@@ -14,10 +14,10 @@ use uuid::Uuid;
 
 use super::directories::{DirectoryState, directory_key};
 use super::{Catalog, Registration, registration_key};
-use crate::Error;
+use crate::CatalogError;
 
 /// The last registration of each bookie.
-pub(super) const PLACES: &str = "places/";
+pub(crate) const PLACES: &str = "places/";
 /// How often a registration is tried again because the state of a directory changed under it.
 const REGISTER_TRIES_MAX: usize = 16;
 
@@ -35,7 +35,7 @@ impl Catalog {
     pub async fn versioned_registration(
         &self,
         bookie: BookieId,
-    ) -> Result<Option<(Version, Registration)>, Error> {
+    ) -> Result<Option<(Version, Registration)>, CatalogError> {
         let Some(found) = self.store.get(&registration_key(bookie)).await? else {
             return Ok(None);
         };
@@ -54,7 +54,7 @@ impl Catalog {
         expected: Option<Version>,
         state: &DirectoryState,
         registered: Option<Version>,
-    ) -> Result<bool, Error> {
+    ) -> Result<bool, CatalogError> {
         let registration = registration_key(bookie);
         let key = directory_key(bookie, log);
         let mut transaction = Transaction::new().put(key.clone(), state.encode_to_vec());
@@ -75,7 +75,7 @@ impl Catalog {
         registration: &Registration,
         lease: LeaseId,
         started: &[(Uuid, u64)],
-    ) -> Result<Registered, Error> {
+    ) -> Result<Registered, CatalogError> {
         let mut tries = 0;
         loop {
             let value = registration.to_stored();
@@ -99,13 +99,16 @@ impl Catalog {
     }
 
     /// Returns the last registration of a bookie, also if the bookie does not run any more.
-    pub async fn last_registration(&self, bookie: BookieId) -> Result<Option<Registration>, Error> {
+    pub async fn last_registration(
+        &self,
+        bookie: BookieId,
+    ) -> Result<Option<Registration>, CatalogError> {
         let Some(found) = self.store.get(&place_key(bookie)).await? else { return Ok(None) };
         Registration::from_stored(&found).map(Some)
     }
 }
 
-pub(super) fn place_key(bookie: BookieId) -> String {
+pub(crate) fn place_key(bookie: BookieId) -> String {
     format!("{PLACES}{bookie}")
 }
 

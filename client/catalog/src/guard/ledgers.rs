@@ -7,8 +7,8 @@ use inkfast_protocol::{LedgerId, LedgerMetadata, LedgerState};
 use inkfast_wire::Role;
 
 use super::{Change, Objection, not_allowed};
-use crate::catalog::access::{Right, Subject};
-use crate::catalog::{
+use crate::access::{Right, Subject};
+use crate::{
     LEDGERS, LOGS, deleted_key, holding_key, id_in, ledger_key, namespace_key, request_key,
 };
 
