@@ -180,7 +180,7 @@ fn a_malformed_address_among_valid_ones_is_a_warning() {
     let text = fs::read_to_string(&config).unwrap().replacen('[', "['', 'spare', ", 1);
     fs::write(&config, text).unwrap();
     let mut list = Cli::new(home, config).start(&["log", "list"]);
-    list.wait_for_log("warning: ignoring a metastore address");
+    list.wait_for_log("ignoring a metastore address");
     list.wait().expect_success();
 }
 

@@ -238,7 +238,7 @@ fn operators_see_and_steer_bookies() {
         outcome.status != Some(0) && {
             let error = outcome.expect_failure(1);
             cluster.bookies[0].assert_named_in(&error);
-            error.contains("an operator has made the bookie read-only")
+            error.contains("an operator has made it read-only")
         }
     });
     let problems = cluster.cli.run(&["status"]).expect_failure(1);

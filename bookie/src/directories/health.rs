@@ -14,8 +14,10 @@ use tokio::time::sleep;
 use super::free_space::{measure, total};
 use super::open_directory::OpenDirectory;
 
+// Released JSON output contains the reasons in this file, so their text must not change.
+
 /// The reason that writers get from a bookie that an operator has drained or made read-only.
-pub(crate) const BY_OPERATOR: &str = "an operator has made the bookie read-only or is draining it";
+pub(crate) const BY_OPERATOR: &str = "an operator has made it read-only, or drains it";
 /// How often the directories are checked.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -107,13 +109,13 @@ pub(super) fn why_read_only(
     } else if by_operator {
         Some(BY_OPERATOR)
     } else if directories.iter().any(OpenDirectory::may_have_any_ledger) {
-        Some("an index is incomplete, or a disk is unresponsive")
+        Some("an index lacks records, or a disk does not answer")
     } else if !directories.iter().all(OpenDirectory::is_read_only) {
         None
     } else if directories.iter().any(OpenDirectory::is_low_on_space) {
-        Some("the disk is nearly full: trim or delete logs")
+        Some("its disk is nearly full: trim or delete logs")
     } else {
-        Some("the disk has failed")
+        Some("its disk has failed")
     }
 }
 

@@ -79,7 +79,12 @@ pub(crate) fn skip_invalid(addresses: &[String]) -> Result<Vec<String>, inkfast_
     // A command may read its configuration several times.
     WARNED.call_once(|| {
         for error in skipped {
-            note(format_args!("warning: ignoring a metastore address: {error}"));
+            // Only daemons log warnings by default.
+            if tracing::enabled!(tracing::Level::WARN) {
+                tracing::warn!(%error, "ignoring a metastore address");
+            } else {
+                note(format_args!("warning: ignoring a metastore address: {error}"));
+            }
         }
     });
     Ok(usable)

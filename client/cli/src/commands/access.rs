@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use crate::config::{self, User};
 use crate::error::CommandError;
-use crate::output::{Output, print_line, table};
+use crate::output::{Output, note, print_line, table};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum AccessCommand {
@@ -186,19 +186,32 @@ async fn check_connected(catalog: &Catalog, config: Option<&Path>) -> Result<(),
     )))
 }
 
-/// Fails if a running server is of a release before 0.1.2, which has no ACLs.
+/// Fails if a server is older than 0.1.3, the first release that reliably enforces a block. Bookies that are down
+/// count with their last registration. Warns about members whose release cannot be determined.
 async fn check_enforced(store: &RemoteMetastore, catalog: &Catalog) -> Result<(), CommandError> {
-    // That release added both the second version of the operations and certificate names.
-    let members = store.status().await.into_iter().filter_map(|(_, status)| status.ok());
-    let members = members.filter(|it| it.version < 2).map(|it| format!("metastore {}", it.address));
-    let bookies = catalog.registrations().await?.into_iter();
-    let bookies = bookies.filter(|(_, it)| it.certificate.is_none());
-    let old: Vec<_> = members.chain(bookies.map(|(id, _)| format!("bookie {id}"))).collect();
+    let mut old = Vec::new();
+    for (address, status) in store.status().await {
+        if status.is_err() {
+            note(format_args!(
+                "warning: metastore {address} is unreachable: it enforces the block only if it runs \
+                 0.1.3 or later"
+            ));
+        } else if store.release(&address).await.is_none() {
+            old.push(format!("metastore {address}"));
+        }
+    }
+    for bookie in catalog.bookies().await? {
+        let running = catalog.registration(bookie).await?;
+        let last = running.or(catalog.last_registration(bookie).await?);
+        if last.is_none_or(|last| last.release.is_none()) {
+            old.push(format!("bookie {bookie}"));
+        }
+    }
     if old.is_empty() {
         return Ok(());
     }
     Err(CommandError::Failed(format!(
-        "the block is stored, but these servers are older than 0.1.2 and do not enforce it: {}; \
+        "the block is stored, but these servers are older than 0.1.3 and may not enforce it: {}; \
          upgrade them",
         old.join(", ")
     )))
@@ -217,7 +230,7 @@ fn check(rules: &AccessRules, client: &str, subject: &Subject) -> String {
     let allowed = all.into_iter().filter(|right| rules.check(client, *right, subject).is_ok());
     let allowed: Vec<_> = allowed.map(|right| right.to_string()).collect();
     match allowed.is_empty() {
-        true => format!("client {client} has no permissions on {subject}"),
+        true => format!("client {client} may do nothing with {subject}"),
         false => format!("client {client} may {} {subject}", allowed.join(", ")),
     }
 }

@@ -354,6 +354,7 @@ async fn watch_drain(bookie: BookieId, config: Option<&Path>) -> Result<(), Comm
     let progress = Progress::bar("moving ledgers");
     let mut before = None;
     let mut moved = BTreeSet::new();
+    let mut reported = String::new();
     loop {
         let status = client.replication_status().await?;
         let ledgers = status.bookies.get(&bookie).map(|copies| &copies.ledgers[..]);
@@ -382,14 +383,21 @@ async fn watch_drain(bookie: BookieId, config: Option<&Path>) -> Result<(), Comm
         }
         if before.replace(count) == Some(count) {
             let drained = BTreeSet::from([bookie]);
-            match client.repairer().repair(first, &BTreeSet::new(), &drained).await {
-                Ok(Repaired::Complete) => {}
-                Ok(Repaired::AwaitsRecovery) => print_line(format_args!(
+            let obstacle = match client.repairer().repair(first, &BTreeSet::new(), &drained).await {
+                Ok(Repaired::Complete) => continue,
+                Ok(Repaired::AwaitsRecovery) => format!(
                     "ledger {first} is open: waiting for its writer to replace the bookie, or for \
                      recovery if the writer has crashed; if this persists, restart the writer or \
                      run `inkfast ledger recover {first}`"
-                ))?,
-                Err(error) => print_line(error)?,
+                ),
+                Err(inkfast::Error::NotEnoughBookies(why)) => {
+                    format!("{why}; the drain continues when you start another bookie")
+                }
+                Err(error) => error.to_string(),
+            };
+            if obstacle != reported {
+                print_line(&obstacle)?;
+                reported = obstacle;
             }
         }
         sleep(PROGRESS_INTERVAL).await;

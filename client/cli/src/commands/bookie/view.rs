@@ -156,19 +156,13 @@ impl BookiesView {
     }
 
     /// Returns the problem that too few bookies are writable, if the cluster has it.
-    ///
-    /// Bookies that an operator has made read-only or drained count only if new ledgers cannot be
-    /// created without them. A new ledger can start with a bookie that is down, but not with these.
     pub(crate) fn shortage(&self) -> Option<String> {
         let (writable, total) = self.writable();
         let ensemble = Replication::DEFAULT.ensemble();
         let withdrawn = self.0.iter().filter(|bookie| bookie.is_read_only_by_operator);
         let withdrawn: Vec<_> = withdrawn.map(BookieView::name).collect();
-        // A cluster smaller than the default ensemble uses smaller ones, down to a single bookie.
-        let needed = match total < ensemble {
-            true => (total - withdrawn.len()).max(1).min(total),
-            false => ensemble,
-        };
+        // A cluster smaller than the default ensemble uses smaller ones.
+        let needed = total.min(ensemble);
         if writable >= needed {
             return None;
         }
@@ -254,10 +248,10 @@ mod tests {
 
     #[test]
     fn an_operators_read_only_bookie_is_a_problem_only_if_it_prevents_new_ledgers() {
-        for states in ["", "w", "www", "wo", "wwwo", "wwwoo"] {
+        for states in ["", "w", "www", "wwwo", "wwwoo"] {
             assert_eq!(bookies(states).shortage(), None, "{states}");
         }
-        for states in ["o", "oo", "wwo", "wwoo"] {
+        for states in ["o", "oo", "wo", "wwo", "wwoo"] {
             let problem = bookies(states).shortage().unwrap();
             assert!(problem.contains("new ledgers cannot be created"), "{states}: {problem}");
         }
