@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use crate::keys::Version;
 
+/// Starts the reason of a request that was denied. It is part of the protocol: clients recognize denials by it.
+const DENIED: &str = "permission denied: ";
+
 /// Why a request failed. Each variant calls for a different reaction.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -72,6 +75,17 @@ impl Error {
     /// Creates an [`Error::BadRequest`].
     pub fn bad_request(why: impl Into<String>) -> Self {
         Self::BadRequest { why: why.into() }
+    }
+
+    /// Creates the [`Error::BadRequest`] for a caller that lacks a permission.
+    pub fn denied(why: &str) -> Self {
+        Self::bad_request(format!("{DENIED}{why}"))
+    }
+
+    /// Returns the reason if the request was [denied](Self::denied).
+    pub fn denial(&self) -> Option<&str> {
+        let Self::BadRequest { why } = self else { return None };
+        why.strip_prefix(DENIED)
     }
 
     /// Creates an [`Error::Unavailable`].

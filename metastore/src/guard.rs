@@ -21,7 +21,8 @@ pub type ReadKey<'a> = dyn Fn(&str) -> Result<Option<KeyValue>, StateError> + 'a
 /// the one that the transaction replaces: if it changes before the transaction is applied, nothing
 /// is written.
 ///
-/// The guard is not consulted for the role `admin`, which has every permission.
+/// The role `admin` has every permission. Its transactions are only [described](Self::describe) and
+/// [completed](Self::complete).
 pub trait Guard: Debug + Send + Sync {
     /// Authorizes a transaction with writes. `caller` is the name in the process's certificate.
     fn judge(
@@ -30,6 +31,27 @@ pub trait Guard: Debug + Send + Sync {
         transaction: &Transaction,
         read: &ReadKey<'_>,
     ) -> Result<Verdict, StateError>;
+
+    /// Returns what the audit log says of an admin's transaction. By default, it lists the keys.
+    fn describe(
+        &self,
+        _caller: &PeerName,
+        _transaction: &Transaction,
+        _read: &ReadKey<'_>,
+    ) -> Result<Option<String>, StateError> {
+        Ok(None)
+    }
+
+    /// Returns conditions and writes that the leader adds to a transaction that is allowed. They take
+    /// effect whichever release the caller has.
+    fn complete(
+        &self,
+        _caller: &PeerName,
+        _transaction: &Transaction,
+        _read: &ReadKey<'_>,
+    ) -> Result<Transaction, StateError> {
+        Ok(Transaction::new())
+    }
 
     /// Authorizes reading a single key. Scans and watches are not checked.
     fn judge_read(

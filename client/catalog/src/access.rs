@@ -3,30 +3,29 @@
 //! The key `access/<name>` holds the permissions of clients with this name in their certificates, and
 //! `access/*` those of all clients. Everything is allowed until an admin requires grants.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use inkfast_metastore::{Error as StoreError, KeyValue, Transaction, Version};
+use inkfast_metastore::{KeyValue, Version};
 use inkfast_protocol::LedgerMetadata;
 use prost::Message;
 
-use super::subscription::Subscription;
-use super::{Catalog, damaged};
-use crate::CatalogError;
 pub use crate::proto::{ClientAccess, Grant};
+use crate::store::{at, provided, unless_conflict};
+use crate::subscription::Subscription;
+use crate::{Catalog, CatalogError, Key, Kind};
 
 /// Stands for all clients, in place of a name.
 pub const ALL_CLIENTS: &str = "*";
-const ACCESS: &str = "access/";
 
 /// What a client does with a log, or with a ledger that belongs to no log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Right {
     /// Reads and follows it.
     Read,
     /// Creates it, takes it over and appends. Includes reading.
     Write,
-    /// Trims and deletes it.
+    /// Trims and deletes it, sets its retention policy, and changes the cursors of other clients.
     Delete,
 }
 
@@ -74,7 +73,23 @@ impl fmt::Display for Right {
     }
 }
 
+impl fmt::Display for Grant {
+    /// Formats the grant as in `read, delete log orders-*`.
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rights: Vec<_> = self.rights().map(|right| right.to_string()).collect();
+        let kind = if self.is_namespace { "ledgers of namespace" } else { "log" };
+        write!(formatter, "{} {kind} {}", rights.join(", "), self.pattern)
+    }
+}
+
 impl Grant {
+    /// Returns the permissions that the grant names.
+    pub fn rights(&self) -> impl Iterator<Item = Right> + use<> {
+        let all =
+            [(self.read, Right::Read), (self.write, Right::Write), (self.delete, Right::Delete)];
+        all.into_iter().filter_map(|(is_granted, right)| is_granted.then_some(right))
+    }
+
     const fn has(&self, right: Right) -> bool {
         match right {
             // A writer reads the end of a log that it takes over.
@@ -99,13 +114,13 @@ impl Grant {
 
 impl AccessRules {
     /// Reads the rules for one client.
-    pub fn for_client<E>(
+    pub(crate) fn for_client<E>(
         client: &str,
         read: impl Fn(&str) -> Result<Option<KeyValue>, E>,
     ) -> Result<Self, E> {
         let mut rules = Self::default();
         for name in [ALL_CLIENTS, client] {
-            if let Some(found) = read(&key(name))? {
+            if let Some(found) = read(&Key::Access(name.to_owned()).to_string())? {
                 rules.set(name, &found.value);
             }
         }
@@ -154,19 +169,33 @@ impl AccessRules {
         if !self.needs_grants() || rights.iter().any(|right| has(*right)) {
             return Ok(());
         }
-        let (option, name) = match subject {
-            Subject::Log(name) => ("", name),
-            Subject::Namespace(name) => (" --namespace", name),
-        };
-        let right = rights[0];
+        let (right, command) = (rights[0], self.grant_command(client, rights[0], subject));
         Err(format!(
-            "the client '{client}' may not {right} {subject}: an admin can allow it with `inkfast access grant \
-             {client} '{name}'{option} --{right}`"
+            "the client '{client}' may not {right} {subject}: an admin can allow it with `{command}`"
         ))
     }
 
+    /// Returns the command that adds a permission. A grant replaces the one with the same pattern, so the command
+    /// repeats the permissions of that one.
+    fn grant_command(&self, client: &str, right: Right, subject: &Subject) -> String {
+        let (name, is_namespace) = match subject {
+            Subject::Log(name) => (name, false),
+            Subject::Namespace(name) => (name, true),
+        };
+        let own = self.clients.get(client).into_iter().flat_map(|access| &access.grants);
+        let replaced = own.filter(|it| it.pattern == *name && it.is_namespace == is_namespace);
+        let rights: BTreeSet<_> = replaced.flat_map(Grant::rights).chain([right]).collect();
+        let mut options = if is_namespace { " --namespace" } else { "" }.to_owned();
+        options.extend(rights.iter().map(|right| format!(" --{right}")));
+        let quoted = name.replace('\'', r"'\''");
+        match name.starts_with('-') {
+            true => format!("inkfast access grant {client}{options} -- '{quoted}'"),
+            false => format!("inkfast access grant {client} '{quoted}'{options}"),
+        }
+    }
+
     /// Returns the names and patterns of the logs for which a client is granted one of these rights.
-    pub fn log_patterns(&self, client: &str, rights: &[Right]) -> Vec<&str> {
+    pub(crate) fn log_patterns(&self, client: &str, rights: &[Right]) -> Vec<&str> {
         let matches =
             |grant: &&Grant| !grant.is_namespace && rights.iter().any(|it| grant.has(*it));
         self.grants(client).filter(matches).map(|grant| grant.pattern.as_str()).collect()
@@ -196,7 +225,7 @@ impl Catalog {
     /// Subscribes to what clients may do.
     pub fn subscribe_to_access(&self) -> Subscription<AccessRules> {
         let read = |catalog: Self| async move { catalog.access_rules_at().await };
-        self.subscribe(vec![ACCESS.to_owned()], read, |_| None)
+        self.subscribe(vec![Kind::Access.prefix().to_owned()], read, |_| None)
     }
 
     /// Changes what the clients of one name may do, and returns it.
@@ -205,34 +234,29 @@ impl Catalog {
         client: &str,
         change: impl Fn(&mut ClientAccess),
     ) -> Result<ClientAccess, CatalogError> {
-        let key = key(client);
+        let key = || Key::Access(client.to_owned());
         loop {
-            let found = self.store.get(&key).await?;
-            let version = found.as_ref().map(|found| found.version);
-            let before = found.map(|found| ClientAccess::decode(found.value)).transpose();
-            let mut access = before.map_err(|error| damaged(&key, &error))?.unwrap_or_default();
+            let (version, before) = self.get_versioned::<ClientAccess>(key()).await?.unzip();
+            let mut access = before.unwrap_or_default();
             change(&mut access);
-            let value = access.encode_to_vec();
-            let transaction = match version {
-                Some(version) if value.is_empty() => {
-                    Transaction::new().remove(key.clone(), version)
-                }
-                Some(version) => Transaction::new().replace(key.clone(), version, value),
-                None => Transaction::new().create(key.clone(), value),
+            let transaction = provided([at(key(), version)]);
+            let transaction = match access.encode_to_vec() {
+                value if value.is_empty() => transaction.delete(key()),
+                value => transaction.put(key(), value),
             };
-            match self.store.commit(transaction).await {
-                Ok(_) => return Ok(access),
-                Err(StoreError::Conflict { .. }) => {}
-                Err(error) => return Err(error.into()),
+            if unless_conflict(self.commit(transaction).await)?.is_some() {
+                return Ok(access);
             }
         }
     }
 
     async fn access_rules_at(&self) -> Result<(AccessRules, Version), CatalogError> {
-        let (found, revision) = self.all_under(ACCESS).await?;
+        let (found, revision) = self.all_under(Kind::Access.prefix()).await?;
         let mut rules = AccessRules::default();
         for KeyValue { key, value, .. } in &found {
-            rules.set(&key[ACCESS.len()..], value);
+            if let Some(Key::Access(client)) = Key::parse(key) {
+                rules.set(&client, value);
+            }
         }
         Ok((rules, revision))
     }
@@ -243,10 +267,6 @@ pub fn blocked(client: &str) -> String {
     format!(
         "the certificate '{client}' is blocked: an admin can unblock it with `inkfast access unblock {client}`"
     )
-}
-
-fn key(client: &str) -> String {
-    format!("{ACCESS}{client}")
 }
 
 #[cfg(test)]
@@ -287,5 +307,21 @@ mod tests {
 
         catalog.change_access("shop", |shop| shop.grants.clear()).await.unwrap();
         assert!(!catalog.access_rules().await.unwrap().has_grants("shop"));
+    }
+
+    #[test]
+    fn the_advice_names_the_complete_grant() {
+        let grant = Grant { pattern: "orders".to_owned(), write: true, ..Grant::default() };
+        let shop = ClientAccess { grants: vec![grant], ..ClientAccess::default() };
+        let all = ClientAccess { needs_grants: true, ..ClientAccess::default() };
+        let rules = AccessRules { clients: [("shop".into(), shop), ("*".into(), all)].into() };
+        for (log, arguments) in [
+            ("orders", "'orders' --write --delete"),
+            ("it's", r"'it'\''s' --delete"),
+            ("-x", "--delete -- '-x'"),
+        ] {
+            let why = rules.check("shop", Right::Delete, &Subject::Log(log.into())).unwrap_err();
+            assert!(why.ends_with(&format!("`inkfast access grant shop {arguments}`")), "{why}");
+        }
     }
 }

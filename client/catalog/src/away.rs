@@ -3,15 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use inkfast_metastore::{Condition, Error as StoreError, Scan, Transaction, Version};
+use inkfast_metastore::{Transaction, Version};
 use inkfast_protocol::BookieId;
-use prost::Message;
 
-use super::repair::DRAINS;
-use super::{Catalog, Cookie, Registration, bookie_in, cookie_key, damaged};
-use crate::CatalogError;
-
-const BOOKIES: &str = "bookies/";
+use crate::bookies::of_bookie;
+use crate::store::at;
+use crate::{Catalog, CatalogError, Cookie, Key, Kind, Registration};
 
 /// A bookie that is down or read-only, and is expected to become writable again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,42 +59,31 @@ impl Catalog {
 
     /// Returns the cookies of all bookies, with their versions.
     async fn cookies(&self) -> Result<Vec<(BookieId, Version, Cookie)>, CatalogError> {
-        let mut cookies = Vec::new();
-        let mut scan = Scan::new(BOOKIES);
-        loop {
-            let page = self.store.scan(scan.clone()).await?;
-            for found in &page.entries {
-                let cookie = Cookie::decode(found.value.clone());
-                let cookie = cookie.map_err(|error| damaged(&found.key, &error))?;
-                cookies.push((bookie_in(&found.key)?, found.version, cookie));
-            }
-            if !page.more {
-                return Ok(cookies);
-            }
-            scan.after = page.entries.last().map(|found| found.key.clone());
-        }
+        let (all, _) = self.all_under(Kind::Cookie.prefix()).await?;
+        let cookie =
+            |found| of_bookie(found).map(|(bookie, cookie)| (bookie, found.version, cookie));
+        all.iter().map(cookie).collect()
     }
 }
 
 /// Requires that the bookies still exist and are not drained. Otherwise a ledger could name a bookie that
 /// was removed meanwhile, and no repair would replace it.
 ///
-/// These must be the last conditions: a [violation](violation) then means that all others hold.
+/// These must be the last conditions: a [conflict](explain) on one of them then means that all others hold.
 pub(crate) fn require(mut transaction: Transaction, away: &[AwayBookie]) -> Transaction {
     for AwayBookie { bookie, cookie, .. } in away {
-        let exists = Condition::At { key: cookie_key(*bookie), version: *cookie };
-        let is_kept = Condition::Absent { key: format!("{DRAINS}{bookie}") };
-        transaction.conditions.extend([exists, is_kept]);
+        let exists = at(Key::Cookie(*bookie), Some(*cookie));
+        transaction.conditions.extend([exists, at(Key::Drain(*bookie), None)]);
     }
     transaction
 }
 
-/// Returns the error for a transaction that has failed because of [`require`]; none if it has failed for
-/// another reason.
-pub(crate) fn violation(error: &StoreError) -> Option<CatalogError> {
-    let StoreError::Conflict { key, .. } = error else { return None };
-    let is_required = key.starts_with(BOOKIES) || key.starts_with(DRAINS);
-    bookie_in(key).ok().filter(|_| is_required).map(CatalogError::BookieLeaving)
+/// Replaces a conflict that is due to [`require`] by its own error.
+pub(crate) fn explain(error: CatalogError) -> CatalogError {
+    match error.conflict() {
+        Some(Key::Cookie(bookie) | Key::Drain(bookie)) => CatalogError::BookieLeaving(bookie),
+        _ => error,
+    }
 }
 
 #[cfg(test)]

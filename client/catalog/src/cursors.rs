@@ -1,99 +1,75 @@
-//! The cursors of logs in the metastore.
+//! Cursors: the stored positions of a log's consumers.
+//!
+//! The [guard](crate::guard) completes each change of a cursor. It records the cursor's owner, and gives the log's
+//! retention policy a new version if the change needs records that were not needed before.
 
 use std::collections::BTreeMap;
 
-use inkfast_metastore::{Condition, Error as StoreError, KeyValue, Scan, Transaction, Version};
+use futures::stream::{StreamExt, TryStreamExt};
+use inkfast_metastore::{KeyValue, Version};
 use inkfast_protocol::LedgerId;
 use inkfast_protocol::log::VersionedLog;
 
-use super::{Catalog, log_key};
-use crate::CatalogError;
+use crate::logs::unchanged;
+use crate::proto::CursorOwner;
+use crate::store::{at, provided};
+use crate::value::{Value, encode_number};
+use crate::{Catalog, CatalogError, Key, Kind};
 
 impl Catalog {
-    /// Returns the position and version of a log's cursor; none if it does not exist.
+    /// Returns the version and position of a log's cursor; none if it does not exist.
     pub async fn cursor(
         &self,
         log: LedgerId,
         name: &str,
-    ) -> Result<Option<(u64, Version)>, CatalogError> {
-        let Some(found) = self.store.get(&cursor_key(log, name)).await? else { return Ok(None) };
-        Ok(Some((position_in(&found)?, found.version)))
+    ) -> Result<Option<(Version, u64)>, CatalogError> {
+        self.get_versioned(Key::Cursor(log, name.to_owned())).await
     }
 
-    /// Moves a cursor that has this version, or creates it if there is none. `log` is the log and the
-    /// version at which it was read. Returns none if another client has moved the cursor, or if the log has
-    /// changed before the cursor was created.
-    pub async fn move_cursor(
+    /// Moves a cursor that has this version, creates it if `version` is none, or deletes it if `position` is none.
+    ///
+    /// A [conflict](CatalogError::Conflict) may also be due to a change of the log, of its policy, or of another
+    /// cursor.
+    pub async fn change_cursor(
         &self,
         (log_name, log): (&str, &VersionedLog),
         name: &str,
         version: Option<Version>,
-        position: u64,
-    ) -> Result<Option<Version>, CatalogError> {
-        let key = cursor_key(log.value.id, name);
-        let value = position.to_le_bytes().to_vec();
-        let transaction = match version {
-            Some(version) => Transaction::new().replace(key, version, value),
-            None => {
-                let mut transaction = Transaction::new().create(key, value);
-                let version = Version::new(log.version.0);
-                // Or the cursor would be left of a log that is being deleted.
-                transaction.conditions.push(Condition::At { key: log_key(log_name), version });
-                transaction
-            }
-        };
-        match self.store.commit(transaction).await {
-            Ok(version) => Ok(Some(version)),
-            Err(StoreError::Conflict { .. }) => Ok(None),
-            Err(error) => Err(error.into()),
+        position: Option<u64>,
+    ) -> Result<Version, CatalogError> {
+        let key = Key::Cursor(log.value.id, name.to_owned());
+        let mut transaction = provided([at(key.clone(), version)]);
+        if version.is_none() {
+            // Otherwise the cursor could outlive a log that is being deleted.
+            transaction.conditions.push(unchanged(log_name, log));
         }
+        self.commit(match position {
+            Some(position) => transaction.put(key, encode_number(position)),
+            None => transaction.delete(key),
+        })
+        .await
     }
 
     /// Returns the positions of all cursors of a log, by their names.
     pub async fn cursors(&self, log: LedgerId) -> Result<BTreeMap<String, u64>, CatalogError> {
-        let prefix = cursor_key(log, "");
-        let mut cursors = BTreeMap::new();
-        let mut scan = Scan::new(prefix.clone());
-        loop {
-            let page = self.store.scan(scan.clone()).await?;
-            for found in &page.entries {
-                let name = found.key.strip_prefix(&prefix).unwrap_or(&found.key);
-                cursors.insert(name.to_owned(), position_in(found)?);
-            }
-            if !page.more {
-                return Ok(cursors);
-            }
-            scan.after = page.entries.last().map(|found| found.key.clone());
-        }
+        self.entries(Kind::Cursor.within(&log)).map(|found| of_cursor(&found?)).try_collect().await
     }
 
-    /// Deletes a cursor, if it exists.
-    pub async fn delete_cursor(&self, log: LedgerId, name: &str) -> Result<(), CatalogError> {
-        self.store.commit(Transaction::new().delete(cursor_key(log, name))).await?;
-        Ok(())
-    }
-
-    /// Deletes all cursors of a log.
-    pub async fn delete_cursors(&self, log: LedgerId) -> Result<(), CatalogError> {
-        loop {
-            let page = self.store.scan(Scan::new(cursor_key(log, ""))).await?;
-            let keys = page.entries.into_iter().map(|found| found.key);
-            let deletion = keys.fold(Transaction::new(), Transaction::delete);
-            if !deletion.writes.is_empty() {
-                self.store.commit(deletion).await?;
-            }
-            if !page.more {
-                return Ok(());
-            }
-        }
+    /// Returns the clients that own the cursors of a log, by the names of the cursors. A cursor has no owner until
+    /// a client has moved it.
+    pub async fn cursor_owners(
+        &self,
+        log: LedgerId,
+    ) -> Result<BTreeMap<String, String>, CatalogError> {
+        let owners = self.entries(Kind::CursorOwner.within(&log)).map(|found| of_cursor(&found?));
+        owners.map_ok(|(name, owner): (_, CursorOwner)| (name, owner.client)).try_collect().await
     }
 }
 
-fn cursor_key(log: LedgerId, name: &str) -> String {
-    format!("cursors/{:016}/{name}", log.get())
-}
-
-fn position_in(found: &KeyValue) -> Result<u64, CatalogError> {
-    let position = found.value.as_ref().try_into().map(u64::from_le_bytes);
-    position.map_err(|_| CatalogError::Invalid(format!("metastore key {} is corrupt", found.key)))
+/// Decodes an entry whose key names a cursor.
+fn of_cursor<V: Value>(found: &KeyValue) -> Result<(String, V), CatalogError> {
+    match Key::of(found)? {
+        Key::Cursor(_, name) | Key::CursorOwner(_, name) => Ok((name, V::of(found)?)),
+        _ => Err(CatalogError::corrupt(&found.key, "expected the key of a cursor")),
+    }
 }

@@ -1,12 +1,12 @@
 //! The removal of deletion records. A record is needed until every bookie has collected the ledger.
 
+use futures::stream::TryStreamExt;
 use inkfast_metastore::{Transaction, Version};
 use inkfast_protocol::BookieId;
 
-use super::{Catalog, deleted_key};
-use crate::CatalogError;
+use crate::value::encode_number;
+use crate::{Catalog, CatalogError, Key, Kind};
 
-const COLLECTED: &str = "collected/";
 /// How many records one transaction removes.
 const RECORDS_MAX: usize = 256;
 
@@ -14,9 +14,8 @@ impl Catalog {
     /// Notes that a bookie has nothing left of the ledgers whose deletion records have at most this
     /// version.
     pub async fn set_collected(&self, bookie: BookieId, upto: Version) -> Result<(), CatalogError> {
-        let transaction =
-            Transaction::new().put(collected_key(bookie), upto.get().to_le_bytes().to_vec());
-        self.store.commit(transaction).await?;
+        self.commit(Transaction::new().put(Key::Collected(bookie), encode_number(upto.get())))
+            .await?;
         Ok(())
     }
 
@@ -25,33 +24,21 @@ impl Catalog {
     pub async fn remove_collected_deletions(&self) -> Result<usize, CatalogError> {
         let mut upto = None;
         for bookie in self.bookies().await? {
-            let Some(found) = self.store.get(&collected_key(bookie)).await? else { return Ok(0) };
-            let damaged =
-                || CatalogError::Invalid(format!("metastore key {} is corrupt", found.key));
-            let collected = found.value.as_ref().try_into().map_err(|_| damaged())?;
-            let collected = Version::new(u64::from_le_bytes(collected));
+            let Some(collected) = self.get(Key::Collected(bookie)).await? else { return Ok(0) };
+            let collected = Version::new(collected);
             upto = Some(upto.map_or(collected, |upto: Version| upto.min(collected)));
         }
-        let mut count = 0;
-        let mut after = None;
-        loop {
-            let (page, _) = self.deleted_ledgers(after).await?;
-            let Some(last) = page.last() else { return Ok(count) };
-            after = Some(last.ledger);
-            let collected = page.iter().filter(|deleted| Some(deleted.version) <= upto);
-            let keys: Vec<_> = collected.map(|deleted| deleted_key(deleted.ledger)).collect();
-            for keys in keys.chunks(RECORDS_MAX) {
-                let transaction =
-                    keys.iter().cloned().fold(Transaction::new(), Transaction::delete);
-                self.store.commit(transaction).await?;
-                count += keys.len();
+        let (mut pages, mut count) = (self.pages(Kind::Deleted.prefix()), 0);
+        while let Some(mut page) = pages.try_next().await? {
+            page.entries.retain(|deleted| Some(deleted.version) <= upto);
+            for records in page.entries.chunks(RECORDS_MAX) {
+                let keys = records.iter().map(|record| record.key.clone());
+                self.commit(keys.fold(Transaction::new(), Transaction::delete)).await?;
+                count += records.len();
             }
         }
+        Ok(count)
     }
-}
-
-pub(crate) fn collected_key(bookie: BookieId) -> String {
-    format!("{COLLECTED}{bookie}")
 }
 
 #[cfg(test)]

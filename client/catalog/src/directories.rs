@@ -3,16 +3,15 @@
 
 use std::collections::BTreeSet;
 
-use inkfast_metastore::{KeyValue, Scan, Transaction, Version};
+use inkfast_metastore::{KeyValue, Version};
 use inkfast_protocol::{BookieId, LedgerId};
 use prost::Message;
 use uuid::Uuid;
 
-use super::{Catalog, damaged};
-use crate::CatalogError;
 pub use crate::proto::DirectoryState;
-
-const DIRECTORIES: &str = "directories/";
+use crate::store::{at, provided};
+use crate::value::Value;
+use crate::{Catalog, CatalogError, Key, Kind};
 
 impl DirectoryState {
     /// Returns the first ledger that cannot be missing records in the directory; none if no ledger can.
@@ -28,8 +27,7 @@ impl Catalog {
         bookie: BookieId,
         log: Uuid,
     ) -> Result<Option<(Version, DirectoryState)>, CatalogError> {
-        let found = self.store.get(&directory_key(bookie, log)).await?;
-        found.map(|found| Ok((found.version, decode(&found)?))).transpose()
+        self.get_versioned(Key::Directory(bookie, log)).await
     }
 
     /// Returns the logs of all data directories that a bookie has had, and what is known of each.
@@ -37,16 +35,12 @@ impl Catalog {
         &self,
         bookie: BookieId,
     ) -> Result<Vec<(Uuid, Version, DirectoryState)>, CatalogError> {
-        // A bookie has far fewer directories than a page has entries.
-        let page = self.store.scan(Scan::new(format!("{DIRECTORIES}{bookie}/"))).await?;
-        let known = page.entries.iter().map(|found| {
-            let log = found.key.rsplit('/').next().and_then(|log| Uuid::parse_str(log).ok());
-            let log = log.ok_or_else(|| {
-                CatalogError::Invalid(format!("metastore key {} is corrupt", found.key))
-            });
-            Ok((log?, found.version, decode(found)?))
-        });
-        known.collect()
+        let (all, _) = self.all_under(&Kind::Directory.within(&bookie)).await?;
+        let parse = |found: &KeyValue| match Key::of(found)? {
+            Key::Directory(_, log) => Ok((log, found.version, DirectoryState::of(found)?)),
+            _ => Err(CatalogError::corrupt(&found.key, "expected the key of a directory")),
+        };
+        all.iter().map(parse).collect()
     }
 
     /// Replaces what is known of a data directory, if it still has the version `expected`: none if
@@ -58,12 +52,8 @@ impl Catalog {
         expected: Option<Version>,
         state: &DirectoryState,
     ) -> Result<(), CatalogError> {
-        let key = directory_key(bookie, log);
-        let transaction = match expected {
-            Some(version) => Transaction::new().replace(key, version, state.encode_to_vec()),
-            None => Transaction::new().create(key, state.encode_to_vec()),
-        };
-        self.store.commit(transaction).await?;
+        let key = Key::Directory(bookie, log);
+        self.commit(provided([at(key.clone(), expected)]).put(key, state.encode_to_vec())).await?;
         Ok(())
     }
 
@@ -89,12 +79,4 @@ impl Catalog {
         }
         Ok(())
     }
-}
-
-pub(crate) fn directory_key(bookie: BookieId, log: Uuid) -> String {
-    format!("{DIRECTORIES}{bookie}/{log}")
-}
-
-fn decode(found: &KeyValue) -> Result<DirectoryState, CatalogError> {
-    DirectoryState::decode(found.value.clone()).map_err(|error| damaged(&found.key, &error))
 }

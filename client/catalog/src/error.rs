@@ -1,12 +1,33 @@
 //! Errors of the catalog.
 
-use inkfast_metastore::Error as StoreError;
+use inkfast_metastore::{Error as StoreError, Version};
 use inkfast_protocol::{BookieId, LedgerId, MetadataError};
+
+use crate::Key;
 
 /// Why a read or a change of the catalog failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CatalogError {
+    /// A key has changed since it was read, and nothing was written. Read it again.
+    #[error("metastore key {key} has changed concurrently")]
+    Conflict {
+        /// The key of the first condition that did not hold.
+        key: String,
+        /// The key's current version, or `None` if it does not exist.
+        found: Option<Version>,
+    },
+    /// A key or its value cannot be decoded.
+    #[error("metastore key {key} is corrupt: {why}")]
+    Corrupt {
+        /// The key.
+        key: String,
+        /// The reason.
+        why: String,
+    },
+    /// The caller lacks a permission, or is blocked. The text says how an admin can change that.
+    #[error("permission denied: {0}")]
+    PermissionDenied(String),
     /// The ledger was never created, or its deletion record has been removed.
     #[error("ledger {0} does not exist")]
     LedgerNotFound(LedgerId),
@@ -24,10 +45,30 @@ pub enum CatalogError {
     Invalid(String),
     /// Any other error of the metastore.
     #[error("metastore: {0}")]
-    Metastore(#[from] StoreError),
+    Metastore(StoreError),
+}
+
+impl From<StoreError> for CatalogError {
+    fn from(error: StoreError) -> Self {
+        match (error.denial(), error.clone()) {
+            (Some(why), _) => Self::PermissionDenied(why.to_owned()),
+            (_, StoreError::Conflict { key, found }) => Self::Conflict { key, found },
+            (_, error) => Self::Metastore(error),
+        }
+    }
 }
 
 impl CatalogError {
+    pub(crate) fn corrupt(key: &str, why: impl ToString) -> Self {
+        Self::Corrupt { key: key.to_owned(), why: why.to_string() }
+    }
+
+    /// Returns the key that has caused a conflict.
+    pub(crate) fn conflict(&self) -> Option<Key> {
+        let Self::Conflict { key, .. } = self else { return None };
+        Key::parse(key)
+    }
+
     /// Returns whether the metastore was unreachable or timed out. A change may still take effect.
     pub const fn is_metastore_unavailable(&self) -> bool {
         matches!(

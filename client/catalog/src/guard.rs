@@ -1,100 +1,33 @@
-//! Authorization of writes to the catalog's keys.
+//! Authorization of the catalog's keys, in the leader of the metastore.
 //!
-//! The metastore consults the [`CatalogGuard`] before it changes a key. Admins may change everything and are
-//! not checked. Clients and bookies may commit only the transactions that the [`Catalog`](super::Catalog)
-//! builds.
+//! The guard denies by default. It parses each key as a [`Key`], whose table says how clients and bookies may write
+//! it. A write needs the permission for what it causes, also if a bookie carries that out later. Admins may change
+//! everything.
 
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use inkfast_metastore::guard::{Guard, ReadKey, Verdict};
 use inkfast_metastore::state::StateError;
 use inkfast_metastore::{Condition, KeyValue, Transaction, Write};
-use inkfast_protocol::log::{LogMetadata, check_name};
-use inkfast_protocol::{BookieId, LedgerMetadata};
+use inkfast_protocol::log::LogMetadata;
+use inkfast_protocol::{LedgerId, LedgerMetadata};
 use inkfast_wire::{PeerName, Role};
-use prost::Message;
-use uuid::Uuid;
 
-pub use super::access::blocked;
-use super::access::{AccessRules, Right, Subject};
-use super::{
-    Cookie, LEDGER_IDS, LEDGERS, LOG_NAME_END, LOGS, Registration, cookie_key, ledger_key, log_key,
-    retention,
-};
-use crate::proto::{AnnouncedLeader, DirectoryState, LogRetention, MissingEntries};
+pub use crate::access::blocked;
+use crate::access::{AccessRules, Right, Subject};
+use crate::key::{Access, Readers};
+use crate::ledgers::LEDGER_IDS;
+use crate::value::Value;
+use crate::{Cookie, Key, Registration};
 use ledgers::LedgerChanges;
-use policies::CURSORS;
 
+mod audit;
+mod cursors;
+mod dependents;
 mod ledgers;
-mod policies;
-
-/// How a role may write the keys of a kind.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Access {
-    /// Not at all.
-    No,
-    /// Together with the [change of a ledger](LedgerChanges) that the key belongs to.
-    Ledger,
-    /// Likewise, and bookies also change the keys of their own replicas.
-    LedgerOrOwn,
-    /// Likewise, and bookies also delete the keys when all of them have deleted the entries.
-    LedgerOrDelete,
-    /// Creates, changes and deletes logs.
-    Log,
-    /// Removes segments of logs.
-    Trim,
-    /// With the permission to write the log, in a transaction with a condition on it.
-    Leader,
-    /// With the permission to read or delete the log.
-    Cursor,
-    /// With the permission to delete the log. Bookies only remove the policies of deleted logs.
-    Policy,
-    /// Creates the keys, with the name of its certificate.
-    Cookie,
-    /// Those of the bookies whose cookies have the name of its certificate.
-    Own,
-}
-
-/// Which roles write the keys with a prefix.
-struct Rule {
-    prefix: &'static str,
-    client: Access,
-    bookie: Access,
-    /// Whether a value can be read. A single one that cannot would make a whole list unreadable.
-    is_valid: fn(&[u8]) -> bool,
-}
-
-const fn rule(
-    prefix: &'static str,
-    client: Access,
-    bookie: Access,
-    is_valid: fn(&[u8]) -> bool,
-) -> Rule {
-    Rule { prefix, client, bookie, is_valid }
-}
-
-/// All other keys are written by admins only. The [catalog](super) says what the keys are.
-#[rustfmt::skip]
-const RULES: [Rule; 14] = [
-    //   keys              clients         bookies                 values
-    rule(LEDGERS,          Access::Ledger, Access::Ledger,         is_ledger),
-    rule("namespaces/",    Access::Ledger, Access::Ledger,         <[u8]>::is_empty),
-    rule("requests/",      Access::Ledger, Access::Ledger,         is_number),
-    rule("holdings/",      Access::Ledger, Access::LedgerOrOwn,    is_message::<MissingEntries>),
-    rule("deleted/",       Access::Ledger, Access::LedgerOrDelete, is_ledger),
-    rule(LOGS,             Access::Log,    Access::Trim,           is_log),
-    rule(LEADERS,          Access::Leader, Access::No,             is_message::<AnnouncedLeader>),
-    rule(CURSORS,          Access::Cursor, Access::No,             is_number),
-    rule(POLICIES,         Access::Policy, Access::Policy,         is_message::<LogRetention>),
-    rule("bookies/",       Access::No,     Access::Cookie,         is_message::<Cookie>),
-    rule("registrations/", Access::No,     Access::Own,            is_message::<Registration>),
-    rule("places/",        Access::No,     Access::Own,            is_message::<Registration>),
-    rule("directories/",   Access::No,     Access::Own,            is_message::<DirectoryState>),
-    rule("collected/",     Access::No,     Access::Own,            is_number),
-];
-
-const LEADERS: &str = "leaders/";
-const POLICIES: &str = retention::PREFIX;
+mod logs;
 
 /// Lets clients and bookies make the transactions of the catalog, and no others.
 #[derive(Clone, Copy, Debug, Default)]
@@ -113,17 +46,30 @@ impl Guard for CatalogGuard {
         transaction: &Transaction,
         read: &ReadKey<'_>,
     ) -> Result<Verdict, StateError> {
-        if let Some(why) = self.block(caller, read)? {
-            return Ok(Verdict::Refused(why));
-        }
-        let conditions = transaction.conditions.iter().map(Condition::key).collect();
-        let change = Change { caller, transaction, conditions, read };
+        let change = Change::new(caller, transaction, read)?;
         match change.check() {
-            Ok(notes) if notes.is_empty() => Ok(Verdict::Allowed),
-            Ok(notes) => Ok(Verdict::Notable(notes.join("; "))),
+            Ok(()) => Ok(change.describe()?.map_or(Verdict::Allowed, Verdict::Notable)),
             Err(Objection::Refused(why)) => Ok(Verdict::Refused(why)),
             Err(Objection::Unreadable(error)) => Err(error),
         }
+    }
+
+    fn describe(
+        &self,
+        caller: &PeerName,
+        transaction: &Transaction,
+        read: &ReadKey<'_>,
+    ) -> Result<Option<String>, StateError> {
+        Change::new(caller, transaction, read)?.describe()
+    }
+
+    fn complete(
+        &self,
+        caller: &PeerName,
+        transaction: &Transaction,
+        read: &ReadKey<'_>,
+    ) -> Result<Transaction, StateError> {
+        Change::new(caller, transaction, read)?.complete()
     }
 
     fn judge_read(
@@ -135,20 +81,20 @@ impl Guard for CatalogGuard {
         if caller.role != Role::Client {
             return Ok(Verdict::Allowed);
         }
-        if let Some(why) = self.block(caller, read)? {
-            return Ok(Verdict::Refused(why));
-        }
-        let subject = match log_name(&found.key) {
-            Some(log) => Subject::Log(log.to_owned()),
-            None if found.key.starts_with(LEDGERS) => match LedgerMetadata::decode(&found.value) {
-                Ok(ledger) => Subject::of(&ledger),
-                Err(_) => return Ok(Verdict::Allowed),
-            },
-            None => return Ok(Verdict::Allowed),
-        };
         let rules = AccessRules::for_client(&caller.name, read)?;
-        let any = [Right::Read, Right::Write, Right::Delete];
-        let checked = rules.check_any(&caller.name, &any, &subject);
+        let Some(key) = Key::parse(&found.key) else {
+            let what = format!("read the unknown key '{}'", found.key);
+            return Ok(Verdict::Refused(not_allowed(caller, &what, "admin")));
+        };
+        let subject = match key {
+            key if key.kind().rule().readers == Readers::All => None,
+            Key::Log(name) => Some(Subject::Log(name)),
+            _ => LedgerMetadata::of(found).ok().map(|ledger| Subject::of(&ledger)),
+        };
+        let checked = match subject {
+            Some(subject) => rules.check_any(&caller.name, &[Right::Read, Right::Delete], &subject),
+            None => rules.check_unblocked(&caller.name),
+        };
         Ok(checked.map_or_else(Verdict::Refused, |()| Verdict::Allowed))
     }
 
@@ -163,215 +109,190 @@ impl Guard for CatalogGuard {
         if name == LEDGER_IDS && matches!(caller.role, Role::Client | Role::Bookie) {
             return Verdict::Allowed;
         }
-        Verdict::Refused(not_allowed(
-            caller,
-            &format!("allocate from the sequence '{name}'"),
-            "admin",
-        ))
+        let what = format!("allocate from the sequence '{name}'");
+        Verdict::Refused(not_allowed(caller, &what, "admin"))
     }
 }
 
-/// A transaction that is being judged. All of its conditions hold.
+/// A transaction that is being judged, and the state that it applies to.
 struct Change<'a> {
     caller: &'a PeerName,
-    transaction: &'a Transaction,
+    /// The ACLs of the caller, if it is a client.
+    rules: Option<AccessRules>,
+    /// The writes of known keys.
+    writes: BTreeMap<Key, &'a Write>,
+    /// The first write of an unknown key.
+    unknown: Option<&'a Write>,
     /// The keys of the conditions.
-    conditions: BTreeSet<&'a str>,
+    conditions: BTreeSet<Key>,
     read: &'a ReadKey<'a>,
+    /// The logs that were read: their metadata can be large.
+    logs: RefCell<BTreeMap<String, Option<Rc<LogMetadata>>>>,
 }
 
-impl Change<'_> {
-    /// Returns what the audit log says of the transaction: its deletions and retention policies.
-    fn check(&self) -> Result<Vec<String>, Objection> {
-        let mut ledgers = LedgerChanges::read(self)?;
-        let mut deletions = ledgers.deletions();
-        let mut notes = Vec::new();
-        for write in &self.transaction.writes {
-            let rule = RULES.iter().find(|rule| write.key().starts_with(rule.prefix));
-            let access = rule.map_or(Access::No, |rule| rule.access(self.caller.role));
-            let is_deletion = matches!(write, Write::Delete { .. });
-            // The expiry of a lease deletes its keys, and the guard is not asked.
-            let is_leased = matches!(write, Write::Put { lease: Some(_), .. });
-            let is_allowed = match access {
-                Access::No => false,
-                Access::Own => self.check_own(write)?,
-                Access::Leader => self.check_announcement(write)?,
-                _ if is_leased => false,
-                Access::Ledger => ledgers.includes(write),
-                Access::LedgerOrDelete => ledgers.includes(write) || is_deletion,
-                Access::LedgerOrOwn => {
-                    ledgers.includes(write)
-                        || (self.conditions.contains(write.key()) && self.check_own(write)?)
-                }
-                Access::Cookie => !is_deletion && self.check_own(write)?,
-                Access::Cursor => self.check_cursor(write)?,
-                Access::Policy => {
-                    let (is_allowed, note) = self.check_retention(write)?;
-                    notes.extend(note);
-                    is_allowed
-                }
-                Access::Log | Access::Trim => {
-                    let (is_allowed, deleted) = self.check_log(write, access)?;
-                    deletions.extend(deleted);
-                    is_allowed
-                }
-            };
-            let is_valid = match (write, rule) {
-                (Write::Put { value, .. }, Some(rule)) => (rule.is_valid)(value),
-                _ => true,
-            };
-            if !is_allowed || !is_valid {
-                return Err(self.refusal(write, rule));
+impl<'a> Change<'a> {
+    fn new(
+        caller: &'a PeerName,
+        transaction: &'a Transaction,
+        read: &'a ReadKey<'a>,
+    ) -> Result<Self, StateError> {
+        let is_client = caller.role == Role::Client;
+        let rules = is_client.then(|| AccessRules::for_client(&caller.name, read)).transpose()?;
+        let (mut writes, mut unknown) = (BTreeMap::new(), None);
+        for write in &transaction.writes {
+            match Key::parse(write.key()) {
+                Some(key) => drop(writes.insert(key, write)),
+                None => unknown = unknown.or(Some(write)),
             }
         }
-        ledgers.check_complete()?;
-        if !deletions.is_empty() {
-            notes.push(format!("delete {}", deletions.join(", ")));
+        let conditions = transaction.conditions.iter().map(Condition::key).filter_map(Key::parse);
+        let (conditions, logs) = (conditions.collect(), RefCell::default());
+        Ok(Self { caller, rules, writes, unknown, conditions, read, logs })
+    }
+
+    /// Fails unless the caller may make every write. All conditions hold.
+    fn check(&self) -> Result<(), Objection> {
+        if let Some(rules) = &self.rules {
+            rules.check_unblocked(&self.caller.name).map_err(Objection::Refused)?;
         }
-        Ok(notes)
-    }
-
-    /// Returns whether an announcement depends on its log. Fails if the caller may not write that log.
-    fn check_announcement(&self, write: &Write) -> Result<bool, Objection> {
-        let Some(name) = name_in(write.key(), LEADERS) else { return Ok(false) };
-        self.check_rights(&[Right::Write], &Subject::Log(name.to_owned()))?;
-        Ok(self.conditions.contains(&log_key(name)[..]))
-    }
-
-    /// Returns whether the transaction also changes the log that a ledger belongs to.
-    fn writes_log_of(&self, ledger: &LedgerMetadata) -> bool {
-        let log = ledger.log.as_ref().map(|log| log_key(log));
-        self.transaction.writes.iter().any(|write| Some(write.key()) == log.as_deref())
-    }
-
-    /// Returns the value that a write replaces: none if the key is absent. Fails if the transaction has no
-    /// condition on the key, so that the value may be another one when it is applied.
-    fn replaced(&self, write: &Write) -> Result<Option<Vec<u8>>, Objection> {
-        if !self.conditions.contains(write.key()) {
-            let why =
-                format!("'{}' can be written only with a condition on its version", write.key());
-            return Err(Objection::Refused(why));
+        if let Some(write) = self.unknown {
+            return Err(Objection::Refused(not_allowed(self.caller, &action(write), "admin")));
         }
-        Ok((self.read)(write.key())?.map(|found| found.value.to_vec()))
+        let ledgers = LedgerChanges::read(self)?;
+        for (key, write) in &self.writes {
+            let is_valid = value(write).is_none_or(key.kind().rule().is_valid);
+            if !is_valid || !self.may_write(key, write, &ledgers)? {
+                return Err(self.refusal(key, write));
+            }
+        }
+        ledgers.check_complete(self)
+    }
+
+    /// Returns whether the catalog writes a key like this. Fails if the caller lacks the permission.
+    fn may_write(
+        &self,
+        key: &Key,
+        write: &Write,
+        ledgers: &LedgerChanges,
+    ) -> Result<bool, Objection> {
+        let is_deletion = value(write).is_none();
+        // The expiry of a lease deletes its keys, and the guard is not asked.
+        let is_leased = matches!(write, Write::Put { lease: Some(_), .. });
+        Ok(match (access(key, self.caller.role), key) {
+            (Access::OwnLeased, _) => self.check_own(key, write)?,
+            (Access::Leader, Key::Leader(name)) => {
+                self.check_rights(&[Right::Write], name)?;
+                self.conditions.contains(&Key::Log(name.clone()))
+            }
+            _ if is_leased => false,
+            (Access::Ledger, _) => ledgers.includes(key, write),
+            (Access::LedgerOrDelete, _) => ledgers.includes(key, write) || is_deletion,
+            (Access::LedgerOrOwn, _) => {
+                ledgers.includes(key, write)
+                    || (self.conditions.contains(key) && self.check_own(key, write)?)
+            }
+            (Access::Log, Key::Log(name)) => self.check_log(name)?,
+            (Access::Cleanup, _) => self.is_cleanup(key, write)?,
+            (Access::Cursor, _) => self.is_cleanup(key, write)? || self.check_cursor(key)?,
+            (Access::Policy, _) => self.check_dependent(key, write, &[Right::Delete])?,
+            (Access::Roll, _) => {
+                self.check_dependent(key, write, &[Right::Write, Right::Delete])?
+            }
+            (Access::Observation, _) => self.check_dependent(key, write, &[])?,
+            (Access::Once, _) => !is_deletion && self.replaced(key)?.is_none(),
+            (Access::Cookie, _) => !is_deletion && self.check_own(key, write)?,
+            (Access::Own, _) => self.check_own(key, write)?,
+            (Access::No | Access::Leader | Access::Log, _) => false,
+        })
     }
 
     /// Fails unless a key of a bookie belongs to the caller. Bookies may share the name of a certificate.
-    fn check_own(&self, write: &Write) -> Result<bool, Objection> {
-        let id = write.key().split('/').nth(1).and_then(|id| Uuid::parse_str(id).ok());
-        let Some(id) = id.map(BookieId) else { return Ok(false) };
+    fn check_own(&self, key: &Key, write: &Write) -> Result<bool, Objection> {
+        let Some(id) = key.bookie() else { return Ok(false) };
         let own = &self.caller.name;
-        let cookie = (self.read)(&cookie_key(id))?;
-        let cookie = cookie.and_then(|found| Cookie::decode(found.value).ok());
+        let cookie = self.stored::<Cookie>(&Key::Cookie(id))?;
         if let Some(Cookie { name, .. }) = cookie.filter(|cookie| cookie.name != *own) {
             return Err(Objection::Refused(format!(
                 "bookie {id} has the certificate '{name}', but the caller has '{own}': if it was renamed, \
                  accept it with `inkfast bookie accept {id} {own}`"
             )));
         }
-        let Write::Put { key, value, .. } = write else { return Ok(true) };
         // A new cookie, or a registration, says whose it is.
-        let name = match key.split('/').next() {
-            Some("bookies") => Cookie::decode(&value[..]).ok().map(|cookie| cookie.name),
-            Some("registrations" | "places") => {
-                Registration::decode(&value[..]).ok().and_then(|found| found.certificate)
+        let name = match key {
+            Key::Cookie(_) => written::<Cookie>(write).map(|cookie| cookie.name),
+            Key::Registration(_) | Key::Place(_) => {
+                written::<Registration>(write).and_then(|found| found.certificate)
             }
             _ => None,
         };
         Ok(name.is_none_or(|name| name == *own))
     }
 
-    /// Returns whether the caller may write a log like this, and the log if that deletes it.
-    fn check_log(
-        &self,
-        write: &Write,
-        access: Access,
-    ) -> Result<(bool, Option<String>), Objection> {
-        let before = self.replaced(write)?.and_then(|value| LogMetadata::decode(&value).ok());
-        let after = match write {
-            Write::Put { value, .. } => LogMetadata::decode(value).ok(),
-            Write::Delete { .. } => None,
-        };
-        let Some(name) = log_name(write.key()) else { return Ok((false, None)) };
-        let right = match (&before, &after) {
-            (_, None) => Right::Delete,
-            (_, Some(after)) if after.deleting => Right::Delete,
-            (Some(before), Some(after))
-                if before.id != after.id || before.first() < after.first() =>
-            {
-                Right::Delete
-            }
-            _ => Right::Write,
-        };
-        self.check_rights(&[right], &Subject::Log(name.to_owned()))?;
-        if let Some(after) = &after
-            && !self.creates_new_segments(before.as_ref(), after)?
-        {
-            return Ok((false, None));
-        }
-        let writer = |log: &Option<LogMetadata>| log.as_ref().map(|log| (log.id, log.epoch));
-        let is_trim = before.is_some() && writer(&before) == writer(&after);
-        let existing = |log: Option<LogMetadata>| log.filter(|log| !log.deleting).map(|log| log.id);
-        let is_deleted = existing(before).is_some_and(|id| existing(after) != Some(id));
-        let is_allowed = access == Access::Log || (is_trim && !is_deleted);
-        Ok((is_allowed, is_deleted.then(|| format!("log {name}"))))
+    /// Fails if the caller is a client that has none of these permissions for a log.
+    fn check_rights(&self, rights: &[Right], log: &str) -> Result<(), Objection> {
+        self.check_subject(rights, &Subject::Log(log.to_owned()))
     }
 
-    /// Returns whether the transaction creates the ledgers that a log gains. Otherwise a log could adopt a
-    /// foreign ledger, and its retention policy would delete that.
-    fn creates_new_segments(
-        &self,
-        before: Option<&LogMetadata>,
-        after: &LogMetadata,
-    ) -> Result<bool, Objection> {
-        let old = before.map_or(&[][..], |log| &log.segments);
-        let ledgers = after.segments.iter().map(|segment| segment.ledger);
-        for new in ledgers.filter(|id| old.binary_search_by_key(id, |it| it.ledger).is_err()) {
-            let key = ledger_key(new);
-            let is_put = |write: &Write| matches!(write, Write::Put { .. }) && write.key() == key;
-            if !self.transaction.writes.iter().any(is_put) || (self.read)(&key)?.is_some() {
-                return Ok(false);
-            }
-        }
-        // Policies and cursors belong to the id of a log, which is that of its first ledger.
-        Ok(before.is_some_and(|log| log.id == after.id) || after.id == after.segments[0].ledger)
+    fn check_subject(&self, rights: &[Right], subject: &Subject) -> Result<(), Objection> {
+        let Some(rules) = &self.rules else { return Ok(()) };
+        rules.check_any(&self.caller.name, rights, subject).map_err(Objection::Refused)
     }
 
-    /// Fails if a client has none of these rights.
-    fn check_rights(&self, rights: &[Right], subject: &Subject) -> Result<(), Objection> {
-        if self.caller.role != Role::Client {
-            return Ok(());
-        }
-        let client = &self.caller.name;
-        let rules = AccessRules::for_client(client, self.read)?;
-        rules.check_any(client, rights, subject).map_err(Objection::Refused)
+    fn is_client(&self) -> bool {
+        self.caller.role == Role::Client
     }
 
-    fn refusal(&self, write: &Write, rule: Option<&Rule>) -> Objection {
-        let what = match write {
-            Write::Put { key, .. } => format!("write '{key}'"),
-            Write::Delete { key } => format!("delete '{key}'"),
-        };
-        let may = |role| rule.is_some_and(|rule| rule.access(role) != Access::No);
+    fn entry(&self, key: &Key) -> Result<Option<KeyValue>, StateError> {
+        (self.read)(&key.to_string())
+    }
+
+    /// Returns the value of a key before the transaction; none if it is absent or corrupt.
+    fn stored<V: Value>(&self, key: &Key) -> Result<Option<V>, StateError> {
+        Ok(self.entry(key)?.and_then(|found| V::of(&found).ok()))
+    }
+
+    /// Returns the value of a key after the transaction; none if it is absent or corrupt.
+    fn resulting<V: Value>(&self, key: &Key) -> Result<Option<V>, StateError> {
+        self.writes.get(key).map_or_else(|| self.stored(key), |write| Ok(written(write)))
+    }
+
+    /// Returns the entry that a write replaces. Fails if the transaction has no condition on the key, so that the
+    /// entry may be another one when it is applied.
+    fn replaced(&self, key: &Key) -> Result<Option<KeyValue>, Objection> {
+        if !self.conditions.contains(key) {
+            let why = format!("'{key}' can be written only with a condition on its version");
+            return Err(Objection::Refused(why));
+        }
+        Ok(self.entry(key)?)
+    }
+
+    /// Returns the log with this name before the transaction.
+    fn log(&self, name: &str) -> Result<Option<Rc<LogMetadata>>, StateError> {
+        if let Some(log) = self.logs.borrow().get(name) {
+            return Ok(log.clone());
+        }
+        let log = self.stored(&Key::Log(name.to_owned()))?.map(Rc::new);
+        self.logs.borrow_mut().insert(name.to_owned(), log.clone());
+        Ok(log)
+    }
+
+    /// Returns whether the log with this name has this id, and is not being deleted.
+    fn is_live(&self, name: &str, id: LedgerId) -> Result<bool, StateError> {
+        Ok(self.log(name)?.is_some_and(|log| log.id == id && !log.deleting))
+    }
+
+    fn refusal(&self, key: &Key, write: &Write) -> Objection {
+        let what = action(write);
+        let may = |role| access(key, role) != Access::No;
         Objection::Refused(match (may(Role::Client), may(Role::Bookie)) {
-            _ if may(self.caller.role) => not_allowed(
-                self.caller,
-                &format!("{what} outside the catalog's standard transactions"),
-                "admin",
-            ),
+            _ if may(self.caller.role) => {
+                let what = format!("{what} outside the catalog's standard transactions");
+                not_allowed(self.caller, &what, "admin")
+            }
             (true, _) => not_allowed(self.caller, &what, "client or admin"),
             (_, true) => not_allowed(self.caller, &what, "bookie or admin"),
             _ => not_allowed(self.caller, &what, "admin"),
         })
-    }
-}
-
-impl Rule {
-    const fn access(&self, role: Role) -> Access {
-        match role {
-            Role::Client => self.client,
-            Role::Bookie => self.bookie,
-            Role::Metastore | Role::Admin => Access::No,
-        }
     }
 }
 
@@ -381,35 +302,34 @@ impl From<StateError> for Objection {
     }
 }
 
-/// Returns the name in the key of a log.
-fn log_name(key: &str) -> Option<&str> {
-    name_in(key, LOGS)
+const fn access(key: &Key, role: Role) -> Access {
+    match role {
+        Role::Client => key.kind().rule().client,
+        Role::Bookie => key.kind().rule().bookie,
+        Role::Metastore | Role::Admin => Access::No,
+    }
 }
 
-/// Returns the name of a log in a key with this prefix; none if no log can have the name.
-fn name_in<'a>(key: &'a str, prefix: &str) -> Option<&'a str> {
-    key.strip_prefix(prefix)?.strip_suffix(LOG_NAME_END).filter(|name| check_name(name).is_ok())
+/// Returns the bytes that a write stores; none for a deletion.
+fn value(write: &Write) -> Option<&[u8]> {
+    match write {
+        Write::Put { value, .. } => Some(value),
+        Write::Delete { .. } => None,
+    }
+}
+
+/// Returns the value that a write stores; none for a deletion, or if it is corrupt.
+fn written<V: Value>(write: &Write) -> Option<V> {
+    V::decode_value(value(write)?).ok()
+}
+
+fn action(write: &Write) -> String {
+    format!("{} '{}'", value(write).map_or("delete", |_| "write"), write.key())
 }
 
 /// Says which role may do something, and which one the caller has.
 fn not_allowed(PeerName { name, role, .. }: &PeerName, what: &str, allowed: &str) -> String {
     format!("only the role {allowed} may {what}, but the certificate '{name}' has the role {role}")
-}
-
-fn is_message<M: Message + Default>(value: &[u8]) -> bool {
-    M::decode(value).is_ok()
-}
-
-fn is_ledger(value: &[u8]) -> bool {
-    LedgerMetadata::decode(value).is_ok()
-}
-
-fn is_log(value: &[u8]) -> bool {
-    LogMetadata::decode(value).is_ok()
-}
-
-const fn is_number(value: &[u8]) -> bool {
-    value.len() == size_of::<u64>()
 }
 
 #[cfg(test)]

@@ -8,21 +8,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::stream::{self, StreamExt, TryStreamExt};
-use inkfast_metastore::{Change, Condition, Error as StoreError, KeyValue, Transaction, Version};
+use inkfast_metastore::{Change, Condition, KeyValue, Transaction, Version};
+use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::replica::is_verified;
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, MetadataVersion};
 use prost::Message;
 use uuid::Uuid;
 
-use super::directories::{DirectoryState, directory_key};
-use super::subscription::{Subscription, Update};
-use super::{
-    Catalog, LEDGERS, VersionedLedger, damaged, decode, holding_key, holdings_prefix, id_in,
-    ledger_key, metadata_version, registration_key,
-};
-use crate::CatalogError;
+use crate::directories::DirectoryState;
 pub use crate::proto::MissingEntries;
+use crate::store::{at, ledger_in, metadata_version, store_version, unless_conflict};
+use crate::subscription::{Subscription, Update};
+use crate::value::Value;
+use crate::{Catalog, CatalogError, Key, Kind};
 
 /// How many replicas are marked at once when a bookie has lost its disk.
 const MARKS_IN_FLIGHT_MAX: usize = 256;
@@ -62,10 +61,10 @@ impl Catalog {
     ) -> Result<BTreeMap<LedgerId, Holding>, CatalogError> {
         let mut holdings = BTreeMap::new();
         let mut insert = |found: &KeyValue| {
-            holdings.insert(id_in(&found.key)?, Holding::parse(found)?);
+            holdings.insert(ledger_in(&found.key)?, Holding::parse(found)?);
             Ok(())
         };
-        self.for_each_under(&holdings_prefix(bookie), &mut insert).await?;
+        self.for_each_under(&Kind::Holding.within(&bookie), &mut insert).await?;
         Ok(holdings)
     }
 
@@ -75,7 +74,12 @@ impl Catalog {
         bookie: BookieId,
         ledger: LedgerId,
     ) -> Result<Option<Holding>, CatalogError> {
-        self.store.get(&holding_key(bookie, ledger)).await?.as_ref().map(Holding::parse).transpose()
+        self.store
+            .get(&Key::Holding(bookie, ledger).to_string())
+            .await?
+            .as_ref()
+            .map(Holding::parse)
+            .transpose()
     }
 
     /// Subscribes to the replicas that a bookie has to check. Other processes set marks only together with a
@@ -85,9 +89,9 @@ impl Catalog {
             let (unverified, revision) = catalog.unverified_replicas(bookie).await?;
             Ok((Update::Snapshot(unverified), revision))
         };
-        self.subscribe(vec![LEDGERS.to_owned()], read, |changes| {
+        self.subscribe(vec![Kind::Ledger.prefix().to_owned()], read, |changes| {
             let parse = |Change { key, now, .. }: Change| {
-                Some((id_in(&key).ok()?, now.and_then(|now| decode(&now).ok()).map(|it| it.value)))
+                Some((ledger_in(&key).ok()?, now.and_then(|now| Value::of(&now).ok())))
             };
             Some(Update::Changes(changes.into_iter().filter_map(parse).collect()))
         })
@@ -117,7 +121,7 @@ impl Catalog {
         visit: &mut (dyn FnMut(VersionedLedger) + Send),
     ) -> Result<Version, CatalogError> {
         let mut visit = |found: &KeyValue| {
-            match decode(found) {
+            match Value::versioned(found) {
                 Ok(known) => visit(known),
                 Err(error) => {
                     tracing::warn!(key = found.key, %error, "skipping ledger with unreadable metadata")
@@ -125,7 +129,7 @@ impl Catalog {
             }
             Ok(())
         };
-        self.for_each_under(LEDGERS, &mut visit).await
+        self.for_each_under(Kind::Ledger.prefix(), &mut visit).await
     }
 
     /// Replaces the mark with this version. Returns the new version, or none if the mark has changed, and
@@ -137,13 +141,9 @@ impl Catalog {
         version: MetadataVersion,
         missing: MissingEntries,
     ) -> Result<Option<MetadataVersion>, CatalogError> {
-        let (key, version) = (holding_key(bookie, ledger), Version::new(version.0));
+        let (key, version) = (Key::Holding(bookie, ledger), store_version(version));
         let transaction = Transaction::new().replace(key, version, missing.encode_to_vec());
-        match self.group_commit.commit(transaction).await {
-            Ok(version) => Ok(Some(metadata_version(version))),
-            Err(StoreError::Conflict { .. }) => Ok(None),
-            Err(error) => Err(error.into()),
-        }
+        Ok(unless_conflict(self.group_commit.commit(transaction).await)?.map(metadata_version))
     }
 
     /// Records that a replica is complete for this metadata, and clears its mark.
@@ -159,16 +159,11 @@ impl Catalog {
     ) -> Result<bool, CatalogError> {
         let Some(registered) = self.registered(bookie, process).await? else { return Ok(false) };
         let ledger = known.value.ledger;
-        let (key, version) = (holding_key(bookie, ledger), Version::new(version.0));
+        let (key, version) = (Key::Holding(bookie, ledger), store_version(version));
         let mut transaction = Transaction::new().replace(key, version, Vec::new());
-        let version = Version::new(known.version.0);
-        transaction
-            .conditions
-            .extend([registered, Condition::At { key: ledger_key(ledger), version }]);
-        match self.group_commit.commit(transaction).await {
-            Err(StoreError::Conflict { .. }) => Ok(false),
-            committed => Ok(committed.map(|_| true)?),
-        }
+        let unchanged = at(Key::Ledger(ledger), Some(store_version(known.version)));
+        transaction.conditions.extend([registered, unchanged]);
+        Ok(unless_conflict(self.group_commit.commit(transaction).await)?.is_some())
     }
 
     /// Records that all data directories of a bookie are refilled. The caller has completed all
@@ -182,7 +177,7 @@ impl Catalog {
         let mut transaction = Transaction::new();
         for (log, version, state) in known.filter(|(.., state)| state.incomplete_below.is_some()) {
             let complete = DirectoryState { incomplete_below: None, ..state };
-            let key = directory_key(bookie, log);
+            let key = Key::Directory(bookie, log);
             transaction = transaction.replace(key, version, complete.encode_to_vec());
         }
         if transaction.writes.is_empty() {
@@ -204,18 +199,15 @@ impl Catalog {
     ) -> Result<Option<Condition>, CatalogError> {
         let found = self.versioned_registration(bookie).await?;
         let own = found.filter(|(_, found)| found.process == process.to_string());
-        Ok(own.map(|(version, _)| Condition::At { key: registration_key(bookie), version }))
+        Ok(own.map(|(version, _)| at(Key::Registration(bookie), Some(version))))
     }
 
     /// Marks a bookie's replica of a ledger as incomplete, unless it is marked or the ledger does not name the
     /// bookie.
     pub async fn mark_copy(&self, bookie: BookieId, ledger: LedgerId) -> Result<(), CatalogError> {
-        let metadata = match self.ledger(ledger).await {
-            Err(CatalogError::LedgerDeleted(_) | CatalogError::LedgerNotFound(_)) => return Ok(()),
-            found => found?.value,
-        };
+        let Some(known) = self.existing_ledger(ledger).await? else { return Ok(()) };
         if let Some(Holding { version, missing: None }) = self.holding(bookie, ledger).await? {
-            let missing = MissingEntries { bytes_max: copy_bytes(&metadata, bookie) };
+            let missing = MissingEntries { bytes_max: copy_bytes(&known.value, bookie) };
             // After a conflict the ledger has left the bookie, or another mark is there.
             self.replace_mark(bookie, ledger, version, missing).await?;
         }
@@ -242,8 +234,7 @@ impl Holding {
     }
 
     fn parse(found: &KeyValue) -> Result<Self, CatalogError> {
-        let mark = (!found.value.is_empty()).then(|| MissingEntries::decode(found.value.clone()));
-        let missing = mark.transpose().map_err(|error| damaged(&found.key, &error))?;
+        let missing = (!found.value.is_empty()).then(|| MissingEntries::of(found)).transpose()?;
         Ok(Self { version: metadata_version(found.version), missing })
     }
 }
@@ -257,7 +248,7 @@ pub fn mark_incomplete(
 ) -> Transaction {
     for bookie in metadata.bookies().intersection(bookies) {
         let missing = MissingEntries { bytes_max: copy_bytes(metadata, *bookie) };
-        let key = holding_key(*bookie, metadata.ledger);
+        let key = Key::Holding(*bookie, metadata.ledger);
         transaction = transaction.put(key, missing.encode_to_vec());
     }
     transaction
@@ -295,9 +286,12 @@ mod tests {
         let outcome = catalog.replace_and_mark(&mut known, version, closed, &marked).await;
         assert!(matches!(outcome, Ok(CasOutcome::Won(_))), "{outcome:?}");
 
-        let key = holding_key(named, known.value.ledger);
+        let key = Key::Holding(named, known.value.ledger).to_string();
         let found = store.get(&key).await.unwrap().unwrap();
         assert_eq!(MissingEntries::decode(found.value).unwrap().bytes_max, 500);
-        assert_eq!(store.get(&holding_key(other, known.value.ledger)).await.unwrap(), None);
+        assert_eq!(
+            store.get(&Key::Holding(other, known.value.ledger).to_string()).await.unwrap(),
+            None
+        );
     }
 }

@@ -3,16 +3,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use inkfast_metastore::{Condition, Error as StoreError, LeaseId, Scan, Transaction, Version};
+use inkfast_metastore::{Error as StoreError, LeaseId, Transaction, Version};
 use inkfast_protocol::LedgerId;
 use prost::Message;
 
-use super::subscription::Subscription;
-use super::{Catalog, LOG_NAME_END, damaged, log_key};
-use crate::CatalogError;
+use crate::logs::unchanged;
 use crate::proto::AnnouncedLeader;
+use crate::store::provided;
+use crate::subscription::Subscription;
+use crate::value::Value;
+use crate::{Catalog, CatalogError, Key};
 
-const LEADERS: &str = "leaders/";
 /// The maximum number of attempts of a read that races with takeovers.
 const READ_TRIES_MAX: usize = 10;
 
@@ -52,15 +53,13 @@ impl Catalog {
     ) -> Result<Option<LeaseId>, CatalogError> {
         loop {
             let Some(found) = self.log_of_writer(log, epoch).await? else { return Ok(None) };
-            let version = Version::new(found.version.0);
-            let is_writer = Condition::At { key: log_key(log), version };
-            let transaction = Transaction { conditions: vec![is_writer], writes: Vec::new() };
+            let transaction = provided([unchanged(log, &found)]);
             let (transaction, lease) =
                 self.with_announcement(transaction, log, epoch, announcement).await?;
-            match self.store.commit(transaction).await {
+            match self.commit(transaction).await {
                 // The log was rolled, trimmed or taken over.
-                Err(StoreError::Conflict { .. }) => self.end_announcement(lease).await?,
-                committed => return Ok(committed.map(|_| Some(lease))?),
+                Err(CatalogError::Conflict { .. }) => self.end_announcement(lease).await?,
+                committed => return committed.map(|_| Some(lease)),
             }
         }
     }
@@ -80,17 +79,14 @@ impl Catalog {
         &self,
         log: &str,
     ) -> Result<(Option<AnnouncedLeader>, Version), CatalogError> {
-        let page = self.store.scan(Scan { limit: 1, ..Scan::new(leader_key(log)) }).await?;
-        let leader = page.entries.first().map(|found| {
-            AnnouncedLeader::decode(found.value.clone()).map_err(|it| damaged(&found.key, &it))
-        });
-        Ok((leader.transpose()?, page.revision))
+        let (found, revision) = self.get_at(leader_key(log)).await?;
+        Ok((found.as_ref().map(Value::of).transpose()?, revision))
     }
 
     /// Subscribes to the writer of a log. This takes two watches: a takeover or a deletion may change only
     /// the log, and an announcement begins and ends without a change of the log.
     pub fn subscribe_to_leader(&self, log: &str) -> Subscription<LogLeader> {
-        let keys = vec![leader_key(log), log_key(log)];
+        let keys = vec![leader_key(log).into(), Key::Log(log.to_owned()).into()];
         let log = log.to_owned();
         let read = move |catalog: Self| {
             let log = log.clone();
@@ -133,8 +129,8 @@ impl Catalog {
     }
 }
 
-fn leader_key(log: &str) -> String {
-    format!("{LEADERS}{log}{LOG_NAME_END}")
+fn leader_key(log: &str) -> Key {
+    Key::Leader(log.to_owned())
 }
 
 #[cfg(test)]

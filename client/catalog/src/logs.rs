@@ -2,20 +2,27 @@
 
 use std::collections::BTreeSet;
 
-use inkfast_metastore::{Condition, KeyValue, Scan, Transaction, Version};
-use inkfast_protocol::log::{LedgerChange, LogMetadata, LogTransaction, VersionedLog};
+use futures::stream::{StreamExt, TryStreamExt};
+use inkfast_metastore::{Condition, KeyValue, Transaction, Version};
+use inkfast_protocol::log::{LedgerChange, LogTransaction, VersionedLedger, VersionedLog};
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{BookieId, LedgerId};
 
-use super::away::{self, AwayBookie};
-use super::incomplete::mark_incomplete;
-use super::leaders::Announcement;
-use super::subscription::Subscription;
-use super::{
-    Catalog, LOG_NAME_END, LOGS, cas_outcome, ledger_key, log_key, metadata_version,
-    with_new_ledger, without_ledger,
-};
-use crate::CatalogError;
+use crate::away::{self, AwayBookie};
+use crate::incomplete::mark_incomplete;
+use crate::leaders::Announcement;
+use crate::ledgers::{with_new_ledger, without_ledger};
+use crate::store::{at, cas_outcome, provided, store_version, unless_conflict};
+use crate::subscription::Subscription;
+use crate::value::Value;
+use crate::{Catalog, CatalogError, Key, Kind, Listing};
+
+/// With this many segments, a writer starts the next one only if its ledger has failed.
+pub const ROLLED_SEGMENTS_MAX: usize = 10_000;
+/// With this many segments, the log's writer and `inkfast status` warn of that limit.
+pub const WARNING_SEGMENTS: usize = 5_000;
+/// How many cursors one transaction deletes. The guard adds their owners.
+const CURSORS_MAX: usize = 256;
 
 /// What belongs to a change of a log beside its transaction.
 #[derive(Default)]
@@ -26,13 +33,23 @@ pub struct ChangeDetails {
     pub incomplete: BTreeSet<BookieId>,
     /// What a new writer tells about itself.
     pub announcement: Option<Announcement>,
+    /// What else the change was decided from. It fails with [`CatalogError::Conflict`] if that has changed.
+    pub premise: Option<Condition>,
+}
+
+impl ChangeDetails {
+    /// Returns the details of a change that was decided from a ledger's metadata.
+    pub fn based_on(ledger: &VersionedLedger) -> Self {
+        let premise = at(Key::Ledger(ledger.value.ledger), Some(store_version(ledger.version)));
+        Self { premise: Some(premise), ..Self::default() }
+    }
 }
 
 impl Catalog {
     /// Returns a log; none if it does not exist.
     pub async fn log(&self, name: &str) -> Result<Option<VersionedLog>, CatalogError> {
-        let Some(found) = self.store.get(&log_key(name)).await? else { return Ok(None) };
-        decode(&found).map(Some)
+        let found = self.store.get(&Key::Log(name.to_owned()).to_string()).await?;
+        found.as_ref().map(Value::versioned).transpose()
     }
 
     /// Returns a log; none if it does not exist, or has another writer than the one with this epoch.
@@ -49,13 +66,13 @@ impl Catalog {
         &self,
         name: &str,
     ) -> Result<(Option<VersionedLog>, Version), CatalogError> {
-        let page = self.store.scan(Scan { limit: 1, ..Scan::new(log_key(name)) }).await?;
-        Ok((page.entries.first().map(decode).transpose()?, page.revision))
+        let (found, revision) = self.get_at(Key::Log(name.to_owned())).await?;
+        Ok((found.as_ref().map(Value::versioned).transpose()?, revision))
     }
 
     /// Subscribes to a log, which is none while it does not exist.
     pub fn subscribe_to_log(&self, name: &str) -> Subscription<Option<VersionedLog>> {
-        let (key, name) = (log_key(name), name.to_owned());
+        let (key, name) = (Key::Log(name.to_owned()).into(), name.to_owned());
         let read = move |catalog: Self| {
             let name = name.clone();
             async move { catalog.log_at(&name).await }
@@ -63,22 +80,13 @@ impl Catalog {
         self.subscribe(vec![key], read, |_| None)
     }
 
-    /// Returns a page of the logs after `after`, in the order of their names. An empty page is the
-    /// end.
-    pub async fn logs(
-        &self,
-        after: Option<&str>,
-    ) -> Result<Vec<(String, LogMetadata)>, CatalogError> {
-        let scan = Scan { after: after.map(log_key), ..Scan::new(LOGS) };
-        let page = self.store.scan(scan).await?;
-        let log = |found: &KeyValue| {
-            let name = found.key.strip_prefix(LOGS).and_then(|key| key.strip_suffix(LOG_NAME_END));
-            let name = name.ok_or_else(|| {
-                CatalogError::Invalid(format!("metastore key {} is corrupt", found.key))
-            })?;
-            Ok((name.to_owned(), LogMetadata::decode(&found.value)?))
+    /// Lists the names of all logs in the order of their keys, including those that are being deleted.
+    pub fn log_names(&self) -> Listing<String> {
+        let name = async |found: KeyValue| match Key::parse(&found.key) {
+            Some(Key::Log(name)) => Ok(Some(name)),
+            _ => Ok(None),
         };
-        page.entries.iter().map(log).collect()
+        self.entries(Kind::Log.prefix()).try_filter_map(name).boxed()
     }
 
     /// Changes a log and its ledgers.
@@ -91,22 +99,18 @@ impl Catalog {
         change: &LogTransaction,
         details: &ChangeDetails,
     ) -> Result<CasOutcome, CatalogError> {
-        let key = log_key(name);
-        let condition = match change.version {
-            Some(version) => Condition::At { key: key.clone(), version: Version::new(version.0) },
-            None => Condition::Absent { key: key.clone() },
-        };
-        let transaction = Transaction { conditions: vec![condition], writes: Vec::new() };
+        let key = Key::Log(name.to_owned());
+        let unchanged = at(key.clone(), change.version.map(store_version));
+        let transaction = provided([unchanged].into_iter().chain(details.premise.clone()));
         let mut transaction = match &change.log {
-            Some(log) => transaction.put(key, log.encode()?),
-            None => transaction.delete(key),
+            Some(log) => transaction.put(key.clone(), log.encode()?),
+            None => transaction.delete(key.clone()),
         };
         for ledger in &change.ledgers {
             transaction = match ledger {
                 LedgerChange::Create(metadata) => with_new_ledger(transaction, metadata)?,
                 LedgerChange::Close(version, metadata) => {
-                    let version = Version::new(version.0);
-                    let key = ledger_key(metadata.ledger);
+                    let (key, version) = (Key::Ledger(metadata.ledger), store_version(*version));
                     let closed = transaction.replace(key, version, metadata.encode()?);
                     mark_incomplete(closed, metadata, &details.incomplete)
                 }
@@ -119,17 +123,45 @@ impl Catalog {
             let announced = self.with_announcement(transaction, name, log.epoch, announcement);
             (transaction, _) = announced.await?;
         }
-        let committed = self.store.commit(away::require(transaction, &details.away)).await;
-        if let Some(violation) = committed.as_ref().err().and_then(away::violation) {
-            return Err(violation);
+        let premise = details.premise.as_ref().map(Condition::key);
+        match self.commit(away::require(transaction, &details.away)).await {
+            Err(CatalogError::Conflict { key, found }) if premise == Some(&key) => {
+                Err(CatalogError::Conflict { key, found })
+            }
+            committed => cas_outcome(committed.map_err(away::explain), &key),
         }
-        cas_outcome(committed, format_args!("log {name}"))
+    }
+
+    /// Deletes the keys that depend on a log whose deletion has begun or is complete: its cursors, retention
+    /// policy, close times and roll request. Does nothing while the log with this name and id exists.
+    pub async fn delete_dependents(&self, name: &str, id: LedgerId) -> Result<(), CatalogError> {
+        let singles = [Key::Retention(id), Key::CloseTimes(id), Key::Roll(id)].map(String::from);
+        let prefixes = [Kind::Cursor.within(&id), Kind::CursorOwner.within(&id)];
+        // The others are last, because they lead to the cursors that an interruption leaves behind.
+        for prefix in prefixes.into_iter().chain(singles) {
+            loop {
+                let found = self.page(&*prefix, None).await?.entries;
+                if found.is_empty() {
+                    break;
+                }
+                let log = self.log(name).await?;
+                if log.as_ref().is_some_and(|log| log.value.id == id && !log.value.deleting) {
+                    return Ok(());
+                }
+                // The condition tells the guard the name of the log.
+                let version = log.map(|log| store_version(log.version));
+                let transaction = provided([at(Key::Log(name.to_owned()), version)]);
+                let keys = found.into_iter().take(CURSORS_MAX).map(|found| found.key);
+                unless_conflict(self.commit(keys.fold(transaction, Transaction::delete)).await)?;
+            }
+        }
+        Ok(())
     }
 }
 
-fn decode(found: &KeyValue) -> Result<VersionedLog, CatalogError> {
-    let value = LogMetadata::decode(&found.value)?;
-    Ok(VersionedLog { version: metadata_version(found.version), value })
+/// Returns the condition that a log is as it was read.
+pub(crate) fn unchanged(name: &str, log: &VersionedLog) -> Condition {
+    at(Key::Log(name.to_owned()), Some(store_version(log.version)))
 }
 
 #[cfg(test)]
@@ -137,6 +169,7 @@ mod tests {
     use std::sync::Arc;
 
     use inkfast_metastore::MemoryMetastore;
+    use inkfast_protocol::log::LogMetadata;
 
     use super::*;
     use crate::test_ledger::create_ledger;

@@ -7,17 +7,15 @@
 //!
 //! Transaction conditions enforce both rules, without clocks. Of two processes, one always detects the other.
 
-use inkfast_metastore::{Condition, Error as StoreError, LeaseId, Transaction, Version};
+use inkfast_metastore::{LeaseId, Transaction, Version};
 use inkfast_protocol::BookieId;
 use prost::Message;
 use uuid::Uuid;
 
-use super::directories::{DirectoryState, directory_key};
-use super::{Catalog, Registration, registration_key};
-use crate::CatalogError;
+use crate::directories::DirectoryState;
+use crate::store::{at, provided};
+use crate::{Catalog, CatalogError, Key, Registration};
 
-/// The last registration of each bookie.
-pub(crate) const PLACES: &str = "places/";
 /// How often a registration is tried again because the state of a directory changed under it.
 const REGISTER_TRIES_MAX: usize = 16;
 
@@ -36,10 +34,7 @@ impl Catalog {
         &self,
         bookie: BookieId,
     ) -> Result<Option<(Version, Registration)>, CatalogError> {
-        let Some(found) = self.store.get(&registration_key(bookie)).await? else {
-            return Ok(None);
-        };
-        Ok(Some((found.version, Registration::from_stored(&found)?)))
+        self.get_versioned(Key::Registration(bookie)).await
     }
 
     /// Records that a process starts with a data directory, as
@@ -55,14 +50,11 @@ impl Catalog {
         state: &DirectoryState,
         registered: Option<Version>,
     ) -> Result<bool, CatalogError> {
-        let registration = registration_key(bookie);
-        let key = directory_key(bookie, log);
-        let mut transaction = Transaction::new().put(key.clone(), state.encode_to_vec());
-        transaction.conditions =
-            vec![at(registration.clone(), registered), at(key.clone(), expected)];
-        match self.store.commit(transaction).await {
-            Err(StoreError::Conflict { key, .. }) if key == registration => Ok(false),
-            committed => Ok(committed.map(|_| true)?),
+        let key = Key::Directory(bookie, log);
+        let conditions = [at(Key::Registration(bookie), registered), at(key.clone(), expected)];
+        match self.commit(provided(conditions).put(key, state.encode_to_vec())).await {
+            Err(error) if error.conflict() == Some(Key::Registration(bookie)) => Ok(false),
+            committed => committed.map(|_| true),
         }
     }
 
@@ -80,20 +72,20 @@ impl Catalog {
         loop {
             let value = registration.to_stored();
             let mut transaction = Transaction::new()
-                .put_leased(registration_key(bookie), value.clone(), lease)
-                .put(place_key(bookie), value);
+                .put_leased(Key::Registration(bookie), value.clone(), lease)
+                .put(Key::Place(bookie), value);
             for (log, incarnation) in started {
                 let (version, known) = self.directory(bookie, *log).await?.unzip();
                 if known.is_some_and(|known| known.incarnation > *incarnation) {
                     return Ok(Registered::Replaced(*log));
                 }
-                transaction.conditions.push(at(directory_key(bookie, *log), version));
+                transaction.conditions.push(at(Key::Directory(bookie, *log), version));
             }
             tries += 1;
-            match self.store.commit(transaction).await {
+            match self.commit(transaction).await {
                 // This process publishes the state of its directories at the same time.
-                Err(StoreError::Conflict { .. }) if tries < REGISTER_TRIES_MAX => {}
-                committed => return Ok(committed.map(|_| Registered::Yes)?),
+                Err(CatalogError::Conflict { .. }) if tries < REGISTER_TRIES_MAX => {}
+                committed => return committed.map(|_| Registered::Yes),
             }
         }
     }
@@ -103,20 +95,7 @@ impl Catalog {
         &self,
         bookie: BookieId,
     ) -> Result<Option<Registration>, CatalogError> {
-        let Some(found) = self.store.get(&place_key(bookie)).await? else { return Ok(None) };
-        Registration::from_stored(&found).map(Some)
-    }
-}
-
-pub(crate) fn place_key(bookie: BookieId) -> String {
-    format!("{PLACES}{bookie}")
-}
-
-/// Returns the condition that a key has this version, or does not exist.
-fn at(key: String, version: Option<Version>) -> Condition {
-    match version {
-        Some(version) => Condition::At { key, version },
-        None => Condition::Absent { key },
+        self.get(Key::Place(bookie)).await
     }
 }
 

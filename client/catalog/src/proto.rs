@@ -135,3 +135,43 @@ pub struct Grant {
     #[prost(bool, tag = "5")]
     pub delete: bool,
 }
+/// The owner of a cursor. Other clients need the permission to delete the log to move or delete the cursor.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CursorOwner {
+    /// The name of the log.
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    /// The name in the client's certificate.
+    #[prost(string, tag = "2")]
+    pub client: ::prost::alloc::string::String,
+}
+/// When the segments of a log were closed. The age of its records counts from these times.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CloseTimes {
+    /// The name of the log.
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    /// In ascending order of their positions.
+    #[prost(message, repeated, tag = "2")]
+    pub times: ::prost::alloc::vec::Vec<CloseTime>,
+}
+/// All records before a position were in closed segments at a time.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CloseTime {
+    /// The position.
+    #[prost(uint64, tag = "1")]
+    pub end: u64,
+    /// Unix time in milliseconds.
+    #[prost(uint64, tag = "2")]
+    pub time_ms: u64,
+}
+/// Asks the writer of a log to end its segment. If the log has no writer, a bookie ends it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RollRequest {
+    /// The name of the log.
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    /// The ledger of the segment.
+    #[prost(uint64, tag = "2")]
+    pub ledger: u64,
+}

@@ -9,8 +9,9 @@ use inkfast_protocol::rebuild::rebuild;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 use prost::Message;
 
-use super::restored::{apply, state_error};
-use super::{Cookie, cookie_key, holding_key, ledger_key, namespace_key};
+use crate::ledgers::namespace_key;
+use crate::restored::{apply, state_error};
+use crate::{Cookie, Key};
 
 /// What the bookies of a cluster have.
 #[derive(Debug, Default)]
@@ -62,10 +63,10 @@ impl Inventory {
         for metadata in &rebuilt.ledgers {
             let id = metadata.ledger;
             let mut transaction = Transaction::new()
-                .create(ledger_key(id), metadata.encode().map_err(state_error)?)
+                .create(Key::Ledger(id), metadata.encode().map_err(state_error)?)
                 .put(namespace_key(metadata), Vec::new());
             for bookie in metadata.bookies() {
-                transaction = transaction.put(holding_key(bookie, id), Vec::new());
+                transaction = transaction.put(Key::Holding(bookie, id), Vec::new());
                 // One that is lost must be known, so that its ledgers are repaired.
                 bookies.entry(bookie).or_insert_with(|| "lost".to_owned());
             }
@@ -73,7 +74,7 @@ impl Inventory {
         }
         for (bookie, name) in bookies {
             let cookie = Cookie { name, formatted_at_ms: 0 }.encode_to_vec();
-            apply(rows, Operation::Commit(Transaction::new().put(cookie_key(bookie), cookie)))?;
+            apply(rows, Operation::Commit(Transaction::new().put(Key::Cookie(bookie), cookie)))?;
         }
         Ok(())
     }

@@ -4,25 +4,18 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use inkfast_metastore::{Scan, Transaction};
+use futures::stream::{StreamExt, TryStreamExt};
+use inkfast_metastore::Transaction;
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{BookieId, LedgerId, LedgerState};
 use prost::Message;
 
-use super::deletions::collected_key;
-use super::directories::directory_key;
-use super::processes::place_key;
-use super::{
-    Catalog, Cookie, bookie_in, cookie_key, damaged, holdings_prefix, id_in, registration_key,
-};
-use crate::CatalogError;
 pub use crate::proto::RepairSettings;
+use crate::store::{bookie_in, ledger_in};
+use crate::{Catalog, CatalogError, Cookie, Key, Kind};
 
 /// How many bytes a second are copied, unless that is set.
 pub const DEFAULT_RATE: u64 = 32 << 20;
-const SETTINGS: &str = "settings/repair";
-pub(crate) const DRAINS: &str = "drains/";
-const READ_ONLY: &str = "read-only/";
 /// How long a bookie may be down before its ledgers are repaired, unless that is set.
 const DELAY: Duration = Duration::from_secs(60);
 
@@ -41,12 +34,12 @@ impl RepairSettings {
 impl Catalog {
     /// Returns all bookies that were ever formatted, except those that were removed.
     pub async fn bookies(&self) -> Result<BTreeSet<BookieId>, CatalogError> {
-        self.bookies_under("bookies/").await
+        self.bookies_under(Kind::Cookie).await
     }
 
     /// Returns the bookies that are being drained: their ledgers are moved to other bookies.
     pub async fn drained_bookies(&self) -> Result<BTreeSet<BookieId>, CatalogError> {
-        self.bookies_under(DRAINS).await
+        self.bookies_under(Kind::Drain).await
     }
 
     /// Begins to drain a bookie, or stops that. What was moved until then stays where it is.
@@ -55,12 +48,12 @@ impl Catalog {
         bookie: BookieId,
         is_drained: bool,
     ) -> Result<(), CatalogError> {
-        self.set_listed(format!("{DRAINS}{bookie}"), is_drained).await
+        self.set_listed(Key::Drain(bookie), is_drained).await
     }
 
     /// Returns the bookies that an operator has made read-only.
     pub async fn read_only_bookies(&self) -> Result<BTreeSet<BookieId>, CatalogError> {
-        self.bookies_under(READ_ONLY).await
+        self.bookies_under(Kind::ReadOnly).await
     }
 
     /// Makes a bookie refuse new entries, or take them again.
@@ -69,7 +62,7 @@ impl Catalog {
         bookie: BookieId,
         is_read_only: bool,
     ) -> Result<(), CatalogError> {
-        self.set_listed(format!("{READ_ONLY}{bookie}"), is_read_only).await
+        self.set_listed(Key::ReadOnly(bookie), is_read_only).await
     }
 
     /// Lets the processes with a certificate of this name be a bookie, instead of those with the name before.
@@ -84,34 +77,34 @@ impl Catalog {
         self.add_cookie(bookie, &Cookie { name: name.to_owned(), ..known }).await
     }
 
-    async fn set_listed(&self, key: String, is_listed: bool) -> Result<(), CatalogError> {
+    async fn set_listed(&self, key: Key, is_listed: bool) -> Result<(), CatalogError> {
         let transaction = match is_listed {
             true => Transaction::new().put(key, Vec::new()),
             false => Transaction::new().delete(key),
         };
-        self.store.commit(transaction).await?;
+        self.commit(transaction).await?;
         Ok(())
     }
 
     /// Forgets a bookie permanently. The caller has made sure that no ledger names it.
     pub async fn remove_bookie(&self, bookie: BookieId) -> Result<(), CatalogError> {
         let mut transaction = Transaction::new()
-            .delete(cookie_key(bookie))
-            .delete(registration_key(bookie))
-            .delete(place_key(bookie))
-            .delete(format!("{DRAINS}{bookie}"))
-            .delete(format!("{READ_ONLY}{bookie}"))
-            .delete(collected_key(bookie));
+            .delete(Key::Cookie(bookie))
+            .delete(Key::Registration(bookie))
+            .delete(Key::Place(bookie))
+            .delete(Key::Drain(bookie))
+            .delete(Key::ReadOnly(bookie))
+            .delete(Key::Collected(bookie));
         for (log, ..) in self.directories_of(bookie).await? {
-            transaction = transaction.delete(directory_key(bookie, log));
+            transaction = transaction.delete(Key::Directory(bookie, log));
         }
-        self.store.commit(transaction).await?;
+        self.commit(transaction).await?;
         Ok(())
     }
 
-    /// Returns the bookies whose ids are keys with this prefix.
-    async fn bookies_under(&self, prefix: &str) -> Result<BTreeSet<BookieId>, CatalogError> {
-        let (found, _) = self.all_under(prefix).await?;
+    /// Returns the bookies whose ids are in the keys of this kind.
+    async fn bookies_under(&self, kind: Kind) -> Result<BTreeSet<BookieId>, CatalogError> {
+        let (found, _) = self.all_under(kind.prefix()).await?;
         found.iter().map(|found| bookie_in(&found.key)).collect()
     }
 
@@ -121,22 +114,15 @@ impl Catalog {
         bookie: BookieId,
         after: Option<LedgerId>,
     ) -> Result<Vec<LedgerId>, CatalogError> {
-        let prefix = holdings_prefix(bookie);
-        let after = after.map(|id| format!("{prefix}{:016}", id.get()));
-        let page = self.store.scan(Scan { after, ..Scan::new(prefix) }).await?;
-        page.entries.iter().map(|found| id_in(&found.key)).collect()
+        let after = after.map(|ledger| Key::Holding(bookie, ledger));
+        let page = self.page(Kind::Holding.within(&bookie), after).await?;
+        page.entries.iter().map(|found| ledger_in(&found.key)).collect()
     }
 
     /// Returns all ledgers that name a bookie, in ascending order.
     pub async fn all_ledgers_of(&self, bookie: BookieId) -> Result<Vec<LedgerId>, CatalogError> {
-        let mut ledgers = Vec::new();
-        loop {
-            let page = self.ledgers_of(bookie, ledgers.last().copied()).await?;
-            if page.is_empty() {
-                return Ok(ledgers);
-            }
-            ledgers.extend(page);
-        }
+        let holdings = self.entries(Kind::Holding.within(&bookie));
+        holdings.map(|found| ledger_in(&found?.key)).try_collect().await
     }
 
     /// Makes sure that no metadata will name a bookie for the replicas of a ledger that it has now. Returns
@@ -149,12 +135,7 @@ impl Catalog {
         ledger: LedgerId,
         bookie: BookieId,
     ) -> Result<bool, CatalogError> {
-        let mut known = match self.ledger(ledger).await {
-            Err(CatalogError::LedgerDeleted(_) | CatalogError::LedgerNotFound(_)) => {
-                return Ok(false);
-            }
-            found => found?,
-        };
+        let Some(mut known) = self.existing_ledger(ledger).await? else { return Ok(false) };
         let is_closed = matches!(known.value.state, LedgerState::Closed { .. });
         if !is_closed || known.value.bookies().contains(&bookie) {
             return Ok(false);
@@ -166,15 +147,12 @@ impl Catalog {
 
     /// Returns the settings of repairs.
     pub async fn repair_settings(&self) -> Result<RepairSettings, CatalogError> {
-        let Some(found) = self.store.get(SETTINGS).await? else {
-            return Ok(RepairSettings::default());
-        };
-        RepairSettings::decode(found.value).map_err(|error| damaged(SETTINGS, &error))
+        Ok(self.get(Key::RepairSettings).await?.unwrap_or_default())
     }
 
     /// Changes the settings of repairs.
     pub async fn set_repair_settings(&self, settings: &RepairSettings) -> Result<(), CatalogError> {
-        self.store.commit(Transaction::new().put(SETTINGS, settings.encode_to_vec())).await?;
+        self.commit(Transaction::new().put(Key::RepairSettings, settings.encode_to_vec())).await?;
         Ok(())
     }
 }

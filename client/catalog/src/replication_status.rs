@@ -6,9 +6,9 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, Refusal};
 
-use super::incomplete::{Holding, IncompleteCopies, MissingEntries, copy_bytes};
-use super::{Catalog, Registration};
 use crate::CatalogError;
+use crate::incomplete::{Holding, IncompleteCopies, MissingEntries, copy_bytes};
+use crate::{Catalog, Registration};
 
 /// How many bookies' replicas are read concurrently.
 const BOOKIES_IN_FLIGHT_MAX: usize = 16;

@@ -6,18 +6,19 @@
 //! all lower ids.
 
 use std::collections::BTreeSet;
+use std::future::ready;
 
+use futures::stream::TryStreamExt;
 use inkfast_metastore::state::{self, Answer, Command, Operation, RowsMut, StateError};
-use inkfast_metastore::{Scan, Transaction};
+use inkfast_metastore::{KeyValue, Scan, Transaction};
 use inkfast_protocol::log::LogMetadata;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, LedgerState};
 use uuid::Uuid;
 
-use super::processes::PLACES;
-use super::{Catalog, LEDGER_IDS, LEDGERS, LOGS, bookie_in, decode, encode_id};
-use crate::CatalogError;
-
-const FIRST_LEDGER: &str = "restored/first-ledger";
+use crate::ledgers::LEDGER_IDS;
+use crate::store::{bookie_in, next_scan};
+use crate::value::{Value, encode_number};
+use crate::{Catalog, CatalogError, Key, Kind};
 
 /// Fences the writers of all ledgers that exist or ever did, in a state that no metastore serves
 /// yet. The caller has moved its sequences past all ids that were given out.
@@ -26,49 +27,46 @@ pub fn fence_writers(rows: &mut impl RowsMut) -> Result<(), StateError> {
     let first = apply(rows, next_id)?.sequence().map_err(state_error)?.start;
     let first = LedgerId::new(first)
         .ok_or_else(|| StateError("the cluster has run out of ledger ids".to_owned()))?;
-    let record = Transaction::new().put(FIRST_LEDGER, encode_id(first));
+    let record = Transaction::new().put(Key::FirstLedger, encode_number(first.get()));
     apply(rows, Operation::Commit(record))?;
-    let mut next = Scan::new(LEDGERS);
-    loop {
-        let page = state::scan(rows, &next)?;
-        next.after = page.entries.last().map(|last| last.key.clone());
-        let mut recoveries = Transaction::new();
-        for found in page.entries {
-            let metadata = decode(&found).map_err(state_error)?.value;
-            if metadata.state == LedgerState::Open {
-                let metadata = LedgerMetadata { state: LedgerState::InRecovery, ..metadata };
-                recoveries = recoveries.put(found.key, metadata.encode().map_err(state_error)?);
-            }
-        }
-        apply(rows, Operation::Commit(recoveries))?;
-        if !page.more {
-            return mark_logs(rows);
-        }
-    }
+    rewrite(rows, Kind::Ledger, |found| {
+        let ledger = LedgerMetadata::of(found)?;
+        let is_open = ledger.state == LedgerState::Open;
+        let recovering = LedgerMetadata { state: LedgerState::InRecovery, ..ledger };
+        Ok(is_open.then(|| recovering.encode()).transpose()?.map(Into::into))
+    })?;
+    // The last records of a log may be missing, so its next writer leaves a gap.
+    rewrite(rows, Kind::Log, |found| {
+        Ok(Some(LogMetadata { restored: true, ..LogMetadata::of(found)? }.encode()?))
+    })
 }
 
-/// Marks all logs as restored: their last records may be missing, so the next writer leaves a gap.
-fn mark_logs(rows: &mut impl RowsMut) -> Result<(), StateError> {
-    let mut next = Scan::new(LOGS);
-    loop {
-        let page = state::scan(rows, &next)?;
-        next.after = page.entries.last().map(|last| last.key.clone());
+/// Replaces the value of each key of a kind for which `change` returns one.
+fn rewrite(
+    rows: &mut impl RowsMut,
+    kind: Kind,
+    change: impl Fn(&KeyValue) -> Result<Option<Vec<u8>>, CatalogError>,
+) -> Result<(), StateError> {
+    let mut next = Some(Scan::new(kind.prefix()));
+    while let Some(scan) = next {
+        let page = state::scan(rows, &scan)?;
+        next = next_scan(scan, &page);
+        let mut transaction = Transaction::new();
         for found in page.entries {
-            let log = LogMetadata::decode(&found.value).map_err(state_error)?;
-            let log = LogMetadata { restored: true, ..log }.encode().map_err(state_error)?;
-            apply(rows, Operation::Commit(Transaction::new().put(found.key, log)))?;
+            if let Some(value) = change(&found).map_err(state_error)? {
+                transaction = transaction.put(found.key, value);
+            }
         }
-        if !page.more {
-            return Ok(());
-        }
+        apply(rows, Operation::Commit(transaction))?;
     }
+    Ok(())
 }
 
 impl Catalog {
     /// Returns the lowest ledger id since the metastore was last restored from a backup; none if it
     /// never was. The writers of all ledgers with lower ids are fenced.
     pub async fn first_ledger_since_restore(&self) -> Result<Option<LedgerId>, CatalogError> {
-        self.id_at(FIRST_LEDGER).await
+        self.get(Key::FirstLedger).await
     }
 
     /// Returns the newest generation of the metastore that this process knows.
@@ -80,7 +78,7 @@ impl Catalog {
     /// may still accept writers that the restored metastore does not know, so no log from before the restore
     /// can be taken over until they have registered, or are removed.
     pub async fn missing_since_restore(&self) -> Result<BTreeSet<BookieId>, CatalogError> {
-        let Some(restored) = self.store.get(FIRST_LEDGER).await? else {
+        let Some((restored, _)) = self.get_versioned::<LedgerId>(Key::FirstLedger).await? else {
             return Ok(BTreeSet::new());
         };
         let mut missing = self.bookies().await?;
@@ -88,16 +86,9 @@ impl Catalog {
             missing.remove(&bookie);
         }
         // The place of a bookie is written whenever it registers. The restore has given all keys a new version.
-        let mut scan = Scan::new(PLACES);
-        while !missing.is_empty() {
-            let page = self.store.scan(scan.clone()).await?;
-            for found in page.entries.iter().filter(|found| found.version > restored.version) {
-                missing.remove(&bookie_in(&found.key)?);
-            }
-            if !page.more {
-                break;
-            }
-            scan.after = page.entries.last().map(|found| found.key.clone());
+        let (places, _) = self.all_under(Kind::Place.prefix()).await?;
+        for found in places.iter().filter(|found| found.version > restored) {
+            missing.remove(&bookie_in(&found.key)?);
         }
         Ok(missing)
     }
@@ -112,19 +103,10 @@ impl Catalog {
         if missing.is_empty() || self.newest_generation() > 0 {
             return Ok(missing);
         }
-        let mut scan = Scan::new(LOGS);
-        loop {
-            let page = self.store.scan(scan.clone()).await?;
-            let mut logs = page.entries.iter().map(|found| LogMetadata::decode(&found.value));
-            // A log whose metadata cannot be decoded may be waiting too.
-            if !logs.all(|log| log.is_ok_and(|log| !log.restored)) {
-                return Ok(missing);
-            }
-            if !page.more {
-                return Ok(BTreeSet::new());
-            }
-            scan.after = page.entries.last().map(|found| found.key.clone());
-        }
+        // A log whose metadata cannot be decoded may be waiting too.
+        let is_taken_over = |found| ready(LogMetadata::of(&found).is_ok_and(|log| !log.restored));
+        let is_over = self.entries(Kind::Log.prefix()).try_all(is_taken_over).await?;
+        Ok(if is_over { BTreeSet::new() } else { missing })
     }
 }
 
@@ -148,8 +130,7 @@ mod tests {
     use inkfast_metastore::{MemoryMetastore, PAGE_ENTRIES_MAX};
 
     use super::*;
-    use crate::log_key;
-    use crate::{ledger_key, test_ledger};
+    use crate::test_ledger;
 
     #[tokio::test]
     async fn a_restore_without_a_generation_blocks_only_while_a_log_awaits_its_takeover() {
@@ -157,18 +138,18 @@ mod tests {
         let ledger = test_ledger::create_ledger(&catalog).await.value;
         let bookie = BookieId(Uuid::new_v4());
         let lost = BTreeSet::from([bookie]);
-        let commit = async |key: &str, value: Bytes| {
+        let commit = async |key: Key, value: Bytes| {
             catalog.store.commit(Transaction::new().put(key, value)).await.unwrap();
         };
-        commit(FIRST_LEDGER, encode_id(ledger.ledger).into()).await;
-        commit(&format!("bookies/{bookie}"), Bytes::new()).await;
+        commit(Key::FirstLedger, encode_number(ledger.ledger.get()).into()).await;
+        commit(Key::Cookie(bookie), Bytes::new()).await;
         assert_eq!(catalog.missing_since_restore().await.unwrap(), lost);
         for (restored, expected) in [(true, lost), (false, BTreeSet::new())] {
             let log = LogMetadata { restored, ..LogMetadata::new(&ledger) };
-            commit(&log_key("orders"), log.encode().unwrap().into()).await;
+            commit(Key::Log("orders".into()), log.encode().unwrap().into()).await;
             assert_eq!(catalog.blocking_since_restore().await.unwrap(), expected);
         }
-        commit(&log_key("corrupt"), Bytes::from_static(&[0xff])).await;
+        commit(Key::Log("corrupt".into()), Bytes::from_static(&[0xff])).await;
         assert_eq!(catalog.blocking_since_restore().await.unwrap(), BTreeSet::from([bookie]));
     }
 
@@ -189,24 +170,24 @@ mod tests {
             let open = test_ledger::open_ledger(LedgerId::new(id).unwrap());
             let metadata = LedgerMetadata { state: state_of(id), ..open };
             let put =
-                Transaction::new().put(ledger_key(metadata.ledger), metadata.encode().unwrap());
+                Transaction::new().put(Key::Ledger(metadata.ledger), metadata.encode().unwrap());
             apply(&mut rows, Operation::Commit(put)).unwrap();
         }
         let log = LogMetadata::new(&test_ledger::open_ledger(LedgerId::new(3).unwrap()));
-        let put = Transaction::new().put(log_key("orders"), log.encode().unwrap());
+        let put = Transaction::new().put(Key::Log("orders".into()), log.encode().unwrap());
         apply(&mut rows, Operation::Commit(put)).unwrap();
         fence_writers(&mut rows).unwrap();
         for id in 0..count {
             let ledger = LedgerId::new(id).unwrap();
-            let found = state::get(&rows, &ledger_key(ledger)).unwrap().unwrap();
+            let found = state::get(&rows, &Key::Ledger(ledger).to_string()).unwrap().unwrap();
             let expected = if state_of(id) == closed { closed } else { LedgerState::InRecovery };
             let expected = LedgerMetadata { state: expected, ..test_ledger::open_ledger(ledger) };
-            assert_eq!(decode(&found).unwrap().value, expected);
+            assert_eq!(LedgerMetadata::of(&found).unwrap(), expected);
         }
-        let log = state::get(&rows, &log_key("orders")).unwrap().unwrap();
+        let log = state::get(&rows, "logs/orders:").unwrap().unwrap();
         assert!(LogMetadata::decode(&log.value).unwrap().restored);
-        let first = state::get(&rows, FIRST_LEDGER).unwrap().unwrap().value;
-        assert_eq!(first, encode_id(LedgerId::new(count).unwrap()));
+        let first = state::get(&rows, "restored/first-ledger").unwrap().unwrap().value;
+        assert_eq!(first, encode_number(count));
         let next_id = Operation::NextSequence { name: LEDGER_IDS.to_owned(), count: 1 };
         assert_eq!(apply(&mut rows, next_id), Ok(Answer::Sequence(count..count + 1)));
     }

@@ -1,74 +1,203 @@
-//! Retention policies in the metastore.
+//! Retention policies, and the close times from which the age of records counts.
 //!
-//! The key `retention/<id of the log>` is deleted with its log. A client of an earlier release leaves it
-//! behind, in which case it no longer applies to any log.
+//! [`expiry`] decides which records have expired. The transaction that deletes them is conditional on the versions
+//! of the log and of the policy. The policy's version also stands for the cursors, because the
+//! [guard](crate::guard) rewrites the policy whenever a cursor is created or moved back.
 
-use inkfast_metastore::{Condition, Error as StoreError, KeyValue, Transaction, Version};
-use inkfast_protocol::LedgerId;
-use inkfast_protocol::log::VersionedLog;
+use std::collections::BTreeSet;
+
+use futures::stream::TryStreamExt;
+use inkfast_metastore::{Change, Condition, KeyValue, Transaction, Version};
+use inkfast_protocol::log::{LogMetadata, VersionedLog};
+use inkfast_protocol::{LedgerId, LedgerMetadata};
 use prost::Message;
 
-use super::{Catalog, damaged, log_key};
-use crate::CatalogError;
-pub use crate::proto::LogRetention;
+use crate::logs::unchanged;
+use crate::proto::RollRequest;
+pub use crate::proto::{CloseTime, CloseTimes, LogRetention};
+use crate::store::{at, provided, unless_conflict};
+use crate::subscription::{Subscription, Update};
+use crate::value::{Value, encode_number};
+use crate::{Catalog, CatalogError, Key, Kind};
+pub use expiry::SegmentLimits;
 
-pub(crate) const PREFIX: &str = "retention/";
+pub mod expiry;
+
+/// The names of logs whose policy, close times or roll request may need attention. A snapshot stands for all logs.
+pub type LogChanges = Update<(), String>;
+
+/// A retention policy as it was read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredPolicy {
+    /// The policy.
+    pub policy: LogRetention,
+    /// Holds until the policy changes, or a cursor of the log is created or moved back.
+    pub unchanged: Condition,
+}
 
 impl Catalog {
-    /// Returns the retention policy of a log.
-    pub async fn retention(&self, log: LedgerId) -> Result<Option<LogRetention>, CatalogError> {
-        let key = key(log);
-        let Some(found) = self.store.get(&key).await? else { return Ok(None) };
-        LogRetention::decode(found.value).map(Some).map_err(|error| damaged(&key, &error))
+    /// Returns the retention policy of the log with this name and id.
+    pub async fn retention(
+        &self,
+        name: &str,
+        log: LedgerId,
+    ) -> Result<Option<StoredPolicy>, CatalogError> {
+        let found = self.get_versioned::<LogRetention>(Key::Retention(log)).await?;
+        // Release 0.1.2 lets any client store a policy for any id.
+        let found = found.filter(|(_, policy)| policy.log == name);
+        let unchanged = |version| at(Key::Retention(log), Some(version));
+        Ok(found.map(|(version, policy)| StoredPolicy { policy, unchanged: unchanged(version) }))
     }
 
-    /// Sets the retention of a log. Returns false if the log has changed since it was read.
+    /// Sets the retention policy of a log, or removes it if it has no limit. Fails with a conflict if the log has
+    /// changed since it was read.
     pub async fn set_retention(
         &self,
         log: &VersionedLog,
-        retention: &LogRetention,
-    ) -> Result<bool, CatalogError> {
-        let mut transaction = Transaction::new().put(key(log.value.id), retention.encode_to_vec());
-        let version = Version::new(log.version.0);
-        let key = log_key(&retention.log);
-        // Or the key would be left of a log that is being deleted.
-        transaction.conditions.push(Condition::At { key, version });
-        match self.store.commit(transaction).await {
-            Ok(_) => Ok(true),
-            Err(StoreError::Conflict { .. }) => Ok(false),
-            Err(error) => Err(error.into()),
-        }
+        policy: &LogRetention,
+    ) -> Result<(), CatalogError> {
+        let (key, transaction) =
+            (Key::Retention(log.value.id), provided([unchanged(&policy.log, log)]));
+        let transaction = match policy.age_ms.or(policy.bytes) {
+            Some(_) => transaction.put(key, policy.encode_to_vec()),
+            None => transaction.delete(key),
+        };
+        self.commit(transaction).await.map(drop)
     }
 
-    /// Removes the retention policy of a log.
-    pub async fn remove_retention(&self, log: LedgerId) -> Result<(), CatalogError> {
-        self.store.commit(Transaction::new().delete(key(log))).await?;
+    /// Returns the name and id of the log in each key of a kind: [`Kind::Retention`], [`Kind::CloseTimes`] or
+    /// [`Kind::Roll`]. The log may have been deleted by a client of an earlier release, which leaves some of these
+    /// keys behind. Corrupt keys are skipped, so that they do not stop the retention of other logs.
+    pub async fn logs_with(
+        &self,
+        kind: Kind,
+    ) -> Result<BTreeSet<(String, LedgerId)>, CatalogError> {
+        let parse = async |found: KeyValue| {
+            let key = Key::parse(&found.key);
+            let log = key.and_then(|key| log_of(&key, &found.value).zip(key.log_id()));
+            if log.is_none() {
+                tracing::warn!(key = found.key, "corrupt key ignored");
+            }
+            Ok(log)
+        };
+        self.entries(kind.prefix()).try_filter_map(parse).try_collect().await
+    }
+
+    /// Removes the keys that clients of earlier releases leave behind when they delete a log.
+    pub async fn remove_orphans(&self) -> Result<(), CatalogError> {
+        // Bookies write the close times, so only the names in those are certain to belong to the ids.
+        for (name, id) in self.logs_with(Kind::CloseTimes).await? {
+            if !self.has_log(&name, id).await? {
+                self.delete_dependents(&name, id).await?;
+            }
+        }
+        for (kind, key) in
+            [(Kind::Retention, Key::Retention as fn(_) -> _), (Kind::Roll, Key::Roll)]
+        {
+            for (name, id) in self.logs_with(kind).await? {
+                let Some(found) = self.store.get(&key(id).to_string()).await? else { continue };
+                if log_of(&key(id), &found.value).as_ref() == Some(&name)
+                    && !self.has_log(&name, id).await?
+                {
+                    unless_conflict(
+                        self.commit(Transaction::new().remove(key(id), found.version)).await,
+                    )?;
+                }
+            }
+        }
         Ok(())
     }
 
-    /// Returns the logs that do not keep their records forever. A corrupt policy is skipped, so that it does
-    /// not stop the retention of other logs.
-    pub async fn all_retentions(&self) -> Result<Vec<(LedgerId, LogRetention)>, CatalogError> {
-        let (found, _) = self.all_under(PREFIX).await?;
-        let parse = |found: KeyValue| {
-            let policy = log_of(&found.key).zip(LogRetention::decode(found.value).ok());
-            if policy.is_none() {
-                tracing::warn!(key = found.key, "corrupt retention policy ignored");
+    async fn has_log(&self, name: &str, id: LedgerId) -> Result<bool, CatalogError> {
+        match self.log(name).await {
+            Err(CatalogError::Metadata(_)) => Ok(true),
+            log => Ok(log?.is_some_and(|log| log.value.id == id)),
+        }
+    }
+
+    /// Returns the close times of a log, with their version unless there are none.
+    pub async fn close_times(
+        &self,
+        log: LedgerId,
+    ) -> Result<(Option<Version>, Vec<CloseTime>), CatalogError> {
+        let (version, times) =
+            self.get_versioned::<CloseTimes>(Key::CloseTimes(log)).await?.unzip();
+        Ok((version, times.unwrap_or_default().times))
+    }
+
+    /// Replaces the close times of a log if they still have this version.
+    pub async fn set_close_times(
+        &self,
+        log: LedgerId,
+        version: Option<Version>,
+        times: &CloseTimes,
+    ) -> Result<(), CatalogError> {
+        let transaction = provided([at(Key::CloseTimes(log), version)]);
+        let transaction = transaction.put(Key::CloseTimes(log), times.encode_to_vec());
+        Ok(self.group_commit.commit(transaction).await.map(drop)?)
+    }
+
+    /// Returns the first ledger id since bookies have recorded close times; none if they have not begun.
+    pub async fn close_times_from(&self) -> Result<Option<LedgerId>, CatalogError> {
+        self.get(Key::CloseTimesFrom).await
+    }
+
+    /// Records that bookies record close times from now on, unless that has begun before.
+    pub async fn begin_close_times(&self) -> Result<LedgerId, CatalogError> {
+        loop {
+            if let Some(first) = self.close_times_from().await? {
+                return Ok(first);
             }
-            policy
+            let first = match self.page(Kind::Log.prefix(), None).await?.entries.is_empty() {
+                true => LedgerId::new(0).expect("0 is a valid id"),
+                false => self.next_ledger_id().await?,
+            };
+            let transaction =
+                Transaction::new().create(Key::CloseTimesFrom, encode_number(first.get()));
+            unless_conflict(self.commit(transaction).await)?;
+        }
+    }
+
+    /// Subscribes to the changes that retention reacts to: of logs, their closed ledgers, their policies and their
+    /// roll requests.
+    pub fn subscribe_to_log_changes(&self) -> Subscription<LogChanges> {
+        let read = |catalog: Self| async move {
+            Ok((Update::Snapshot(()), catalog.get_at(Key::CloseTimesFrom).await?.1))
         };
-        Ok(found.into_iter().filter_map(parse).collect())
+        let kinds = [Kind::Log, Kind::Ledger, Kind::Retention, Kind::Roll];
+        self.subscribe(kinds.map(|kind| kind.prefix().to_owned()).into(), read, |changes| {
+            let log =
+                |Change { key, now, .. }: &Change| log_of(&Key::parse(key)?, &now.as_ref()?.value);
+            Some(Update::Changes(changes.iter().filter_map(log).collect()))
+        })
+    }
+
+    /// Returns the logs with at least this many segments, each with the number.
+    pub async fn logs_with_segments(
+        &self,
+        count: usize,
+    ) -> Result<Vec<(String, usize)>, CatalogError> {
+        let long = async |found: KeyValue| {
+            let Some(Key::Log(name)) = Key::parse(&found.key) else { return Ok(None) };
+            let log = LogMetadata::of(&found).ok().filter(|log| !log.deleting);
+            Ok(log.map(|log| (name, log.segments.len())).filter(|(_, found)| *found >= count))
+        };
+        self.entries(Kind::Log.prefix()).try_filter_map(long).try_collect().await
     }
 }
 
-/// Returns the id in the key of a policy; none if [`key`] does not produce that key.
-pub(crate) fn log_of(found: &str) -> Option<LedgerId> {
-    let log = LedgerId::new(found.strip_prefix(PREFIX)?.parse().ok()?)?;
-    (key(log) == found).then_some(log)
-}
-
-pub(crate) fn key(log: LedgerId) -> String {
-    format!("{PREFIX}{:016}", log.get())
+/// Returns the name of the log that a key or its value names. Of ledgers, only closed ones count.
+pub(crate) fn log_of(key: &Key, value: &[u8]) -> Option<String> {
+    match key {
+        Key::Log(name) => Some(name.clone()),
+        Key::Ledger(_) => {
+            LedgerMetadata::decode_value(value).ok().filter(|it| it.entry_count().is_some())?.log
+        }
+        Key::Retention(_) => LogRetention::decode_value(value).ok().map(|it| it.log),
+        Key::CloseTimes(_) => CloseTimes::decode_value(value).ok().map(|it| it.log),
+        Key::Roll(_) => RollRequest::decode_value(value).ok().map(|it| it.log),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -84,8 +213,9 @@ mod tests {
         let store = Arc::new(MemoryMetastore::new());
         let [corrupt, valid] = [1, 2].map(|id| LedgerId::new(id).unwrap());
         let keys = Transaction::new().put("retention/x", "").put("retention/3", "");
-        store.commit(keys.put(key(corrupt), vec![0xff]).put(key(valid), "")).await.unwrap();
-        let found = Catalog::new(store).all_retentions().await.unwrap();
-        assert_eq!(found, [(valid, LogRetention::default())]);
+        let keys = keys.put(Key::Retention(corrupt), vec![0xff]).put(Key::Retention(valid), "");
+        store.commit(keys).await.unwrap();
+        let found = Catalog::new(store).logs_with(Kind::Retention).await.unwrap();
+        assert_eq!(found, [(String::new(), valid)].into());
     }
 }

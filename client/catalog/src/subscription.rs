@@ -9,8 +9,8 @@ use futures::stream::{self, BoxStream, StreamExt};
 use inkfast_metastore::{Change, Error as StoreError, Version, Watch};
 use inkfast_wire::Backoff;
 
-use super::{Catalog, METASTORE_BACKOFF};
 use crate::CatalogError;
+use crate::{Catalog, METASTORE_BACKOFF};
 
 /// The backoff after a failed watch. A subscription that cannot get its watches, for example because the
 /// process has too many, polls at the maximum delay.

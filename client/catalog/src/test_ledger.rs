@@ -4,7 +4,7 @@ use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, Replication, WriterId};
 use uuid::Uuid;
 
-use super::Catalog;
+use crate::Catalog;
 
 /// Creates an open ledger on one bookie.
 pub(crate) async fn create_ledger(catalog: &Catalog) -> VersionedLedger {

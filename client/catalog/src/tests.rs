@@ -1,7 +1,11 @@
 use std::time::Duration;
 
-use inkfast_metastore::MemoryMetastore;
-use inkfast_protocol::{EntryId, LedgerState};
+use inkfast_metastore::{MemoryMetastore, Transaction};
+use inkfast_protocol::log::VersionedLedger;
+use inkfast_protocol::writer::CasOutcome;
+use inkfast_protocol::{BookieId, EntryId, LedgerMetadata, LedgerState};
+use prost::Message;
+use uuid::Uuid;
 
 use super::*;
 
@@ -20,11 +24,11 @@ async fn read_only_bookies_are_known_to_and_from_the_first_release() {
     let new = Registration { read_only: Some("full".to_owned()), ..Registration::default() };
     catalog.register(bookie, &new, lease).await.unwrap();
     assert_eq!(catalog.registration(bookie).await.unwrap(), Some(new));
-    let stored = store.get(&registration_key(bookie)).await.unwrap().unwrap();
+    let stored = store.get(&Key::Registration(bookie).to_string()).await.unwrap().unwrap();
     assert!(FirstRelease::decode(stored.value).unwrap().read_only);
 
     let old = FirstRelease { read_only: true }.encode_to_vec();
-    store.commit(Transaction::new().put(registration_key(bookie), old)).await.unwrap();
+    store.commit(Transaction::new().put(Key::Registration(bookie), old)).await.unwrap();
     let found = catalog.registrations().await.unwrap();
     assert!(found[0].1.read_only.is_some(), "{found:?}");
 }

@@ -2,17 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use inkfast_metastore::{
-    Change, Condition, Error as StoreError, KeyValue, Scan, Transaction, Version,
-};
-use inkfast_protocol::{BookieId, LedgerId};
+use inkfast_metastore::{Change, KeyValue, Version};
+use inkfast_protocol::log::VersionedLedger;
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 
-use super::subscription::{Subscription, Update};
-use super::{
-    Catalog, DELETED, REGISTRATIONS, Registration, VersionedLedger, bookie_in, decode, deleted_key,
-    id_in, ledger_key,
-};
-use crate::CatalogError;
+use crate::store::{at, bookie_in, ledger_in, provided};
+use crate::subscription::{Subscription, Update};
+use crate::value::Value;
+use crate::{Catalog, CatalogError, Key, Kind, Registration};
 
 /// All registrations, the latest last, or their changes. A bookie without a registration has stopped.
 pub type RegistrationUpdate =
@@ -39,9 +36,9 @@ impl Catalog {
             let (registrations, revision) = catalog.registrations_at().await?;
             Ok((Update::Snapshot(registrations), revision))
         };
-        self.subscribe(vec![REGISTRATIONS.to_owned()], read, |changes| {
+        self.subscribe(vec![Kind::Registration.prefix().to_owned()], read, |changes| {
             let parse = |Change { key, now, .. }: Change| {
-                let registration = now.as_ref().map(Registration::from_stored).transpose();
+                let registration = now.as_ref().map(Registration::of).transpose();
                 Some((bookie_in(&key).ok()?, registration.ok()?))
             };
             changes.into_iter().map(parse).collect::<Option<_>>().map(Update::Changes)
@@ -50,11 +47,9 @@ impl Catalog {
 
     /// Returns a ledger's metadata, and the revision to watch it from.
     async fn ledger_at(&self, id: LedgerId) -> Result<(VersionedLedger, Version), CatalogError> {
-        // A scan returns the metastore's revision, and no key of a ledger is a prefix of another's.
-        // The version of the key would not do: the metastore can watch only from recent revisions.
-        let page = self.store.scan(Scan { limit: 1, ..Scan::new(ledger_key(id)) }).await?;
-        match page.entries.first() {
-            Some(found) => Ok((decode(found)?, page.revision)),
+        let (found, revision) = self.get_at(Key::Ledger(id)).await?;
+        match found {
+            Some(found) => Ok((Value::versioned(&found)?, revision)),
             None => Err(self.missing(id).await?),
         }
     }
@@ -62,9 +57,9 @@ impl Catalog {
     /// Subscribes to a ledger's metadata. Fails once the ledger does not exist.
     pub fn subscribe_to_ledger(&self, id: LedgerId) -> Subscription<VersionedLedger> {
         let read = move |catalog: Self| async move { catalog.ledger_at(id).await };
-        self.subscribe(vec![ledger_key(id)], read, |mut changes| {
+        self.subscribe(vec![Key::Ledger(id).into()], read, |mut changes| {
             let newest = changes.pop()?;
-            decode(&newest.now?).ok()
+            Value::versioned(&newest.now?).ok()
         })
     }
 
@@ -74,8 +69,7 @@ impl Catalog {
         &self,
         after: Option<LedgerId>,
     ) -> Result<(Vec<DeletedLedger>, Version), CatalogError> {
-        let scan = Scan { after: after.map(deleted_key), ..Scan::new(DELETED) };
-        let page = self.store.scan(scan).await?;
+        let page = self.page(Kind::Deleted.prefix(), after.map(Key::Deleted)).await?;
         let deleted = page.entries.iter().map(DeletedLedger::parse);
         Ok((deleted.collect::<Result<_, _>>()?, page.revision))
     }
@@ -86,7 +80,7 @@ impl Catalog {
             let (page, revision) = catalog.deleted_ledgers(None).await?;
             Ok((Update::Snapshot((page, revision)), revision))
         };
-        self.subscribe(vec![DELETED.to_owned()], read, |changes| {
+        self.subscribe(vec![Kind::Deleted.prefix().to_owned()], read, |changes| {
             let records = changes.into_iter().filter_map(|change| change.now);
             let deleted = records.map(|record| DeletedLedger::parse(&record).ok());
             deleted.collect::<Option<_>>().map(Update::Changes)
@@ -107,17 +101,15 @@ impl Catalog {
         let mut left = deleted.to_vec();
         while !left.is_empty() {
             let conditions = left.iter().flat_map(|DeletedLedger { ledger, version, .. }| {
-                let record = Condition::At { key: deleted_key(*ledger), version: *version };
-                [record, Condition::Absent { key: ledger_key(*ledger) }]
+                [at(Key::Deleted(*ledger), Some(*version)), at(Key::Ledger(*ledger), None)]
             });
-            let transaction = Transaction { conditions: conditions.collect(), writes: Vec::new() };
-            let key = match self.store.commit(transaction).await {
+            let key = match self.commit(provided(conditions)).await {
                 Ok(_) => break,
-                Err(StoreError::Conflict { key, .. }) => key,
-                Err(error) => return Err(error.into()),
+                Err(CatalogError::Conflict { key, .. }) => key,
+                Err(error) => return Err(error),
             };
-            let ledger = id_in(&key)?;
-            let record = deleted_key(ledger);
+            let ledger = ledger_in(&key)?;
+            let record = Key::Deleted(ledger).to_string();
             if key == record {
                 tracing::warn!(%ledger, record, "deletion record changed: keeping the entries");
             } else {
@@ -135,8 +127,8 @@ impl Catalog {
 
 impl DeletedLedger {
     fn parse(found: &KeyValue) -> Result<Self, CatalogError> {
-        let metadata = decode(found)?.value;
-        let ledger = id_in(&found.key)?;
+        let metadata = LedgerMetadata::of(found)?;
+        let ledger = ledger_in(&found.key)?;
         Ok(Self { ledger, version: found.version, bookies: metadata.bookies() })
     }
 }
@@ -145,7 +137,7 @@ impl DeletedLedger {
 mod tests {
     use std::sync::Arc;
 
-    use inkfast_metastore::{MemoryMetastore, Metastore};
+    use inkfast_metastore::{MemoryMetastore, Metastore, Transaction};
 
     use super::*;
     use crate::test_ledger::create_ledger;
@@ -161,14 +153,14 @@ mod tests {
         for deleted in &ledgers[..2] {
             catalog.delete(*deleted).await.unwrap();
         }
-        let listed = store.get(&ledger_key(ledgers[2])).await.unwrap().unwrap();
-        let wrong = Transaction::new().put(deleted_key(ledgers[2]), listed.value);
+        let listed = store.get(&Key::Ledger(ledgers[2]).to_string()).await.unwrap().unwrap();
+        let wrong = Transaction::new().put(Key::Deleted(ledgers[2]), listed.value);
         store.commit(wrong).await.unwrap();
 
         let (deleted, _) = catalog.deleted_ledgers(None).await.unwrap();
         assert_eq!(deleted.len(), 3);
         assert_eq!(catalog.confirm_deletions(&deleted).await.unwrap(), ledgers[..2]);
-        store.commit(Transaction::new().delete(deleted_key(ledgers[0]))).await.unwrap();
+        store.commit(Transaction::new().delete(Key::Deleted(ledgers[0]))).await.unwrap();
         assert_eq!(catalog.confirm_deletions(&deleted).await.unwrap(), ledgers[1..2]);
         assert_eq!(catalog.confirm_deletions(&[]).await.unwrap(), []);
     }
@@ -180,7 +172,7 @@ mod tests {
         let ledger = create_ledger(&catalog).await.value.ledger;
         let mut watch = catalog.subscribe_to_ledger(ledger);
         watch.next().await.unwrap();
-        let key = ledger_key(ledger);
+        let key = Key::Ledger(ledger).to_string();
         let written = store.get(&key).await.unwrap().unwrap().value;
         store.commit(Transaction::new().put(key, written)).await.unwrap();
         catalog.delete(ledger).await.unwrap();

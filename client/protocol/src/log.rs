@@ -25,7 +25,8 @@
 //!   [detached](crate::writer::Writer::detach) first, and afterwards resends all unconfirmed records at the
 //!   same positions.
 //! - A [`Settlement`] tells a fenced writer which of its records are in the log.
-//! - A [`Trim`] removes the oldest segments, and a [`Deletion`] removes the whole log.
+//! - A [`Trim`] removes the oldest segments, and a [`Deletion`] removes the whole log. The last segment can be
+//!   trimmed after a roll or, without a writer, after [`end_last_segment`].
 //!
 //! Each operation has one request in flight at a time. Get the first from [`begin`](LogOperation::begin),
 //! and pass each response to [`on_answer`](LogOperation::on_answer).
@@ -37,6 +38,7 @@ use crate::{LedgerId, LedgerMetadata, MetadataVersion, Versioned};
 
 pub use crate::log_name::{check_name, check_new_name};
 pub use deletion::Deletion;
+pub use ending::end_last_segment;
 pub use metadata::{LogMetadata, Segment};
 pub use roll::Roll;
 pub use settlement::{Fate, Fates, Settlement};
@@ -44,6 +46,7 @@ pub use take_over::TakeOver;
 pub use trim::Trim;
 
 mod deletion;
+mod ending;
 mod metadata;
 mod removal;
 mod roll;
@@ -67,6 +70,9 @@ pub type VersionedLedger = Versioned<LedgerMetadata>;
 pub trait LogOperation {
     /// The outcome.
     type Output: Debug;
+
+    /// Whether the operation uses the last entry of the ledgers that it [recovers](LogRequest::Recover).
+    const NEEDS_END: bool = true;
 
     /// Returns the first step.
     fn begin(&mut self) -> LogStep<Self::Output>;
@@ -95,6 +101,7 @@ pub enum LogRequest {
     /// Read the metadata of ledgers. The response is [`LogAnswer::Ledgers`].
     ReadLedgers(Vec<LedgerId>),
     /// Recover a ledger, or read its metadata if it is already closed. The response is [`LogAnswer::Ledgers`].
+    /// Unless the operation [needs the end](LogOperation::NEEDS_END), it is enough to fence the ledger.
     Recover(LedgerId),
     /// Allocate a ledger id and choose an ensemble. The response is [`LogAnswer::Prepared`].
     PrepareLedger,
@@ -104,7 +111,7 @@ pub enum LogRequest {
     CheckBookies,
     /// Commit a transaction. The response is [`LogAnswer::Committed`].
     Commit(Box<LogTransaction>),
-    /// Delete all cursors of the log with this id. The response is [`LogAnswer::CursorsDeleted`].
+    /// Delete the cursors and the retention policy of the log with this id. The response is [`LogAnswer::CursorsDeleted`].
     DeleteCursors(LedgerId),
 }
 

@@ -250,6 +250,9 @@ pub struct Load {
     /// The names of the connected clients. Earlier releases omit them.
     #[prost(string, repeated, tag = "6")]
     pub clients: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The bookie's clock, as Unix time in milliseconds. Earlier releases omit it.
+    #[prost(uint64, optional, tag = "7")]
+    pub time_ms: ::core::option::Option<u64>,
 }
 /// Asks how complete some of the bookie's replicas are. The bookie responds with ReplicasProgress.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -1,23 +1,19 @@
-//! Validation of the ledger changes in a transaction, and of their dependent keys.
+//! Changes of ledgers, and of the keys that belong to them.
 
 use std::collections::BTreeMap;
 
 use inkfast_metastore::Write;
 use inkfast_protocol::{LedgerId, LedgerMetadata, LedgerState};
-use inkfast_wire::Role;
 
-use super::{Change, Objection, not_allowed};
+use super::logs::LogChange;
+use super::{Change, Objection, not_allowed, value};
+use crate::Key;
 use crate::access::{Right, Subject};
-use crate::{
-    LEDGERS, LOGS, deleted_key, holding_key, id_in, ledger_key, namespace_key, request_key,
-};
+use crate::ledgers::namespace_key;
 
 /// The keys that the changes of ledgers write.
 #[derive(Default)]
-pub(super) struct LedgerChanges {
-    keys: BTreeMap<String, KeyChange>,
-    deleted: Vec<LedgerId>,
-}
+pub(super) struct LedgerChanges(BTreeMap<Key, KeyChange>);
 
 /// How a change of a ledger writes a key that belongs to the ledger.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -29,52 +25,33 @@ enum KeyChange {
 }
 
 impl LedgerChanges {
-    /// Reads the ledgers that a transaction changes. Fails if the catalog does not change them so.
+    /// Reads the ledgers that a transaction changes. Fails if the caller may not change them so.
     pub(super) fn read(change: &Change<'_>) -> Result<Self, Objection> {
         let mut changes = Self::default();
-        let writes = change.transaction.writes.iter();
-        for write in writes.filter(|write| write.key().starts_with(LEDGERS)) {
-            let replaced = change.replaced(write)?;
-            let before = replaced.map(|value| decode(write, &value)).transpose()?;
-            let after = match write {
-                Write::Put { value, .. } => Some(decode(write, value)?),
-                Write::Delete { .. } => None,
-            };
-            check(change, write, before.as_ref(), after.as_ref())?;
-            let (rights, ledger) = match (&before, &after) {
-                // The change of its log is checked separately.
-                (Some(before), None) if change.writes_log_of(before) => (None, before),
-                (Some(before), None) => (Some(&[Right::Delete][..]), before),
-                // A log is recovered before it is deleted.
-                (Some(_), Some(after)) => (Some(&[Right::Write, Right::Delete][..]), after),
-                (None, Some(after)) => (Some(&[Right::Write][..]), after),
-                (None, None) => continue,
-            };
-            if let Some(rights) = rights {
-                change.check_rights(rights, &Subject::of(ledger))?;
+        for (key, write) in &change.writes {
+            let Key::Ledger(id) = *key else { continue };
+            let before = change.replaced(key)?.map(|found| decode(id, &found.value)).transpose()?;
+            let after = value(write).map(|value| decode(id, value)).transpose()?;
+            if let Some((what, allowed)) = check(change, before.as_ref(), after.as_ref())? {
+                let what = format!("{what} ('{key}')");
+                return Err(Objection::Refused(not_allowed(change.caller, &what, allowed)));
             }
-            changes.add(write, before.as_ref(), after.as_ref());
+            changes.add(before.as_ref(), after.as_ref());
         }
         Ok(changes)
     }
 
-    /// Returns the deleted ledgers, for the audit log.
-    pub(super) fn deletions(&self) -> Vec<String> {
-        self.deleted.iter().map(|ledger| format!("ledger {ledger}")).collect()
-    }
-
-    /// Returns whether a write belongs to one of the changes. Each write is to be asked for once.
-    pub(super) fn includes(&mut self, write: &Write) -> bool {
-        let is_put = matches!(write, Write::Put { .. });
-        self.keys
-            .remove(write.key())
-            .is_some_and(|expected| is_put == (expected != KeyChange::Delete))
+    /// Returns whether a write belongs to one of the changes.
+    pub(super) fn includes(&self, key: &Key, write: &Write) -> bool {
+        let is_put = value(write).is_some();
+        self.0.get(key).is_some_and(|expected| is_put == (*expected != KeyChange::Delete))
     }
 
     /// Fails if a key was not written that belongs to a changed ledger. Otherwise repairs would not find the
     /// ledger, or bookies would keep its entries forever.
-    pub(super) fn check_complete(&self) -> Result<(), Objection> {
-        match self.keys.iter().find(|(_, expected)| **expected != KeyChange::MayPut) {
+    pub(super) fn check_complete(&self, change: &Change<'_>) -> Result<(), Objection> {
+        let mut required = self.0.iter().filter(|(_, expected)| **expected != KeyChange::MayPut);
+        match required.find(|(key, _)| !change.writes.contains_key(key)) {
             Some((key, _)) => {
                 Err(Objection::Refused(format!("a change of a ledger must include '{key}'")))
             }
@@ -82,17 +59,12 @@ impl LedgerChanges {
         }
     }
 
-    fn add(
-        &mut self,
-        write: &Write,
-        before: Option<&LedgerMetadata>,
-        after: Option<&LedgerMetadata>,
-    ) {
+    fn add(&mut self, before: Option<&LedgerMetadata>, after: Option<&LedgerMetadata>) {
         let Some(metadata) = after.or(before) else { return };
         let id = metadata.ledger;
         let is_deleted = after.is_none();
         let change = if is_deleted { KeyChange::Delete } else { KeyChange::Put };
-        self.keys.insert(write.key().to_owned(), change);
+        self.0.insert(Key::Ledger(id), change);
         let bookies =
             |of: Option<&LedgerMetadata>| of.map(LedgerMetadata::bookies).unwrap_or_default();
         let (named, names) = (bookies(before), bookies(after));
@@ -102,71 +74,71 @@ impl LedgerChanges {
                 (true, false) => KeyChange::Delete,
                 _ => KeyChange::Put,
             };
-            self.keys.insert(holding_key(*bookie, id), change);
+            self.0.insert(Key::Holding(*bookie, id), change);
         }
         if before.is_none() || is_deleted {
-            self.keys.insert(namespace_key(metadata), change);
-            self.keys.extend(metadata.request.map(|request| (request_key(request), change)));
+            self.0.insert(namespace_key(metadata), change);
+            self.0.extend(metadata.request.map(|request| (Key::Request(request), change)));
         }
         if is_deleted {
-            self.keys.insert(deleted_key(id), KeyChange::Put);
-            self.deleted.push(id);
+            self.0.insert(Key::Deleted(id), KeyChange::Put);
         }
     }
 }
 
-fn decode(write: &Write, value: &[u8]) -> Result<LedgerMetadata, Objection> {
-    let refused = |why: String| Objection::Refused(format!("'{}': {why}", write.key()));
-    let metadata = LedgerMetadata::decode(value).map_err(|error| refused(error.to_string()))?;
-    match id_in(write.key()) {
-        Ok(id) if id == metadata.ledger && write.key() == ledger_key(id) => Ok(metadata),
-        _ => Err(refused("the value is the metadata of another ledger".to_owned())),
+fn decode(id: LedgerId, value: &[u8]) -> Result<LedgerMetadata, Objection> {
+    let refused = |why: String| Objection::Refused(format!("'{}': {why}", Key::Ledger(id)));
+    match LedgerMetadata::decode(value) {
+        Ok(metadata) if metadata.ledger == id => Ok(metadata),
+        Ok(_) => Err(refused("the value is the metadata of another ledger".to_owned())),
+        Err(error) => Err(refused(error.to_string())),
     }
 }
 
-/// Checks the change of one ledger.
+/// Checks the change of one ledger. Fails if the caller lacks the permission. If its role is the obstacle, returns
+/// the change and the roles that may make it.
 fn check(
     change: &Change<'_>,
-    write: &Write,
     before: Option<&LedgerMetadata>,
     after: Option<&LedgerMetadata>,
-) -> Result<(), Objection> {
-    let caller = change.caller;
-    let refused = |what: &str, allowed| {
-        let what = format!("{what} ('{}')", write.key());
-        Err(Objection::Refused(not_allowed(caller, &what, allowed)))
-    };
+) -> Result<Option<(&'static str, &'static str)>, Objection> {
     let forced_end = |ledger: Option<&LedgerMetadata>| ledger.and_then(|it| it.forced_end.clone());
     if after.is_some_and(|it| it.forced_end.is_some()) && forced_end(after) != forced_end(before) {
-        return refused("force-close a ledger", "admin");
+        return Ok(Some(("force-close a ledger", "admin")));
     }
-    let is_client = caller.role == Role::Client;
-    match (before, after) {
-        (None, _) if !is_client => refused("create ledgers", "client or admin"),
-        (None, _) => Ok(()),
-        (Some(before), None) => match &before.log {
-            // A log may have another name than its first segments say.
-            Some(_)
-                if !change.transaction.writes.iter().any(|write| write.key().starts_with(LOGS)) =>
-            {
-                refused("delete a segment without its log", "admin")
+    let (rights, ledger): (&[_], _) = match (before, after) {
+        (None, None) => return Ok(None),
+        (None, Some(after)) => {
+            let log = after.log.as_deref().map(|log| change.log_change(log)).transpose()?;
+            if !change.is_client() && log.flatten() != Some(LogChange::EndSegment) {
+                return Ok(Some(("create ledgers", "client or admin")));
             }
-            None if !is_client => refused("delete ledgers", "client or admin"),
-            _ => Ok(()),
+            (&[Right::Write], after)
+        }
+        (Some(before), None) => match &before.log {
+            // The change of the log needs the permission.
+            Some(log) if change.removes_segment(log, before.ledger)? => return Ok(None),
+            Some(_) => return Ok(Some(("delete a segment without its log", "admin"))),
+            None if !change.is_client() => return Ok(Some(("delete ledgers", "client or admin"))),
+            None => (&[Right::Delete], before),
         },
         (Some(before), Some(after)) => {
             let fixed = |ledger: &LedgerMetadata| {
                 (ledger.namespace.clone(), ledger.request, ledger.log.clone(), ledger.writer)
             };
             if fixed(before) != fixed(after) || !may_follow(before.state, after.state) {
-                return refused(
-                    "change a ledger's immutable fields or make an invalid state transition",
-                    "admin",
-                );
+                let what = "change a ledger's immutable fields or make an invalid state transition";
+                return Ok(Some((what, "admin")));
             }
-            Ok(())
+            match before.state {
+                // Bookies delete the replicas that the metadata no longer names.
+                LedgerState::Closed { .. } if before != after => (&[Right::Delete], after),
+                // A log's writer is fenced before the log is deleted.
+                _ => (&[Right::Write, Right::Delete], after),
+            }
         }
-    }
+    };
+    change.check_subject(rights, &Subject::of(ledger)).map(|()| None)
 }
 
 /// Returns whether a ledger may get this state.

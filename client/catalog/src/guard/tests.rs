@@ -1,12 +1,22 @@
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
-use inkfast_metastore::{KeyValue, LeaseId, Version};
-use inkfast_protocol::{EntryId, ForcedEnd, LedgerId, LedgerState, MetadataVersion};
+use inkfast_metastore::{LeaseId, Version};
+use inkfast_protocol::{BookieId, EntryId, ForcedEnd, LedgerState, MetadataVersion};
+use prost::Message;
+use uuid::Uuid;
 
 use super::*;
 use crate::access::{ClientAccess, Grant};
-use crate::{LOG_NAME_END, log_key, test_ledger, with_new_ledger, without_ledger};
+use crate::ledgers::{with_new_ledger, without_ledger};
+use crate::retention::LogRetention;
+use crate::test_ledger;
+
+fn log_key(name: &str) -> String {
+    Key::Log(name.to_owned()).into()
+}
+
+fn cookie_key(bookie: BookieId) -> String {
+    Key::Cookie(bookie).into()
+}
 
 const VERSION: MetadataVersion = MetadataVersion(3);
 const BOOKIE: BookieId = BookieId(Uuid::from_u128(5));
@@ -112,7 +122,7 @@ fn segments_are_deleted_with_their_log_only() {
     }
     assert_eq!(judge(Role::Client, &delete, &keys), Verdict::Notable("delete log orders".into()));
     assert_refused(Role::Bookie, &delete, &keys, "only the role");
-    let leader = Transaction::new().put(format!("leaders/orders{LOG_NAME_END}"), "");
+    let leader = Transaction::new().put("leaders/orders:", "");
     assert_refused(Role::Client, &leader, &keys, "only the role admin");
 }
 

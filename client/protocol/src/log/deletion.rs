@@ -11,7 +11,7 @@ use crate::writer::CasOutcome;
 
 /// Deletes a log with its cursors and ledgers, or completes an interrupted deletion.
 ///
-/// The last ledger is recovered first. Otherwise its writer could keep confirming records for a deleted
+/// The last ledger is fenced first. Otherwise its writer could keep confirming records for a deleted
 /// log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Deletion {
@@ -39,7 +39,7 @@ impl Deletion {
     }
 
     /// Resumes the deletion of the log with this id. A new log with the same name may already exist.
-    pub(super) const fn rest_of(log: LedgerId) -> Self {
+    pub const fn rest_of(log: LedgerId) -> Self {
         Self { log: Some(log), deleted: None, phase: Phase::ReadingLog }
     }
 
@@ -84,6 +84,9 @@ impl Default for Deletion {
 
 impl LogOperation for Deletion {
     type Output = Result<(), LogError>;
+
+    /// So a deletion reads no record, and needs no permission to.
+    const NEEDS_END: bool = false;
 
     fn begin(&mut self) -> LogStep<Self::Output> {
         self.phase = Phase::ReadingLog;

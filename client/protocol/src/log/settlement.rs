@@ -21,8 +21,8 @@ pub struct Settlement {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Phase {
     Reading,
-    /// Recovers or reads the ledger of the writer's last segment.
-    Recovering(Segment),
+    /// Recovers or reads the ledger of the writer's last segment. The records from this position on are known.
+    Recovering(Segment, u64),
 }
 
 /// The outcomes of a fenced writer's unconfirmed records.
@@ -71,7 +71,9 @@ impl Settlement {
                     // The ledger was deleted directly.
                     return LogStep::Done(Fates::UNKNOWN);
                 }
-                self.phase = Phase::Recovering(segment);
+                // A segment that was appended without the writer follows the writer's last records.
+                let known_from = if segment.gap { segment.first } else { log.first() };
+                self.phase = Phase::Recovering(segment, known_from);
                 LogStep::Request(LogRequest::Recover(segment.ledger))
             }
         }
@@ -90,11 +92,10 @@ impl LogOperation for Settlement {
         match (mem::replace(&mut self.phase, Phase::Reading), answer) {
             (Phase::Reading, LogAnswer::Log(Some(log))) => self.on_log(&log.value),
             (Phase::Reading, LogAnswer::Log(None)) => LogStep::Done(Fates::UNKNOWN),
-            (Phase::Recovering(segment), LogAnswer::Ledgers(mut closed)) => {
+            (Phase::Recovering(segment, unknown_below), LogAnswer::Ledgers(mut closed)) => {
                 match closed.pop().and_then(|closed| closed.value.entry_count()) {
                     Some(count) => {
-                        let first = segment.first;
-                        LogStep::Done(Fates { unknown_below: first, end: first + count })
+                        LogStep::Done(Fates { unknown_below, end: segment.first + count })
                     }
                     // The ledger was trimmed, replaced or deleted directly. Reread the log to find out which.
                     None => {

@@ -6,12 +6,15 @@ use super::{
     LogAnswer, LogError, LogOperation, LogRequest, LogStep, LogTransaction, VersionedLog, commit,
     removal, unexpected,
 };
+use crate::LedgerId;
 use crate::writer::CasOutcome;
 
 /// Removes the segments that lie entirely before a position, oldest first. The last segment is never
 /// removed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Trim {
+    /// The id of the log. A later log with the same name has other records at these positions.
+    log: Option<LedgerId>,
     before: u64,
     phase: Phase,
 }
@@ -27,10 +30,18 @@ enum Phase {
 impl Trim {
     /// Creates a trim that keeps all records from position `before` on.
     pub const fn new(before: u64) -> Self {
-        Self { before, phase: Phase::ReadingLog }
+        Self { log: None, before, phase: Phase::ReadingLog }
+    }
+
+    /// Creates a trim of the log with this id, from whose metadata `before` was computed.
+    pub const fn of(log: LedgerId, before: u64) -> Self {
+        Self { log: Some(log), before, phase: Phase::ReadingLog }
     }
 
     fn on_log(&mut self, log: VersionedLog) -> LogStep<<Self as LogOperation>::Output> {
+        if *self.log.get_or_insert(log.value.id) != log.value.id {
+            return LogStep::Done(Err(LogError::NotFound));
+        }
         // A segment is no longer needed if the next one begins at or before the position.
         let next = log.value.segments.iter().skip(1);
         let count = next.take_while(|next| next.first <= self.before).count();

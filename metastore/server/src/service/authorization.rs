@@ -17,6 +17,7 @@ use std::time::Duration;
 use inkfast_metastore::guard::{Guard, Verdict};
 use inkfast_metastore::messages::Request;
 use inkfast_metastore::state::{self, Answer, Operation, Rows, StateError};
+use inkfast_metastore::validation::check_operation;
 use inkfast_metastore::{Condition, Error, LeaseId, Scan, Transaction, Version, Write};
 use inkfast_wire::{Peer, PeerName, Role, Stream};
 use tokio::time::{Instant, sleep};
@@ -53,7 +54,7 @@ pub(super) struct AuditEvent<'a> {
 
 /// What is to be done with a change.
 enum Judgement {
-    /// Propose it. Then the audit log says this of it.
+    /// Propose it with the guard's additions. Then the audit log says this of it.
     Allowed(Option<String>),
     /// It was applied before, or would fail.
     Answered(Outcome),
@@ -103,7 +104,7 @@ impl Caller {
     fn refuse(&self, why: &str) -> Error {
         let Self { name: PeerName { name, role, .. }, address, .. } = self;
         tracing::warn!(target: AUDIT, name, %role, address = address.map(tracing::field::display), "refused: {why}");
-        Error::bad_request(why)
+        Error::denied(why)
     }
 }
 
@@ -157,6 +158,7 @@ impl MetastoreService {
         }
         match judgement {
             Judgement::Allowed(note) => {
+                check_operation(&operation)?;
                 let audit = caller.audit(note);
                 let outcome = self.change(request, operation).await;
                 audit.finish(&outcome);
@@ -240,7 +242,7 @@ impl MetastoreService {
         &self,
         caller: &Caller,
         request: Uuid,
-        operation: Operation,
+        mut operation: Operation,
     ) -> Result<(Operation, Judgement), Error> {
         let (guard, caller) = (self.guard, caller.name.clone());
         let _permit = self.reads.acquire().await;
@@ -249,6 +251,13 @@ impl MetastoreService {
                 Some(answer) => Judgement::Answered(answer),
                 None => judge(rows, guard, &caller, &operation)?,
             };
+            if let (Judgement::Allowed(_), Some(guard), Operation::Commit(transaction)) =
+                (&judgement, guard, &mut operation)
+            {
+                let added = guard.complete(&caller, transaction, &|key| state::get(rows, key))?;
+                transaction.conditions.extend(added.conditions);
+                transaction.writes.extend(added.writes);
+            }
             Ok((operation, judgement))
         });
         Ok(judged.await?)
@@ -302,10 +311,14 @@ fn judge(
     };
     let verdict = match operation {
         Operation::Commit(transaction) if caller.role == Role::Admin => {
-            match transaction.writes.is_empty() {
-                true => Verdict::Allowed,
-                false => Verdict::Notable(describe(transaction)),
+            if transaction.writes.is_empty() {
+                return Ok(Judgement::Allowed(None));
             }
+            let described =
+                guard.map(|it| it.describe(caller, transaction, &|key| state::get(rows, key)));
+            Verdict::Notable(
+                described.transpose()?.flatten().unwrap_or_else(|| describe(transaction)),
+            )
         }
         Operation::Commit(transaction) => {
             let lease = |write: &Write| match write {

@@ -1,0 +1,74 @@
+//! The cookies and registrations of bookies.
+
+use std::collections::BTreeMap;
+
+use inkfast_metastore::{KeyValue, LeaseId, Transaction, Version};
+use inkfast_protocol::BookieId;
+use prost::Message;
+
+use crate::store::bookie_in;
+use crate::value::Value;
+use crate::{Catalog, CatalogError, Cookie, Key, Kind, Registration};
+
+impl Catalog {
+    /// Stores the cookie of a bookie that was just formatted.
+    pub async fn add_cookie(&self, bookie: BookieId, cookie: &Cookie) -> Result<(), CatalogError> {
+        self.commit(Transaction::new().put(Key::Cookie(bookie), cookie.encode_to_vec())).await?;
+        Ok(())
+    }
+
+    /// Returns the cookie of a bookie; none if no such bookie was ever formatted.
+    pub async fn cookie(&self, bookie: BookieId) -> Result<Option<Cookie>, CatalogError> {
+        self.get(Key::Cookie(bookie)).await
+    }
+
+    /// Registers a running bookie. The registration ends with the lease.
+    pub async fn register(
+        &self,
+        bookie: BookieId,
+        registration: &Registration,
+        lease: LeaseId,
+    ) -> Result<(), CatalogError> {
+        let key = Key::Registration(bookie);
+        self.commit(Transaction::new().put_leased(key, registration.to_stored(), lease)).await?;
+        Ok(())
+    }
+
+    /// Returns the registration of a bookie; none if it is not running.
+    pub async fn registration(
+        &self,
+        bookie: BookieId,
+    ) -> Result<Option<Registration>, CatalogError> {
+        self.get(Key::Registration(bookie)).await
+    }
+
+    /// Returns the registrations of all running bookies. Of several at the same addresses only the latest
+    /// one counts: the others are of bookies that have lost their directories.
+    pub async fn registrations(&self) -> Result<Vec<(BookieId, Registration)>, CatalogError> {
+        let (all, _) = self.registrations_at().await?;
+        let by_address = all.into_iter().map(|(id, found)| (found.addresses.clone(), (id, found)));
+        // A later one replaces an earlier one.
+        Ok(by_address.collect::<BTreeMap<_, _>>().into_values().collect())
+    }
+
+    /// Returns all registrations, the latest last, and the revision to watch them from.
+    pub(crate) async fn registrations_at(
+        &self,
+    ) -> Result<(Vec<(BookieId, Registration)>, Version), CatalogError> {
+        let (mut found, revision) = self.all_under(Kind::Registration.prefix()).await?;
+        found.sort_by_key(|found| found.version);
+        Ok((found.iter().map(of_bookie).collect::<Result<_, _>>()?, revision))
+    }
+
+    /// Returns the last registration of each bookie, running or not.
+    pub async fn last_registrations(
+        &self,
+    ) -> Result<BTreeMap<BookieId, Registration>, CatalogError> {
+        self.all_under(Kind::Place.prefix()).await?.0.iter().map(of_bookie).collect()
+    }
+}
+
+/// Decodes an entry whose key names a bookie.
+pub(crate) fn of_bookie<V: Value>(found: &KeyValue) -> Result<(BookieId, V), CatalogError> {
+    Ok((bookie_in(&found.key)?, V::of(found)?))
+}

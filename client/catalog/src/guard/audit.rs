@@ -1,0 +1,111 @@
+//! What the audit log says of a transaction. The metastore adds who has sent it.
+
+use inkfast_metastore::Write;
+use inkfast_metastore::state::StateError;
+use inkfast_wire::Role;
+
+use super::logs::LogChange;
+use super::{Change, value, written};
+use crate::Key;
+use crate::access::{ALL_CLIENTS, ClientAccess};
+use crate::retention::LogRetention;
+
+impl Change<'_> {
+    /// Describes the deletions in a transaction, and the changes of whatever decides about deletions or access.
+    /// Returns `None` if it has none.
+    pub(super) fn describe(&self) -> Result<Option<String>, StateError> {
+        let (mut notes, mut ledgers) = (Vec::new(), Vec::new());
+        for (key, write) in &self.writes {
+            match key {
+                Key::Ledger(id) if value(write).is_none() => ledgers.push(format!("ledger {id}")),
+                Key::Log(name) => notes.extend(self.describe_log(name)?),
+                Key::Retention(_) => notes.extend(self.describe_policy(key, write)?),
+                Key::Cursor(_, name) => notes.extend(self.describe_cursor(key, name, write)?),
+                Key::Roll(_) if value(write).is_some() => {
+                    notes.extend(
+                        self.name_of(key)?.map(|log| format!("request a roll of log {log}")),
+                    );
+                }
+                Key::Access(client) => {
+                    let [before, after] =
+                        [self.stored(key)?, written(write)].map(|it| describe_acl(client, it));
+                    notes.push(format!(
+                        "set the ACL of client {client} to ({after}), was ({before})"
+                    ));
+                }
+                _ => {}
+            }
+        }
+        if !ledgers.is_empty() {
+            notes.push(format!("delete {}", ledgers.join(", ")));
+        }
+        // An admin's transaction that is not described here is logged with its keys.
+        Ok((!notes.is_empty() && self.unknown.is_none()).then(|| notes.join("; ")))
+    }
+
+    fn describe_log(&self, name: &str) -> Result<Option<String>, StateError> {
+        Ok(match self.log_change(name)? {
+            Some(LogChange::Delete) => Some(format!("delete log {name}")),
+            Some(LogChange::Trim(first)) => {
+                let policy = self.policy(name)?.filter(|_| self.caller.role == Role::Bookie);
+                let cause = policy.map(|it| format!(" by its retention policy ({})", limits(&it)));
+                Some(format!("trim log {name} to position {first}{}", cause.unwrap_or_default()))
+            }
+            _ => None,
+        })
+    }
+
+    fn describe_policy(&self, key: &Key, write: &Write) -> Result<Option<String>, StateError> {
+        if self.is_cleanup(key, write)? {
+            return Ok(None);
+        }
+        let before = self.stored::<LogRetention>(key)?;
+        let was = before.as_ref().map(|it| format!(", was ({})", limits(it))).unwrap_or_default();
+        Ok(match written::<LogRetention>(write) {
+            Some(it) => {
+                Some(format!("set the retention policy of log {} ({}){was}", it.log, limits(&it)))
+            }
+            None => before.map(|it| format!("remove the retention policy of log {}{was}", it.log)),
+        })
+    }
+
+    /// Describes the deletion of a cursor, and its move by anyone but its owner.
+    fn describe_cursor(
+        &self,
+        key: &Key,
+        name: &str,
+        write: &Write,
+    ) -> Result<Option<String>, StateError> {
+        let owner = self.other_owner(key)?;
+        let is_routine = self.is_client() && owner.is_none() && value(write).is_some();
+        if is_routine || self.is_cleanup(key, write)? {
+            return Ok(None);
+        }
+        let Some(log) = self.name_of(key)? else { return Ok(None) };
+        let mut note = match written::<u64>(write) {
+            Some(position) => format!("set the cursor {name:?} of log {log} to {position}"),
+            None => format!("delete the cursor {name:?} of log {log}"),
+        };
+        note.extend(self.stored::<u64>(key)?.map(|before| format!(", was at {before}")));
+        note.extend(owner.map(|owner| format!(", owned by client {owner}")));
+        Ok(Some(note))
+    }
+}
+
+fn limits(LogRetention { age_ms, bytes, ignores_cursors, .. }: &LogRetention) -> String {
+    let limits = [
+        age_ms.map(|age_ms| format!("age {age_ms} ms")),
+        bytes.map(|bytes| format!("{bytes} bytes")),
+        ignores_cursors.then(|| "ignoring cursors".to_owned()),
+    ];
+    limits.into_iter().flatten().collect::<Vec<_>>().join(", ")
+}
+
+fn describe_acl(client: &str, access: Option<ClientAccess>) -> String {
+    let ClientAccess { grants, is_blocked, needs_grants } = access.unwrap_or_default();
+    let default = if needs_grants { "deny by default" } else { "allow by default" };
+    let flags = [(client == ALL_CLIENTS).then_some(default), is_blocked.then_some("blocked")];
+    let flags = flags.into_iter().flatten().map(str::to_owned);
+    let parts: Vec<_> = flags.chain(grants.iter().map(ToString::to_string)).collect();
+    if parts.is_empty() { "no grants".to_owned() } else { parts.join("; ") }
+}

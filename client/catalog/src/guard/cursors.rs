@@ -1,0 +1,120 @@
+//! Cursors: who may change them, and what the leader adds to such a change.
+
+use inkfast_metastore::state::StateError;
+use inkfast_metastore::{TRANSACTION_OPERATIONS_MAX, Transaction, Write};
+use prost::Message;
+
+use super::{Change, Objection, value, written};
+use crate::Key;
+use crate::access::{AccessRules, Right};
+use crate::proto::CursorOwner;
+use crate::store::at;
+
+impl Change<'_> {
+    /// Fails unless the client may move, create or delete a cursor.
+    pub(super) fn check_cursor(&self, key: &Key) -> Result<bool, Objection> {
+        let Some(rules) = self.rules.as_ref().filter(|rules| rules.needs_grants()) else {
+            return Ok(true);
+        };
+        let client = &self.caller.name;
+        let rights = [Right::Read, Right::Delete];
+        let Some(log) = self.name_of(key)? else {
+            // The name is unknown, so only a pattern can match it. The log has no retention policy.
+            let has_pattern =
+                rules.log_patterns(client, &rights).iter().any(|it| it.ends_with('*'));
+            return Ok(has_pattern && self.entry(key)?.is_some());
+        };
+        self.check_rights(&rights, &log)?;
+        match (self.other_owner(key)?, self.check_rights(&[Right::Delete], &log)) {
+            (Some(owner), Err(Objection::Refused(why))) => Err(Objection::Refused(format!(
+                "the cursor belongs to the client '{owner}', and {why}"
+            ))),
+            _ => Ok(true),
+        }
+    }
+
+    /// Returns the owner of a cursor, unless it is the caller.
+    pub(super) fn other_owner(&self, key: &Key) -> Result<Option<String>, StateError> {
+        let is_other = |owner: &String| !self.is_client() || *owner != self.caller.name;
+        Ok(self.owner(key)?.filter(is_other))
+    }
+
+    fn owner(&self, key: &Key) -> Result<Option<String>, StateError> {
+        let (Key::Cursor(log, name), Some(_)) = (key, self.entry(key)?) else { return Ok(None) };
+        Ok(self.stored::<CursorOwner>(&Key::CursorOwner(*log, name.clone()))?.map(|it| it.client))
+    }
+
+    /// Returns what the leader adds to the transaction.
+    pub(super) fn complete(&self) -> Result<Transaction, StateError> {
+        let mut added = Transaction::new();
+        let mut rewound = Vec::new();
+        for (key, write) in &self.writes {
+            let Some(id) = key.log_id() else { continue };
+            let found = self.entry(key)?;
+            // The verdict has depended on the key, which clients of earlier releases write without a condition.
+            let needs_condition = match key {
+                Key::Cursor(..) => !self.is_cleanup(key, write)? || found.is_none(),
+                _ => value(write).is_none() && found.is_none(),
+            };
+            if needs_condition && !self.conditions.contains(key) && self.has_room(&added) {
+                added.conditions.push(at(key.clone(), found.map(|found| found.version)));
+            }
+            let Key::Cursor(..) = key else { continue };
+            added = self.with_owner(added, key, write)?;
+            let before = self.stored::<u64>(key)?;
+            let is_rewind =
+                written::<u64>(write).is_some_and(|now| before.is_none_or(|before| now < before));
+            if is_rewind && !rewound.contains(&id) {
+                rewound.push(id);
+            }
+        }
+        // A new version of the policy fails every trim that was decided without these cursors.
+        for key in
+            rewound.into_iter().map(Key::Retention).filter(|key| !self.writes.contains_key(key))
+        {
+            let policy = self.entry(&key)?;
+            added.conditions.push(at(key.clone(), policy.as_ref().map(|policy| policy.version)));
+            if let Some(policy) = policy {
+                added = added.put(key, policy.value);
+            }
+        }
+        Ok(added)
+    }
+
+    /// Adds the change of a cursor's owner: the first client that writes the cursor. While access is allowed by
+    /// default, it is the last one, so that the owners are current when the cluster is closed.
+    fn with_owner(
+        &self,
+        added: Transaction,
+        key: &Key,
+        write: &Write,
+    ) -> Result<Transaction, StateError> {
+        let Key::Cursor(log, name) = key else { return Ok(added) };
+        let (owner_key, owner) = (Key::CursorOwner(*log, name.clone()), self.owner(key)?);
+        if self.writes.contains_key(&owner_key) {
+            return Ok(added);
+        }
+        let is_open = self.rules.as_ref().is_some_and(|rules| !AccessRules::needs_grants(rules));
+        let client = self.caller.name.clone();
+        let takes_over =
+            self.is_client() && owner.as_ref().is_none_or(|owner| is_open && *owner != client);
+        if value(write).is_some()
+            && takes_over
+            && let Some(log) = self.name_of(key)?
+        {
+            return Ok(added.put(owner_key, CursorOwner { log, client }.encode_to_vec()));
+        }
+        let is_obsolete = value(write).is_none() || owner.is_none();
+        let may_stay = value(write).is_none() && !self.has_room(&added);
+        if is_obsolete && !may_stay && self.entry(&owner_key)?.is_some() {
+            return Ok(added.delete(owner_key));
+        }
+        Ok(added)
+    }
+
+    /// Returns whether an operation can be added. Earlier releases delete 1000 cursors in one transaction.
+    fn has_room(&self, added: &Transaction) -> bool {
+        let operations = self.conditions.len() + self.writes.len();
+        operations + added.conditions.len() + added.writes.len() < TRANSACTION_OPERATIONS_MAX
+    }
+}

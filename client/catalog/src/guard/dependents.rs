@@ -1,0 +1,92 @@
+//! The keys that depend on a log: its retention policy, cursors, close times and roll request.
+//!
+//! These keys contain the id of the log, and permissions are granted for its name.
+
+use inkfast_metastore::Write;
+use inkfast_metastore::state::StateError;
+use inkfast_protocol::{LedgerId, LedgerMetadata};
+
+use super::{Change, Objection, value};
+use crate::Key;
+use crate::access::Right;
+use crate::proto::CursorOwner;
+use crate::retention::log_of;
+
+impl Change<'_> {
+    /// Returns whether a key is written for the log that its value names. Fails if the caller is a client with none
+    /// of these permissions for that log, or for the log of the value that it replaces.
+    pub(super) fn check_dependent(
+        &self,
+        key: &Key,
+        write: &Write,
+        rights: &[Right],
+    ) -> Result<bool, Objection> {
+        let Some(id) = key.log_id() else { return Ok(false) };
+        if let Some(name) = self.named_by(key)?
+            && self.is_live(&name, id)?
+        {
+            self.check_rights(rights, &name)?;
+        }
+        let Some(value) = value(write) else { return Ok(true) };
+        let Some(name) = log_of(key, value) else { return Ok(false) };
+        self.check_rights(rights, &name)?;
+        Ok(self.is_live(&name, id)?)
+    }
+
+    /// Returns whether a write deletes a key that is absent, or whose log was deleted or is being deleted.
+    pub(super) fn is_cleanup(&self, key: &Key, write: &Write) -> Result<bool, StateError> {
+        let Some(id) = key.log_id().filter(|_| value(write).is_none()) else { return Ok(false) };
+        if self.entry(key)?.is_none() {
+            return Ok(true);
+        }
+        // Only a cursor that no client owns does not name its log.
+        let name = match (self.named_by(key)?, key) {
+            (Some(name), _) => Some(name),
+            (None, Key::Cursor(..)) => self.name_of(key)?,
+            (None, _) => return Ok(true),
+        };
+        name.map_or(Ok(false), |name| Ok(!self.is_live(&name, id)?))
+    }
+
+    /// Returns the name of a key's log. Returns `None` if the log was deleted, and for a cursor of an earlier release
+    /// until bookies have recorded close times for its log.
+    pub(super) fn name_of(&self, key: &Key) -> Result<Option<String>, StateError> {
+        let Some(id) = key.log_id() else { return Ok(None) };
+        let conditions = self.conditions.iter().filter_map(|key| match key {
+            Key::Log(name) => Some(name.clone()),
+            _ => None,
+        });
+        let mut names: Vec<_> = conditions.chain(self.named_by(key)?).collect();
+        if let Some(name) = self.with_id(&names, id)? {
+            return Ok(Some(name));
+        }
+        names.extend(self.named_by(&Key::CloseTimes(id))?);
+        names.extend(self.named_by(&Key::Retention(id))?);
+        names.extend(self.stored::<LedgerMetadata>(&Key::Ledger(id))?.and_then(|first| first.log));
+        if let Some(rules) = &self.rules {
+            let granted = rules.log_patterns(&self.caller.name, &[Right::Read, Right::Delete]);
+            names.extend(granted.into_iter().map(str::to_owned));
+        }
+        self.with_id(&names, id)
+    }
+
+    /// Returns the name whose log has this id.
+    fn with_id(&self, names: &[String], id: LedgerId) -> Result<Option<String>, StateError> {
+        for name in names {
+            if self.log(name)?.is_some_and(|log| log.id == id) {
+                return Ok(Some(name.clone()));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the name of the log in the stored value of a key, or in the owner of a cursor.
+    pub(super) fn named_by(&self, key: &Key) -> Result<Option<String>, StateError> {
+        Ok(match key {
+            Key::Cursor(log, name) | Key::CursorOwner(log, name) => {
+                self.stored::<CursorOwner>(&Key::CursorOwner(*log, name.clone()))?.map(|it| it.log)
+            }
+            _ => self.entry(key)?.and_then(|found| log_of(key, &found.value)),
+        })
+    }
+}

@@ -1,0 +1,145 @@
+//! Changes of a log's metadata. The guard recognizes the operation, and checks the permission for it.
+
+use inkfast_metastore::state::StateError;
+use inkfast_protocol::log::{LogMetadata, Segment};
+use inkfast_protocol::{LedgerId, LedgerMetadata, LedgerState};
+
+use super::{Change, Objection, written};
+use crate::Key;
+use crate::access::Right;
+use crate::retention::LogRetention;
+
+/// What a transaction does to a log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LogChange {
+    /// Creates the log, or appends a segment. No record is removed.
+    Write,
+    /// Appends an empty, closed segment after a closed one, for the same writer.
+    EndSegment,
+    /// Removes the segments before this position.
+    Trim(u64),
+    /// Begins the deletion of the log, or deletes it at once.
+    Delete,
+    /// Continues a deletion that has begun.
+    FinishDeletion,
+}
+
+impl Change<'_> {
+    /// Returns whether the caller's role changes a log like this. Fails if the caller lacks the permission.
+    pub(super) fn check_log(&self, name: &str) -> Result<bool, Objection> {
+        let is_corrupt =
+            self.replaced(&Key::Log(name.to_owned()))?.is_some() && self.log(name)?.is_none();
+        let Some(change) = self.log_change(name)?.filter(|_| !is_corrupt) else { return Ok(false) };
+        let rights: &[_] = match change {
+            LogChange::Write | LogChange::EndSegment => &[Right::Write],
+            LogChange::Trim(_) | LogChange::Delete => &[Right::Delete],
+            // A takeover finishes the deletion of the earlier log with its name.
+            LogChange::FinishDeletion => &[Right::Delete, Right::Write],
+        };
+        self.check_rights(rights, name)?;
+        let may_be_automatic = self.log(name)?.is_some_and(|log| !log.restored);
+        Ok(match change {
+            _ if self.is_client() => true,
+            LogChange::Write | LogChange::Delete => false,
+            LogChange::EndSegment => may_be_automatic,
+            LogChange::Trim(_) => may_be_automatic && self.policy(name)?.is_some(),
+            LogChange::FinishDeletion => true,
+        })
+    }
+
+    /// Returns the retention policy of a log.
+    pub(super) fn policy(&self, name: &str) -> Result<Option<LogRetention>, StateError> {
+        let Some(log) = self.log(name)? else { return Ok(None) };
+        Ok(self
+            .stored::<LogRetention>(&Key::Retention(log.id))?
+            .filter(|policy| policy.log == name))
+    }
+
+    /// Returns what the transaction does to a log; none if it is none of the catalog's operations.
+    pub(super) fn log_change(&self, name: &str) -> Result<Option<LogChange>, StateError> {
+        let Some(write) = self.writes.get(&Key::Log(name.to_owned())) else { return Ok(None) };
+        let (before, after) = (self.log(name)?, written::<LogMetadata>(write));
+        Ok(match (before.as_deref(), &after) {
+            (None, None) => None,
+            (None, Some(after)) => {
+                // Policies and cursors belong to the id of a log, which is that of its first ledger.
+                let is_new = matches!(after.segments[..], [only] if only.ledger == after.id);
+                (is_new && self.created(name, after.id)?.is_some()).then_some(LogChange::Write)
+            }
+            (Some(before), None) if before.deleting => Some(LogChange::FinishDeletion),
+            (Some(_), None) => Some(LogChange::Delete),
+            (Some(before), Some(after)) => {
+                let is_trimmed = before.segments.ends_with(&after.segments)
+                    && (before.id, before.epoch, before.restored)
+                        == (after.id, after.epoch, after.restored);
+                match (before.deleting, after.deleting) {
+                    (true, true) => is_trimmed.then_some(LogChange::FinishDeletion),
+                    (true, false) => None,
+                    (false, true) => is_trimmed.then_some(LogChange::Delete),
+                    _ if before == after => Some(LogChange::Write),
+                    _ if is_trimmed => Some(LogChange::Trim(after.first())),
+                    _ => self.extension(name, before, after)?,
+                }
+            }
+        })
+    }
+
+    /// Returns whether the transaction removes a ledger from the segments of a log.
+    pub(super) fn removes_segment(&self, name: &str, ledger: LedgerId) -> Result<bool, StateError> {
+        let has =
+            |log: &LogMetadata| log.segments.binary_search_by_key(&ledger, |it| it.ledger).is_ok();
+        Ok(self.log(name)?.is_some_and(|log| has(&log))
+            && self.writes.contains_key(&Key::Log(name.to_owned()))
+            && !self.resulting_log(name)?.is_some_and(|log| has(&log)))
+    }
+
+    fn resulting_log(&self, name: &str) -> Result<Option<LogMetadata>, StateError> {
+        self.resulting(&Key::Log(name.to_owned()))
+    }
+
+    /// Recognizes a new segment that hides no record of the others.
+    fn extension(
+        &self,
+        name: &str,
+        before: &LogMetadata,
+        after: &LogMetadata,
+    ) -> Result<Option<LogChange>, StateError> {
+        let (last, next) = (before.last(), after.last());
+        let kept = &after.segments[..after.segments.len() - 1];
+        let Some(created) = self.created(name, next.ledger)?.filter(|_| before.id == after.id)
+        else {
+            return Ok(None);
+        };
+        if kept == &before.segments[..before.segments.len() - 1] {
+            return Ok(self.replaces_empty(last, next)?.then_some(LogChange::Write));
+        }
+        // A ledger that an admin has deleted has no records to hide.
+        let count = self.resulting::<LedgerMetadata>(&Key::Ledger(last.ledger))?;
+        let count = count.map_or(Some(0), |ledger| ledger.entry_count());
+        if kept != before.segments || count.is_none_or(|count| next.first - last.first < count) {
+            return Ok(None);
+        }
+        let is_end = created.entry_count() == Some(0)
+            && after.epoch == before.epoch
+            && !self.writes.contains_key(&Key::Ledger(last.ledger));
+        Ok(Some(if is_end { LogChange::EndSegment } else { LogChange::Write }))
+    }
+
+    /// Returns whether a segment takes the place of an empty one. Only its writer knows whether an open one is.
+    fn replaces_empty(&self, last: &Segment, next: &Segment) -> Result<bool, StateError> {
+        let ledger = self.stored::<LedgerMetadata>(&Key::Ledger(last.ledger))?;
+        let may_be_empty =
+            |it: LedgerMetadata| it.state == LedgerState::Open || it.entry_count() == Some(0);
+        let is_deleted = self.resulting::<LedgerMetadata>(&Key::Ledger(last.ledger))?.is_none();
+        Ok(next.first == last.first && is_deleted && ledger.is_some_and(may_be_empty))
+    }
+
+    /// Returns a ledger if the transaction creates it for this log. A log adopts no other ledger: its trims would
+    /// delete that.
+    fn created(&self, name: &str, ledger: LedgerId) -> Result<Option<LedgerMetadata>, StateError> {
+        let key = Key::Ledger(ledger);
+        let is_new = self.entry(&key)?.is_none();
+        let created = self.writes.get(&key).and_then(|write| written::<LedgerMetadata>(write));
+        Ok(created.filter(|created| is_new && created.log.as_deref() == Some(name)))
+    }
+}

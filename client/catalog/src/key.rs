@@ -1,0 +1,370 @@
+//! The keys of the catalog. One table gives each key its text, its value type, and who may read and write it.
+
+use std::fmt::{self, Display, Formatter};
+
+use inkfast_metastore::KeyValue;
+use inkfast_protocol::log::{LogMetadata, check_name};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
+use uuid::Uuid;
+
+use crate::CatalogError;
+use crate::proto::{
+    AnnouncedLeader, ClientAccess, CloseTimes, Cookie, CursorOwner, DirectoryState, LogRetention,
+    MissingEntries, Registration, RepairSettings, RollRequest,
+};
+use crate::value::Value;
+
+/// Defines [`Key`] and [`Kind`]. Each row has the parts of a key, the text before and after them, the type of its
+/// value, its [`Readers`], and how clients and bookies may write it.
+macro_rules! keys {
+    ($(
+        $(#[$doc:meta])*
+        $name:ident $(($($part:ident: $type:ty),+))? = $prefix:literal $($end:literal)?
+            => $value:ty, $readers:ident, $client:ident, $bookie:ident;
+    )*) => {
+        /// A key of the catalog. Its text is a prefix, followed by its parts with slashes between them.
+        #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Key {
+            $(
+                #[doc = concat!("`", $prefix, "`:")]
+                $(#[$doc])*
+                $name $(($($type),+))?,
+            )*
+        }
+
+        /// A [`Key`] without its parts.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Kind {
+            $(#[doc = concat!("[`Key::", stringify!($name), "`].")] $name,)*
+        }
+
+        impl Kind {
+            /// All kinds of keys.
+            pub const ALL: &[Self] = &[$(Self::$name),*];
+
+            /// Returns the text that all keys of this kind start with.
+            pub const fn prefix(self) -> &'static str {
+                match self {
+                    $(Self::$name => $prefix,)*
+                }
+            }
+
+            pub(crate) const fn rule(self) -> Rule {
+                match self {
+                    $(Self::$name => Rule {
+                        readers: Readers::$readers,
+                        client: Access::$client,
+                        bookie: Access::$bookie,
+                        is_valid: |value| <$value>::decode_value(value).is_ok(),
+                    },)*
+                }
+            }
+        }
+
+        impl Key {
+            /// Returns the kind of the key.
+            pub const fn kind(&self) -> Kind {
+                match self {
+                    $(Self::$name { .. } => Kind::$name,)*
+                }
+            }
+
+            fn parse_parts(text: &str) -> Option<Self> {
+                $(if let Some(_rest) = text.strip_prefix($prefix) {
+                    $(let _rest = _rest.strip_suffix($end)?;)?
+                    // The last part may contain slashes.
+                    $(let mut parts = _rest.splitn([$(stringify!($part)),+].len(), '/');)?
+                    return Some(Self::$name $(($(<$type>::parse_part(parts.next()?)?),+))?);
+                })*
+                None
+            }
+        }
+
+        impl Display for Key {
+            fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+                match self {
+                    $(Self::$name $(($($part),+))? => {
+                        f.write_str($prefix)?;
+                        $(f.write_str(&[$($part.to_part()),+].join("/"))?;)?
+                        $(f.write_str($end)?;)?
+                    })*
+                }
+                Ok(())
+            }
+        }
+    };
+}
+
+// A colon ends the name of a log, so that the key of one log is never a prefix of another's.
+keys! {
+    /// the metadata of a ledger.
+    Ledger(ledger: LedgerId) = "ledgers/" => LedgerMetadata, Grantees, Ledger, Ledger;
+    /// lists a ledger in its namespace.
+    Namespace(name: String, ledger: LedgerId) = "namespaces/" => (), All, Ledger, Ledger;
+    /// the ledger that a request has created.
+    Request(request: Uuid) = "requests/" => LedgerId, All, Ledger, Ledger;
+    /// lists a bookie's replica of a ledger, and [what is known about it](crate::incomplete).
+    Holding(bookie: BookieId, ledger: LedgerId) = "holdings/" => MissingEntries, All, Ledger, LedgerOrOwn;
+    /// the last metadata of a deleted ledger, whose entries the bookies may delete.
+    Deleted(ledger: LedgerId) = "deleted/" => LedgerMetadata, All, Ledger, LedgerOrDelete;
+
+    /// the metadata of a log, whose ledgers are created and deleted with it.
+    Log(name: String) = "logs/" ":" => LogMetadata, Grantees, Log, Log;
+    /// the announcement of a log's writer, under its lease.
+    Leader(name: String) = "leaders/" ":" => AnnouncedLeader, All, Leader, No;
+    /// the position of a consumer, by the id of the log and the name of the cursor.
+    Cursor(log: LedgerId, name: String) = "cursors/" => u64, All, Cursor, Cleanup;
+    /// the client that a cursor belongs to. The guard writes it.
+    CursorOwner(log: LedgerId, name: String) = "owners/" => CursorOwner, All, Cleanup, Cleanup;
+    /// the retention policy of a log.
+    Retention(log: LedgerId) = "retention/" => LogRetention, All, Policy, Cleanup;
+    /// when the segments of a log were closed, by the bookies' clocks.
+    CloseTimes(log: LedgerId) = "close-times/" => CloseTimes, All, Cleanup, Observation;
+    /// the first ledger id since bookies have recorded close times.
+    CloseTimesFrom = "close-times-from" => LedgerId, All, No, Once;
+    /// a request to end the current segment of a log.
+    Roll(log: LedgerId) = "rolls/" => RollRequest, All, Roll, Roll;
+
+    /// a known bookie, running or not.
+    Cookie(bookie: BookieId) = "bookies/" => Cookie, All, No, Cookie;
+    /// a running bookie, under its lease.
+    Registration(bookie: BookieId) = "registrations/" => Registration, All, No, OwnLeased;
+    /// the last registration of a bookie, kept after the bookie exits.
+    Place(bookie: BookieId) = "places/" => Registration, All, No, Own;
+    /// the newest known state of a bookie's data directory, by the id of its journal.
+    Directory(bookie: BookieId, journal: Uuid) = "directories/" => DirectoryState, All, No, Own;
+    /// the version of the deletion records up to which a bookie has deleted the entries.
+    Collected(bookie: BookieId) = "collected/" => u64, All, No, Own;
+
+    /// lists a bookie whose ledgers are moved to others.
+    Drain(bookie: BookieId) = "drains/" => (), All, No, No;
+    /// lists a bookie that an operator has made read-only.
+    ReadOnly(bookie: BookieId) = "read-only/" => (), All, No, No;
+    /// the [ACL](crate::access) of the clients with a name.
+    Access(client: String) = "access/" => ClientAccess, All, No, No;
+    /// the settings of re-replication.
+    RepairSettings = "settings/repair" => RepairSettings, All, No, No;
+    /// the first ledger id since the metastore was [restored](crate::restored).
+    FirstLedger = "restored/first-ledger" => LedgerId, All, No, No;
+}
+
+/// Who may read and write the keys of a kind. Admins may do everything.
+#[derive(Clone, Copy)]
+pub(crate) struct Rule {
+    pub(crate) readers: Readers,
+    pub(crate) client: Access,
+    pub(crate) bookie: Access,
+    /// Whether a value can be decoded. A single one that cannot would make a whole list unreadable.
+    pub(crate) is_valid: fn(&[u8]) -> bool,
+}
+
+/// Which clients may get a key. Scans and watches are not checked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Readers {
+    All,
+    /// Those with any permission for the log or the namespace.
+    Grantees,
+}
+
+/// How a role may write the keys of a kind.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    No,
+    /// Together with the change of the ledger that the key belongs to.
+    Ledger,
+    /// Likewise, and a bookie also changes the keys of its own replicas.
+    LedgerOrOwn,
+    /// Likewise, and bookies also delete the key once all of them have deleted the entries.
+    LedgerOrDelete,
+    /// With the permission for the operation on the log.
+    Log,
+    /// With the permission to write the log, in a transaction with a condition on it.
+    Leader,
+    /// Only deletes the key, after the deletion of its log has begun.
+    Cleanup,
+    /// Like `Cleanup`, and with the permission to read the log, or to delete it if another client owns the cursor.
+    Cursor,
+    /// Like `Cleanup`, and with the permission to delete the log.
+    Policy,
+    /// Like `Cleanup`, and with the permission to write or delete the log.
+    Roll,
+    /// Like `Cleanup`, and for any log that exists.
+    Observation,
+    /// Only creates the key.
+    Once,
+    /// Like `Own`, but never deletes the key.
+    Cookie,
+    /// The keys of the bookies whose cookies have the name of the caller's certificate.
+    Own,
+    /// Likewise, also under a lease.
+    OwnLeased,
+}
+
+impl Key {
+    /// Parses a key. Returns `None` unless the text is exactly what the key displays as.
+    pub fn parse(text: &str) -> Option<Self> {
+        let key = Self::parse_parts(text).filter(|key| key.to_string() == text)?;
+        match &key {
+            Self::Log(name) | Self::Leader(name) if check_name(name).is_err() => None,
+            _ => Some(key),
+        }
+    }
+
+    /// Parses the key of an entry of the metastore.
+    pub(crate) fn of(found: &KeyValue) -> Result<Self, CatalogError> {
+        Self::parse(&found.key).ok_or_else(|| CatalogError::corrupt(&found.key, "unknown key"))
+    }
+
+    /// Returns the ledger that the key belongs to.
+    pub(crate) const fn ledger(&self) -> Option<LedgerId> {
+        match self {
+            Self::Ledger(ledger)
+            | Self::Namespace(_, ledger)
+            | Self::Holding(_, ledger)
+            | Self::Deleted(ledger) => Some(*ledger),
+            _ => None,
+        }
+    }
+
+    /// Returns the id of the log that the key belongs to.
+    pub(crate) const fn log_id(&self) -> Option<LedgerId> {
+        match self {
+            Self::Cursor(log, _)
+            | Self::CursorOwner(log, _)
+            | Self::Retention(log)
+            | Self::CloseTimes(log)
+            | Self::Roll(log) => Some(*log),
+            _ => None,
+        }
+    }
+
+    /// Returns the bookie that the key belongs to.
+    pub(crate) const fn bookie(&self) -> Option<BookieId> {
+        match self {
+            Self::Holding(bookie, _)
+            | Self::Cookie(bookie)
+            | Self::Registration(bookie)
+            | Self::Place(bookie)
+            | Self::Directory(bookie, _)
+            | Self::Collected(bookie)
+            | Self::Drain(bookie)
+            | Self::ReadOnly(bookie) => Some(*bookie),
+            _ => None,
+        }
+    }
+}
+
+impl From<Key> for String {
+    fn from(key: Key) -> Self {
+        key.to_string()
+    }
+}
+
+impl Kind {
+    /// Returns the prefix of the keys of this kind that have this first part.
+    pub(crate) fn within(self, first: &impl Part) -> String {
+        format!("{}{}/", self.prefix(), first.to_part())
+    }
+}
+
+/// A part of a key.
+pub(crate) trait Part: Sized {
+    fn to_part(&self) -> String;
+    fn parse_part(text: &str) -> Option<Self>;
+}
+
+impl Part for LedgerId {
+    /// Has 16 digits, so that keys sort as numbers do.
+    fn to_part(&self) -> String {
+        format!("{:016}", self.get())
+    }
+
+    fn parse_part(text: &str) -> Option<Self> {
+        Self::new(text.parse().ok()?)
+    }
+}
+
+impl Part for Uuid {
+    fn to_part(&self) -> String {
+        self.to_string()
+    }
+
+    fn parse_part(text: &str) -> Option<Self> {
+        Self::parse_str(text).ok()
+    }
+}
+
+impl Part for BookieId {
+    fn to_part(&self) -> String {
+        self.0.to_part()
+    }
+
+    fn parse_part(text: &str) -> Option<Self> {
+        Uuid::parse_part(text).map(Self)
+    }
+}
+
+impl Part for String {
+    fn to_part(&self) -> String {
+        self.clone()
+    }
+
+    fn parse_part(text: &str) -> Option<Self> {
+        Some(text.to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const UUID: &str = "00000000-0000-0000-0000-000000000005";
+
+    /// Releases have stored these texts.
+    #[test]
+    fn keys_keep_their_text() {
+        let (id, uuid) = (LedgerId::new(7).unwrap(), Uuid::from_u128(5));
+        let (bookie, name) = (BookieId(uuid), || "logs/a".to_owned());
+        let keys = [
+            (Key::Ledger(id), "ledgers/ID"),
+            (Key::Namespace("default".into(), id), "namespaces/default/ID"),
+            (Key::Request(uuid), "requests/UUID"),
+            (Key::Holding(bookie, id), "holdings/UUID/ID"),
+            (Key::Deleted(id), "deleted/ID"),
+            (Key::Log(name()), "logs/logs/a:"),
+            (Key::Leader(name()), "leaders/logs/a:"),
+            (Key::Cursor(id, name()), "cursors/ID/logs/a"),
+            (Key::CursorOwner(id, String::new()), "owners/ID/"),
+            (Key::Retention(id), "retention/ID"),
+            (Key::CloseTimes(id), "close-times/ID"),
+            (Key::CloseTimesFrom, "close-times-from"),
+            (Key::Roll(id), "rolls/ID"),
+            (Key::Cookie(bookie), "bookies/UUID"),
+            (Key::Registration(bookie), "registrations/UUID"),
+            (Key::Place(bookie), "places/UUID"),
+            (Key::Directory(bookie, uuid), "directories/UUID/UUID"),
+            (Key::Collected(bookie), "collected/UUID"),
+            (Key::Drain(bookie), "drains/UUID"),
+            (Key::ReadOnly(bookie), "read-only/UUID"),
+            (Key::Access("*".into()), "access/*"),
+            (Key::RepairSettings, "settings/repair"),
+            (Key::FirstLedger, "restored/first-ledger"),
+        ];
+        assert_eq!(keys.iter().map(|(key, _)| key.kind()).collect::<Vec<_>>(), Kind::ALL);
+        for (key, text) in keys {
+            let text = text.replace("UUID", UUID).replace("ID", "0000000000000007");
+            assert_eq!(key.to_string(), text);
+            assert_eq!(Key::parse(&text), Some(key));
+        }
+    }
+
+    #[test]
+    fn a_key_has_only_one_text() {
+        let unknown = ["", "any", "logs/a", "logs/:", "logs/a:b:", "settings/repairs", "holdings/"];
+        let ids = ["retention/7", "retention/+000000000000007", "ledgers/0000000000000007/"];
+        for text in unknown.into_iter().chain(ids) {
+            assert_eq!(Key::parse(text), None, "{text}");
+        }
+        assert_eq!(Key::parse(&format!("bookies/{}", UUID.replace('-', ""))), None);
+    }
+}

@@ -1,0 +1,208 @@
+//! Ledgers, and the keys that are created and deleted with them.
+
+use std::collections::BTreeSet;
+
+use futures::stream::{StreamExt, TryStreamExt};
+use inkfast_metastore::{KeyValue, Transaction};
+use inkfast_protocol::log::VersionedLedger;
+use inkfast_protocol::writer::CasOutcome;
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, MetadataVersion};
+use uuid::Uuid;
+
+use crate::away::{self, AwayBookie};
+use crate::incomplete::mark_incomplete;
+use crate::store::{at, cas_outcome, ledger_in, metadata_version, store_version, unless_conflict};
+use crate::value::{Value, encode_number};
+use crate::{Catalog, CatalogError, Key, Kind, Listing};
+
+/// The sequence of the ledgers' ids.
+pub(crate) const LEDGER_IDS: &str = "ledgers";
+/// How often a deletion begins again because the metadata changed under it.
+const DELETE_TRIES_MAX: usize = 16;
+
+impl Catalog {
+    /// Returns an id that was never given to a ledger.
+    pub async fn next_ledger_id(&self) -> Result<LedgerId, CatalogError> {
+        let block = self.store.next_sequence(LEDGER_IDS, 1).await?;
+        LedgerId::new(block.start).ok_or_else(|| {
+            CatalogError::Invalid("the cluster has run out of ledger ids".to_owned())
+        })
+    }
+
+    /// Creates a ledger. Returns none, and creates nothing, if its request id has created one before.
+    pub async fn create(
+        &self,
+        metadata: &LedgerMetadata,
+    ) -> Result<Option<MetadataVersion>, CatalogError> {
+        self.create_without(&[], metadata).await
+    }
+
+    /// Creates a ledger as [`create`](Self::create) does, although some of its bookies are down or read-only.
+    ///
+    /// Fails with [`CatalogError::BookieLeaving`] if one of these is being drained or was removed.
+    pub async fn create_without(
+        &self,
+        away: &[AwayBookie],
+        metadata: &LedgerMetadata,
+    ) -> Result<Option<MetadataVersion>, CatalogError> {
+        let transaction = away::require(with_new_ledger(Transaction::new(), metadata)?, away);
+        match self.commit(transaction).await.map_err(away::explain) {
+            Ok(version) => Ok(Some(metadata_version(version))),
+            Err(error) if error.conflict().is_some_and(|key| key.kind() != Kind::Ledger) => {
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the ledger that a request id has created.
+    pub async fn created_by(&self, request: Uuid) -> Result<Option<LedgerId>, CatalogError> {
+        self.get(Key::Request(request)).await
+    }
+
+    /// Returns a ledger's metadata.
+    pub async fn ledger(&self, id: LedgerId) -> Result<VersionedLedger, CatalogError> {
+        match self.existing_ledger(id).await? {
+            Some(found) => Ok(found),
+            None => Err(self.missing(id).await?),
+        }
+    }
+
+    /// Returns a ledger's metadata; none if the ledger was deleted or never existed.
+    pub async fn existing_ledger(
+        &self,
+        id: LedgerId,
+    ) -> Result<Option<VersionedLedger>, CatalogError> {
+        let found = self.store.get(&Key::Ledger(id).to_string()).await?;
+        found.as_ref().map(Value::versioned).transpose()
+    }
+
+    /// Returns the error for a ledger without metadata: it was deleted, or never existed.
+    pub(crate) async fn missing(&self, id: LedgerId) -> Result<CatalogError, CatalogError> {
+        Ok(match self.store.get(&Key::Deleted(id).to_string()).await? {
+            Some(_) => CatalogError::LedgerDeleted(id),
+            None => CatalogError::LedgerNotFound(id),
+        })
+    }
+
+    /// Replaces a ledger's metadata if it still has `version`, the version that the caller's
+    /// decision is based on. `known` is the newest metadata that the caller has read; a success
+    /// updates it.
+    ///
+    /// Replacements at the same moment share transactions, so thousands of ledgers may change at
+    /// once. An error means that this replacement can never succeed.
+    ///
+    /// The replicas on the `incomplete` bookies are marked in the same transaction.
+    pub async fn replace_and_mark(
+        &self,
+        known: &mut VersionedLedger,
+        version: MetadataVersion,
+        metadata: LedgerMetadata,
+        incomplete: &BTreeSet<BookieId>,
+    ) -> Result<CasOutcome, CatalogError> {
+        if known.version != version {
+            return Ok(CasOutcome::Lost);
+        }
+        let id = metadata.ledger;
+        let before = known.value.bookies();
+        let after = metadata.bookies();
+        let mut transaction =
+            Transaction::new().replace(Key::Ledger(id), store_version(version), metadata.encode()?);
+        transaction = mark_incomplete(transaction, &metadata, incomplete);
+        for bookie in after.difference(&before).filter(|added| !incomplete.contains(added)) {
+            transaction = transaction.put(Key::Holding(*bookie, id), Vec::new());
+        }
+        for bookie in before.difference(&after) {
+            transaction = transaction.delete(Key::Holding(*bookie, id));
+        }
+        let committed = self.group_commit.commit(transaction).await;
+        let outcome = cas_outcome(committed.map_err(Into::into), &Key::Ledger(id))?;
+        if let CasOutcome::Won(version) = outcome {
+            *known = VersionedLedger { version, value: metadata };
+        }
+        Ok(outcome)
+    }
+
+    /// Deletes a ledger, and records that it was deleted.
+    pub async fn delete(&self, id: LedgerId) -> Result<(), CatalogError> {
+        for _ in 0..DELETE_TRIES_MAX {
+            let VersionedLedger { version, value: metadata } = self.ledger(id).await?;
+            if let Some(log) = &metadata.log {
+                return Err(CatalogError::Invalid(format!(
+                    "ledger {id} belongs to log {log}: trim or delete the log instead"
+                )));
+            }
+            let transaction = without_ledger(Transaction::new(), version, &metadata)?;
+            if unless_conflict(self.commit(transaction).await)?.is_some() {
+                return Ok(());
+            }
+        }
+        Err(CatalogError::Invalid(format!(
+            "ledger {id} was not deleted: its metadata keeps changing; try again"
+        )))
+    }
+
+    /// Lists the ledgers of one namespace, or all, in the order of their ids. The list of a namespace omits those
+    /// that the caller may not read.
+    pub fn ledgers(&self, namespace: Option<&str>) -> Listing<LedgerMetadata> {
+        let Some(namespace) = namespace else {
+            return self.entries(Kind::Ledger.prefix()).map(|found| Value::of(&found?)).boxed();
+        };
+        let listed = self.entries(Kind::Namespace.within(&namespace.to_owned()));
+        let catalog = self.clone();
+        let read = move |found: KeyValue| {
+            let catalog = catalog.clone();
+            async move {
+                match catalog.existing_ledger(ledger_in(&found.key)?).await {
+                    Err(CatalogError::PermissionDenied(_)) => Ok(None),
+                    found => Ok(found?.map(|found| found.value)),
+                }
+            }
+        };
+        listed.try_filter_map(read).boxed()
+    }
+}
+
+/// Adds the creation of a ledger to a transaction.
+pub(crate) fn with_new_ledger(
+    transaction: Transaction,
+    metadata: &LedgerMetadata,
+) -> Result<Transaction, CatalogError> {
+    let id = metadata.ledger;
+    let mut transaction = transaction
+        .create(Key::Ledger(id), metadata.encode()?)
+        .put(namespace_key(metadata), Vec::new());
+    // A transaction that arrives late must not create a ledger again that was deleted meanwhile.
+    transaction.conditions.push(at(Key::Deleted(id), None));
+    for bookie in metadata.bookies() {
+        transaction = transaction.put(Key::Holding(bookie, id), Vec::new());
+    }
+    if let Some(request) = metadata.request {
+        transaction = transaction.create(Key::Request(request), encode_number(id.get()));
+    }
+    Ok(transaction)
+}
+
+/// Adds the deletion of a ledger to a transaction.
+pub(crate) fn without_ledger(
+    transaction: Transaction,
+    version: MetadataVersion,
+    metadata: &LedgerMetadata,
+) -> Result<Transaction, CatalogError> {
+    let id = metadata.ledger;
+    let mut transaction = transaction
+        .remove(Key::Ledger(id), store_version(version))
+        .delete(namespace_key(metadata))
+        .put(Key::Deleted(id), metadata.encode()?);
+    for bookie in metadata.bookies() {
+        transaction = transaction.delete(Key::Holding(bookie, id));
+    }
+    if let Some(request) = metadata.request {
+        transaction = transaction.delete(Key::Request(request));
+    }
+    Ok(transaction)
+}
+
+pub(crate) fn namespace_key(metadata: &LedgerMetadata) -> Key {
+    Key::Namespace(metadata.namespace.clone(), metadata.ledger)
+}

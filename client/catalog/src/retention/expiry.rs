@@ -1,0 +1,182 @@
+//! Decides which records a retention policy deletes. These functions do no I/O and read no clock.
+//!
+//! No single clock deletes. A segment's age counts from its close time, which is the *latest* of the bookies' clocks
+//! after the close, and is measured by the *earliest* of their clocks. As long as one of the clocks that were read is
+//! right, no record expires early.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use inkfast_protocol::LedgerId;
+use inkfast_protocol::log::LogMetadata;
+
+use crate::proto::{CloseTime, LogRetention};
+
+/// A segment spans at most this part of each limit of a policy.
+const SEGMENTS_PER_LIMIT: u32 = 4;
+/// The lowest limit on the size of a segment that a policy causes.
+const SEGMENT_BYTES_MIN: u64 = 64 << 10;
+
+/// The size and the age at which a policy requires a segment to end.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SegmentLimits {
+    /// The size in bytes.
+    pub bytes: Option<u64>,
+    /// The age.
+    pub age: Option<Duration>,
+}
+
+/// The range of the bookies' clocks, as Unix time in milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Clocks {
+    /// The clock that is furthest behind.
+    pub earliest_ms: u64,
+    /// The clock that is furthest ahead.
+    pub latest_ms: u64,
+}
+
+/// A bookie's machine, and its clock if the bookie has responded.
+#[derive(Clone, Debug)]
+pub struct ClockReading {
+    /// The host in the bookie's address.
+    pub host: String,
+    /// Unix time in milliseconds.
+    pub time_ms: Option<u64>,
+}
+
+/// The closed segments of a log.
+#[derive(Clone, Copy, Debug)]
+pub struct ClosedSegments<'a> {
+    /// The log.
+    pub log: &'a LogMetadata,
+    /// The number of records in the last segment, if that is closed too.
+    pub last_count: Option<u64>,
+}
+
+/// What a policy does to a log at one moment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Expiry {
+    /// The records before this position exceed a limit of the policy.
+    pub expired_before: u64,
+    /// Those before this position are to be deleted. It is the start or the end of a segment.
+    pub delete_before: u64,
+    /// The cursor that keeps the other expired records.
+    pub held_by: Option<String>,
+}
+
+impl LogRetention {
+    /// Returns the limits for the segments of a log with this policy.
+    pub fn segment_limits(&self) -> SegmentLimits {
+        let parts = u64::from(SEGMENTS_PER_LIMIT);
+        SegmentLimits {
+            bytes: self.bytes.map(|bytes| (bytes / parts).max(SEGMENT_BYTES_MIN)),
+            age: self.age_ms.map(|age_ms| Duration::from_millis(age_ms / parts)),
+        }
+    }
+}
+
+impl Clocks {
+    /// Returns the range of the clocks of a cluster's bookies. Returns `None` unless two of them have responded, on
+    /// two hosts, as far as the cluster has two.
+    pub fn of(bookies: &[ClockReading]) -> Option<Self> {
+        let read: Vec<_> =
+            bookies.iter().filter(|bookie| bookie.time_ms.is_some()).cloned().collect();
+        let hosts =
+            |all: &[ClockReading]| all.iter().map(|it| &it.host).collect::<BTreeSet<_>>().len();
+        if read.len() < bookies.len().min(2) || hosts(&read) < hosts(bookies).min(2) {
+            return None;
+        }
+        let times = || read.iter().filter_map(|bookie| bookie.time_ms);
+        Some(Self { earliest_ms: times().min()?, latest_ms: times().max()? })
+    }
+}
+
+impl ClosedSegments<'_> {
+    /// Returns the position after each closed segment, oldest first.
+    fn ends(&self) -> impl DoubleEndedIterator<Item = u64> {
+        let last = self.last_count.map(|count| self.log.last().first + count);
+        self.log.segments[1..].iter().map(|next| next.first).chain(last)
+    }
+
+    /// Returns the position after the last closed segment.
+    pub fn end(&self) -> u64 {
+        self.ends().next_back().unwrap_or_else(|| self.log.first())
+    }
+
+    /// Returns whether some records in closed segments have no close time yet.
+    pub fn lack_times(&self, times: &[CloseTime]) -> bool {
+        self.end() > times.last().map_or(0, |last| last.end).max(self.log.first())
+    }
+
+    /// Returns the close times with those that are missing, and without those of deleted records. `clocks` must
+    /// have been read after the log.
+    ///
+    /// A segment whose successor has a lower id than `from` was closed before any bookie recorded close times. Its
+    /// time is that of its successor's creation by the writer's clock, as in earlier releases.
+    pub fn with_times(
+        &self,
+        known: &[CloseTime],
+        from: LedgerId,
+        clocks: Clocks,
+    ) -> Vec<CloseTime> {
+        let first = self.log.first();
+        let mut times: Vec<_> = known.iter().filter(|time| time.end > first).copied().collect();
+        let earlier = self.log.segments[1..].iter().filter(|next| next.ledger < from);
+        let earlier =
+            earlier.map(|next| CloseTime { end: next.first, time_ms: next.created_at_ms });
+        for time in earlier.chain([CloseTime { end: self.end(), time_ms: clocks.latest_ms }]) {
+            if time.end > times.last().map_or(first, |last| last.end) {
+                times.push(time);
+            }
+        }
+        times
+    }
+
+    /// Decides what a policy deletes.
+    ///
+    /// `lengths` has the sizes of the newest closed segments, newest first. It may end once they add up to the
+    /// policy's limit. Without `clocks`, nothing expires by age.
+    pub fn expiry(
+        &self,
+        policy: &LogRetention,
+        (times, clocks): (&[CloseTime], Option<Clocks>),
+        lengths: &[u64],
+        cursors: &BTreeMap<String, u64>,
+    ) -> Expiry {
+        let by_age = policy.age_ms.zip(clocks).and_then(|(age_ms, clocks)| {
+            let is_old =
+                |time: &&CloseTime| clocks.earliest_ms.saturating_sub(time.time_ms) > age_ms;
+            times.iter().rev().find(is_old).map(|time| time.end)
+        });
+        let by_size = policy.bytes.and_then(|limit| self.first_to_keep(limit, lengths));
+        let expired_before = self.boundary(by_age.max(by_size).unwrap_or_default());
+        let slowest = cursors.iter().min_by_key(|(_, position)| **position);
+        match slowest.filter(|(_, position)| !policy.ignores_cursors && **position < expired_before)
+        {
+            Some((name, position)) if expired_before > self.log.first() => {
+                let delete_before = self.boundary(*position);
+                Expiry { expired_before, delete_before, held_by: Some(name.clone()) }
+            }
+            _ => Expiry { expired_before, delete_before: expired_before, held_by: None },
+        }
+    }
+
+    /// Returns the start of the newest segment from which the closed segments hold at least `limit` bytes.
+    fn first_to_keep(&self, limit: u64, lengths: &[u64]) -> Option<u64> {
+        let closed = &self.log.segments[..self.ends().count()];
+        let mut kept = 0_u64;
+        let (enough, _) = closed.iter().rev().zip(lengths).find(|(_, length)| {
+            kept = kept.saturating_add(**length);
+            kept >= limit && kept > 0
+        })?;
+        Some(enough.first)
+    }
+
+    /// Returns the last boundary of closed segments at or before a position, or the log's first position.
+    fn boundary(&self, position: u64) -> u64 {
+        self.ends().rev().find(|end| *end <= position).unwrap_or_else(|| self.log.first())
+    }
+}
+
+#[cfg(test)]
+mod tests;

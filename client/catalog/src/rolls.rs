@@ -1,0 +1,104 @@
+//! What is asked of the writers of logs from outside: roll requests, and the segment limits that follow from
+//! retention policies.
+
+use inkfast_metastore::{Change, Version};
+use inkfast_protocol::LedgerId;
+use inkfast_protocol::log::VersionedLog;
+use prost::Message;
+
+use crate::logs::unchanged;
+pub use crate::proto::RollRequest;
+use crate::retention::{LogRetention, SegmentLimits};
+use crate::store::{at, provided};
+use crate::subscription::{Subscription, Update};
+use crate::value::Value;
+use crate::{Catalog, CatalogError, Key, Kind};
+
+/// What is asked of the writer of a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Directive {
+    /// Keep the segments within these limits.
+    Limits(SegmentLimits),
+    /// End the segment with this ledger; none if no request is pending.
+    Roll(Option<LedgerId>),
+}
+
+/// All directives or their changes, each with the id of its log.
+pub type DirectiveUpdate = Update<Vec<(LedgerId, Directive)>, (LedgerId, Directive)>;
+
+impl Catalog {
+    /// Requests the end of a log's last segment. Fails with a conflict if the log has changed.
+    pub async fn request_roll(&self, name: &str, log: &VersionedLog) -> Result<(), CatalogError> {
+        let request = RollRequest { log: name.to_owned(), ledger: log.value.last().ledger.get() };
+        let transaction = provided([unchanged(name, log)]);
+        self.commit(transaction.put(Key::Roll(log.value.id), request.encode_to_vec())).await?;
+        Ok(())
+    }
+
+    /// Returns the version of a log's pending roll request, and the request.
+    pub async fn roll_request(
+        &self,
+        log: LedgerId,
+    ) -> Result<Option<(Version, RollRequest)>, CatalogError> {
+        self.get_versioned(Key::Roll(log)).await
+    }
+
+    /// Removes the roll request with this version.
+    pub async fn remove_roll_request(
+        &self,
+        log: LedgerId,
+        version: Version,
+    ) -> Result<(), CatalogError> {
+        self.commit(provided([at(Key::Roll(log), Some(version))]).delete(Key::Roll(log))).await?;
+        Ok(())
+    }
+
+    /// Subscribes to whether the end of a segment is still pending: its ledger is the last of the log, and the
+    /// request has not been removed.
+    pub fn subscribe_to_roll(&self, name: &str, log: &VersionedLog) -> Subscription<bool> {
+        let (name, id, ledger) = (name.to_owned(), log.value.id, log.value.last().ledger);
+        let keys = vec![Key::Log(name.clone()).into(), Key::Roll(id).into()];
+        let read = move |catalog: Self| {
+            let name = name.clone();
+            async move {
+                let (log, revision) = catalog.log_at(&name).await?;
+                let is_last = log.is_some_and(|log| log.value.last().ledger == ledger);
+                Ok((is_last && catalog.roll_request(id).await?.is_some(), revision))
+            }
+        };
+        self.subscribe(keys, read, |_| None)
+    }
+
+    /// Subscribes to the directives for the writers of all logs.
+    pub fn subscribe_to_directives(&self) -> Subscription<DirectiveUpdate> {
+        let read = |catalog: Self| async move {
+            let (policies, revision) = catalog.all_under(Kind::Retention.prefix()).await?;
+            let (rolls, _) = catalog.all_under(Kind::Roll.prefix()).await?;
+            let all = policies.iter().chain(&rolls);
+            let all = all.filter_map(|found| directive(&found.key, Some(&found.value)));
+            Ok((Update::Snapshot(all.collect()), revision))
+        };
+        let prefixes = [Kind::Retention, Kind::Roll].map(|kind| kind.prefix().to_owned());
+        self.subscribe(prefixes.into(), read, |changes| {
+            let parse = |Change { key, now, .. }: &Change| {
+                directive(key, now.as_ref().map(|now| &now.value[..]))
+            };
+            Some(Update::Changes(changes.iter().filter_map(parse).collect()))
+        })
+    }
+}
+
+/// Returns the directive in a key and its value. A missing or corrupt value asks for nothing.
+fn directive(key: &str, value: Option<&[u8]>) -> Option<(LedgerId, Directive)> {
+    match Key::parse(key)? {
+        Key::Retention(log) => {
+            let policy = value.and_then(|value| LogRetention::decode_value(value).ok());
+            Some((log, Directive::Limits(policy.unwrap_or_default().segment_limits())))
+        }
+        Key::Roll(log) => {
+            let request = value.and_then(|value| RollRequest::decode_value(value).ok());
+            Some((log, Directive::Roll(request.and_then(|it| LedgerId::new(it.ledger)))))
+        }
+        _ => None,
+    }
+}

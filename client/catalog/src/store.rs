@@ -1,0 +1,162 @@
+//! Typed reads and commits, on which the rest of the catalog is built.
+
+use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use inkfast_metastore::{Condition, KeyValue, Page, Scan, Transaction, Version};
+use inkfast_protocol::writer::CasOutcome;
+use inkfast_protocol::{BookieId, LedgerId, MetadataVersion};
+
+use crate::value::Value;
+use crate::{Catalog, CatalogError, Key};
+
+/// A stream that reads the metastore a page at a time. Keys that are written meanwhile may be missed.
+pub type Listing<T> = BoxStream<'static, Result<T, CatalogError>>;
+
+impl Catalog {
+    /// Returns the value of a key; none if it does not exist.
+    pub(crate) async fn get<V: Value>(&self, key: Key) -> Result<Option<V>, CatalogError> {
+        Ok(self.get_versioned(key).await?.map(|(_, value)| value))
+    }
+
+    /// Returns the version and the value of a key; none if it does not exist.
+    pub(crate) async fn get_versioned<V: Value>(
+        &self,
+        key: Key,
+    ) -> Result<Option<(Version, V)>, CatalogError> {
+        let found = self.store.get(&key.to_string()).await?;
+        found.map(|found| Ok((found.version, V::of(&found)?))).transpose()
+    }
+
+    /// Returns a key that is no prefix of another, and the revision to watch it from. The version of the key would
+    /// not do: the metastore can watch only from recent revisions.
+    pub(crate) async fn get_at(
+        &self,
+        key: Key,
+    ) -> Result<(Option<KeyValue>, Version), CatalogError> {
+        let mut page = self.store.scan(Scan { limit: 1, ..Scan::new(key) }).await?;
+        Ok((page.entries.pop(), page.revision))
+    }
+
+    /// Returns the page of the keys with a prefix that follows a key. An empty page is the end.
+    pub(crate) async fn page(
+        &self,
+        prefix: impl Into<String>,
+        after: Option<Key>,
+    ) -> Result<Page, CatalogError> {
+        Ok(self.store.scan(Scan { after: after.map(Into::into), ..Scan::new(prefix) }).await?)
+    }
+
+    /// Returns all pages of the keys with a prefix: at least one.
+    pub(crate) fn pages(&self, prefix: impl Into<String>) -> Listing<Page> {
+        let pages =
+            stream::try_unfold((self.clone(), Some(Scan::new(prefix))), |(catalog, scan)| async {
+                let Some(scan) = scan else { return Ok(None) };
+                let page = catalog.store.scan(scan.clone()).await?;
+                let next = next_scan(scan, &page);
+                Ok(Some((page, (catalog, next))))
+            });
+        pages.boxed()
+    }
+
+    /// Returns all keys with a prefix, in byte order.
+    pub(crate) fn entries(&self, prefix: impl Into<String>) -> Listing<KeyValue> {
+        self.pages(prefix).map_ok(|page| stream::iter(page.entries).map(Ok)).try_flatten().boxed()
+    }
+
+    /// Visits all keys with a prefix. Returns the revision to watch them from.
+    pub(crate) async fn for_each_under(
+        &self,
+        prefix: &str,
+        visit: &mut (dyn FnMut(&KeyValue) -> Result<(), CatalogError> + Send),
+    ) -> Result<Version, CatalogError> {
+        let (mut pages, mut revision) = (self.pages(prefix), None);
+        while let Some(page) = pages.try_next().await? {
+            revision.get_or_insert(page.revision);
+            page.entries.iter().try_for_each(&mut *visit)?;
+        }
+        Ok(revision.expect("a scan has a page"))
+    }
+
+    /// Returns all keys with a prefix, and the revision to watch them from. Use it only where they are few.
+    pub(crate) async fn all_under(
+        &self,
+        prefix: &str,
+    ) -> Result<(Vec<KeyValue>, Version), CatalogError> {
+        let mut all = Vec::new();
+        let mut push = |found: &KeyValue| {
+            all.push(found.clone());
+            Ok(())
+        };
+        let revision = self.for_each_under(prefix, &mut push).await?;
+        Ok((all, revision))
+    }
+
+    /// Commits a transaction, and returns the new version of its keys.
+    pub(crate) async fn commit(&self, transaction: Transaction) -> Result<Version, CatalogError> {
+        Ok(self.store.commit(transaction).await?)
+    }
+}
+
+/// Returns the scan for the next page; none after the last.
+pub(crate) fn next_scan(scan: Scan, page: &Page) -> Option<Scan> {
+    let last = page.entries.last().filter(|_| page.more)?;
+    Some(Scan { after: Some(last.key.clone()), ..scan })
+}
+
+/// Returns the condition that a key has this version, or does not exist.
+pub(crate) fn at(key: Key, version: Option<Version>) -> Condition {
+    match version {
+        Some(version) => Condition::At { key: key.into(), version },
+        None => Condition::Absent { key: key.into() },
+    }
+}
+
+/// Returns a transaction with these conditions, and no writes yet.
+pub(crate) fn provided(conditions: impl IntoIterator<Item = Condition>) -> Transaction {
+    Transaction { conditions: conditions.into_iter().collect(), writes: Vec::new() }
+}
+
+/// Returns none instead of a conflict.
+pub(crate) fn unless_conflict<T>(
+    outcome: Result<T, impl Into<CatalogError>>,
+) -> Result<Option<T>, CatalogError> {
+    match outcome.map_err(Into::into) {
+        Err(CatalogError::Conflict { .. }) => Ok(None),
+        outcome => outcome.map(Some),
+    }
+}
+
+/// Returns the outcome of a transaction that changes some metadata. An error means that it can never succeed.
+pub(crate) fn cas_outcome(
+    committed: Result<Version, CatalogError>,
+    changed: &Key,
+) -> Result<CasOutcome, CatalogError> {
+    match committed {
+        Ok(version) => Ok(CasOutcome::Won(metadata_version(version))),
+        Err(CatalogError::Conflict { .. }) => Ok(CasOutcome::Lost),
+        Err(error) if error.is_metastore_unavailable() || error.is_lease_ended() => {
+            tracing::warn!(%changed, %error, "metadata change has an unknown outcome");
+            Ok(CasOutcome::Unknown)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the ledger in a key.
+pub(crate) fn ledger_in(key: &str) -> Result<LedgerId, CatalogError> {
+    let ledger = Key::parse(key).and_then(|key| key.ledger());
+    ledger.ok_or_else(|| CatalogError::corrupt(key, "expected the key of a ledger"))
+}
+
+/// Returns the bookie in a key.
+pub(crate) fn bookie_in(key: &str) -> Result<BookieId, CatalogError> {
+    let bookie = Key::parse(key).and_then(|key| key.bookie());
+    bookie.ok_or_else(|| CatalogError::corrupt(key, "expected the key of a bookie"))
+}
+
+pub(crate) const fn metadata_version(version: Version) -> MetadataVersion {
+    MetadataVersion(version.get())
+}
+
+pub(crate) const fn store_version(version: MetadataVersion) -> Version {
+    Version::new(version.0)
+}

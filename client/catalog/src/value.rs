@@ -1,0 +1,109 @@
+//! The types of the values that [keys](crate::Key) have.
+
+use inkfast_metastore::KeyValue;
+use inkfast_protocol::log::LogMetadata;
+use inkfast_protocol::{LedgerId, LedgerMetadata, MetadataError, MetadataVersion, Versioned};
+use prost::Message;
+
+use crate::CatalogError;
+use crate::proto::{
+    AnnouncedLeader, ClientAccess, CloseTimes, Cookie, CursorOwner, DirectoryState, LogRetention,
+    MissingEntries, Registration, RepairSettings, RollRequest,
+};
+
+/// A value in the metastore.
+pub(crate) trait Value: Sized {
+    fn decode_value(bytes: &[u8]) -> Result<Self, Undecodable>;
+
+    /// Decodes the value of an entry.
+    fn of(found: &KeyValue) -> Result<Self, CatalogError> {
+        Self::decode_value(&found.value).map_err(|error| match error {
+            Undecodable::Corrupt(why) => CatalogError::corrupt(&found.key, why),
+            Undecodable::Metadata(error) => error.into(),
+        })
+    }
+
+    /// Decodes the value of an entry, and returns it with its version.
+    fn versioned(found: &KeyValue) -> Result<Versioned<Self>, CatalogError> {
+        Ok(Versioned { version: MetadataVersion(found.version.get()), value: Self::of(found)? })
+    }
+}
+
+/// Why a value cannot be decoded.
+pub(crate) enum Undecodable {
+    Corrupt(String),
+    /// The metadata of a log or ledger may also have a newer format.
+    Metadata(MetadataError),
+}
+
+macro_rules! messages {
+    ($($message:ty),*) => {
+        $(impl Value for $message {
+            fn decode_value(bytes: &[u8]) -> Result<Self, Undecodable> {
+                Self::decode(bytes).map_err(Undecodable::corrupt)
+            }
+        })*
+    };
+}
+
+messages!(AnnouncedLeader, ClientAccess, CloseTimes, Cookie, CursorOwner, DirectoryState);
+messages!(LogRetention, MissingEntries, RepairSettings, RollRequest);
+
+impl Value for LedgerMetadata {
+    fn decode_value(bytes: &[u8]) -> Result<Self, Undecodable> {
+        Self::decode(bytes).map_err(Undecodable::Metadata)
+    }
+}
+
+impl Value for LogMetadata {
+    fn decode_value(bytes: &[u8]) -> Result<Self, Undecodable> {
+        Self::decode(bytes).map_err(Undecodable::Metadata)
+    }
+}
+
+impl Value for Registration {
+    /// The first release stores only whether a bookie is read-only, and no reason.
+    fn decode_value(bytes: &[u8]) -> Result<Self, Undecodable> {
+        let stored = Self::decode(bytes).map_err(Undecodable::corrupt)?;
+        let Self { is_read_only, read_only, .. } = stored;
+        let read_only = read_only.or_else(|| is_read_only.then(|| "no reason given".to_owned()));
+        Ok(Self { is_read_only: false, read_only, ..stored })
+    }
+}
+
+impl Registration {
+    pub(crate) fn to_stored(&self) -> Vec<u8> {
+        Self { is_read_only: self.read_only.is_some(), ..self.clone() }.encode_to_vec()
+    }
+}
+
+impl Value for () {
+    fn decode_value(bytes: &[u8]) -> Result<Self, Undecodable> {
+        if bytes.is_empty() { Ok(()) } else { Err(Undecodable::corrupt("expected no value")) }
+    }
+}
+
+impl Value for u64 {
+    fn decode_value(bytes: &[u8]) -> Result<Self, Undecodable> {
+        let bytes = bytes.try_into().map_err(|_| Undecodable::corrupt("expected 8 bytes"))?;
+        Ok(Self::from_le_bytes(bytes))
+    }
+}
+
+impl Value for LedgerId {
+    fn decode_value(bytes: &[u8]) -> Result<Self, Undecodable> {
+        let id = u64::decode_value(bytes)?;
+        Self::new(id).ok_or_else(|| Undecodable::corrupt(format!("{id} is not a valid ledger id")))
+    }
+}
+
+/// Encodes a position, a version or an id.
+pub(crate) fn encode_number(number: u64) -> Vec<u8> {
+    number.to_le_bytes().to_vec()
+}
+
+impl Undecodable {
+    fn corrupt(why: impl ToString) -> Self {
+        Self::Corrupt(why.to_string())
+    }
+}

@@ -1,0 +1,33 @@
+//! Ends the last segment of a log that has no writer, so that it can be trimmed.
+
+use super::{LedgerChange, LogTransaction, SEGMENTS_MAX, VersionedLog};
+use crate::{LedgerId, LedgerMetadata, LedgerState};
+
+/// Returns the transaction that appends an empty, closed segment, or `None` unless `last` is the log's last ledger,
+/// is closed and has records.
+///
+/// The new ledger has the id `next`, and the creation time `time_ms`, which must not be before the last record. It
+/// never gets an entry, so its bookies need not be writable. The epoch stays, and the next takeover replaces it.
+pub fn end_last_segment(
+    log: &VersionedLog,
+    last: &LedgerMetadata,
+    next: LedgerId,
+    time_ms: u64,
+) -> Option<LogTransaction> {
+    let VersionedLog { version, value: log } = log;
+    let may_grow = !log.deleting && !log.restored && log.segments.len() + 1 < SEGMENTS_MAX;
+    if !may_grow || log.last().ledger != last.ledger || last.entry_count()? == 0 {
+        return None;
+    }
+    let ensemble = last.last_fragment().ensemble.clone();
+    let next = LedgerMetadata {
+        state: LedgerState::Closed { last: None, length: 0 },
+        namespace: last.namespace.clone(),
+        owner: last.owner.clone(),
+        log: last.log.clone(),
+        created_at_ms: time_ms,
+        ..LedgerMetadata::new(next, last.writer, last.replication, ensemble)
+    };
+    let log = Some(log.with_next(Some(last), &next, log.epoch));
+    Some(LogTransaction { version: Some(*version), log, ledgers: vec![LedgerChange::Create(next)] })
+}
