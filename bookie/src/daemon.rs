@@ -195,6 +195,10 @@ impl Bookie {
         let endpoint = listen(&config, &bookie).await?;
         // Before the first stream is served.
         let (states, writers) = check_history(&remote, predecessor, process, &directories).await?;
+        // Before this bookie accepts a record. The enforcer tries again if the metastore is of an earlier release.
+        if let Err(error) = catalog.begin_close_times().await {
+            tracing::warn!(%error, "cannot begin to record the close times of segments, retrying later");
+        }
         unneeded_copies::remove(&catalog, bookie.id, &directories).await;
         let mut maintenance =
             start_maintenance(&directories, catalog.clone(), bookie.id, config.scrub_rate);

@@ -202,6 +202,10 @@ fn describe() {
         "Memory budget in use by entries that are not acknowledged yet"
     );
     describe_gauge!("inkfast_bookie_damaged_entries", "Corrupt entries that are not repaired yet");
+    describe_gauge!(
+        "inkfast_bookie_logs_held_by_cursors",
+        "Logs with expired records that a cursor has not passed. Only the bookie that enforces retention counts them"
+    );
     describe_gauge!("inkfast_bookie_free_bytes", Unit::Bytes, "Free space on the file system");
     describe_gauge!("inkfast_bookie_capacity_bytes", Unit::Bytes, "Capacity of the file system");
     describe_gauge!(

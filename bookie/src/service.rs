@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use inkfast_catalog::access::Right;
 use inkfast_protocol::messages::{Fence, FenceStatus, kind};
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
 use inkfast_wire::{Frame, FrameBatch, FrameSender, Peer, Role, Service, Stream};
@@ -115,7 +116,11 @@ impl BookieService {
     async fn fence(&self, request: &Frame) -> Result<FenceStatus, Refusal> {
         let request: Fence = request.decode().map_err(|error| bad_request(error.to_string()))?;
         let ledger = request.parse()?;
-        let store = self.store_to_read(ledger, request.fence).await?;
+        // A deletion fences the writer, but reads no entry.
+        let store = match request.fence {
+            true => self.fenced_store(ledger, &[Right::Write, Right::Delete]).await?,
+            false => self.store_for(ledger, &[Right::Read, Right::Delete]).await?,
+        };
         let status = store.status(ledger).await?;
         tracing::debug!(%ledger, fenced = status.fenced, "ledger status read");
         let last_add_confirmed = status.last_add_confirmed.map(EntryId::get);
@@ -131,11 +136,25 @@ impl BookieService {
 
     /// Returns the store of a ledger, after fencing the ledger there if that is requested.
     async fn store_to_read(&self, ledger: LedgerId, fence: bool) -> Result<LedgerStore, Refusal> {
-        if !fence {
-            self.access.check_read(ledger).await?;
-            return self.directories.find(ledger).await;
+        match fence {
+            true => self.fenced_store(ledger, &[Right::Write]).await,
+            false => self.store_for(ledger, &[Right::Read]).await,
         }
-        self.access.check_write(ledger, self.directories.knows(ledger)).await?;
+    }
+
+    /// Returns the store of a ledger if the client has one of these permissions.
+    async fn store_for(&self, ledger: LedgerId, rights: &[Right]) -> Result<LedgerStore, Refusal> {
+        self.access.check(ledger, rights).await?;
+        self.directories.find(ledger).await
+    }
+
+    /// Fences a ledger if the client has one of these permissions, and returns its store.
+    async fn fenced_store(
+        &self,
+        ledger: LedgerId,
+        rights: &[Right],
+    ) -> Result<LedgerStore, Refusal> {
+        self.access.check_change(ledger, rights, self.directories.knows(ledger)).await?;
         let store = self.directories.assign(ledger).await?;
         store.fence(ledger).await?;
         Ok(store)

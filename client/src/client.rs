@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::TryFutureExt;
-use futures::stream::{self, StreamExt, TryStreamExt};
+use futures::stream::{self, TryStreamExt};
 use inkfast_catalog::away::AwayBookie;
 use inkfast_catalog::{Catalog, Registration};
 use inkfast_metastore::validation::usable_addresses;
@@ -20,6 +20,7 @@ use uuid::Uuid;
 
 use crate::bookies::Bookies;
 use crate::clock::unix_time_ms;
+use crate::log::DirectiveFeed;
 use crate::recover::forced_end;
 use crate::repair::Repairer;
 use crate::runtime::ClientRuntime;
@@ -46,6 +47,7 @@ pub struct Client {
     name: String,
     /// The writer id of each creation that has a request id and has not returned a writer yet.
     pending_requests: Arc<Mutex<BTreeMap<Uuid, WriterId>>>,
+    directives: Arc<DirectiveFeed>,
 }
 
 /// Options for a new ledger. Later versions may add fields, so set only those that you need:
@@ -159,7 +161,13 @@ impl Client {
         budgets: Budgets,
     ) -> Self {
         let bookies = Bookies::new(endpoint, catalog.clone(), deadlines, budgets);
-        Self { bookies, catalog, name, pending_requests: Arc::default() }
+        Self {
+            bookies,
+            catalog,
+            name,
+            pending_requests: Arc::default(),
+            directives: Arc::default(),
+        }
     }
 
     /// Returns a handle to the named log, which need not exist yet. Sends no request.
@@ -169,17 +177,7 @@ impl Client {
 
     /// Returns the names of all logs, sorted.
     pub async fn list_logs(&self) -> Result<Vec<String>, Error> {
-        let list = async {
-            let mut names: Vec<String> = Vec::new();
-            loop {
-                let page = self.catalog.logs(names.last().map(String::as_str)).await?;
-                if page.is_empty() {
-                    return Ok(names);
-                }
-                names.extend(page.into_iter().map(|(name, _)| name));
-            }
-        };
-        self.runtime().run(list).await
+        self.runtime().run(self.catalog.log_names().try_collect().err_into()).await
     }
 
     /// Creates a ledger and returns its writer.
@@ -364,21 +362,11 @@ impl Client {
     /// Lists the ledgers of one namespace, or of all namespaces, in ascending id order. The stream fetches them
     /// from the metastore page by page.
     pub fn list_ledgers(&self, namespace: Option<&str>) -> Items<LedgerMetadata> {
-        let client = self.clone();
-        let namespace = namespace.map(str::to_owned);
-        let pages = stream::try_unfold(Some(None), move |after| {
-            let client = client.clone();
-            let namespace = namespace.clone();
-            async move {
-                let Some(after) = after else { return Ok(None) };
-                let page = client.catalog.ledgers(namespace.as_deref(), after);
-                let page = client.runtime().run(page.err_into()).await?;
-                let next = page.last().map(|metadata| Some(metadata.ledger));
-                let page = stream::iter(page).map(Ok::<_, Error>);
-                Ok::<_, Error>(Some((page, next)))
-            }
-        });
-        Items::new(pages.try_flatten())
+        let state = (self.runtime().clone(), self.catalog.ledgers(namespace));
+        Items::new(stream::try_unfold(state, async |(runtime, mut ledgers)| {
+            let next = runtime.run(ledgers.try_next().err_into()).await?;
+            Ok(next.map(|next| (next, (runtime, ledgers))))
+        }))
     }
 
     /// Returns the metadata of a ledger.
@@ -411,6 +399,10 @@ impl Client {
 
     pub(crate) fn runtime(&self) -> &ClientRuntime {
         self.bookies.connections().runtime()
+    }
+
+    pub(crate) fn directives(&self) -> &DirectiveFeed {
+        &self.directives
     }
 
     pub(crate) const fn bookies(&self) -> &Bookies {

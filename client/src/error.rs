@@ -162,6 +162,10 @@ pub enum Error {
     /// waiting for it. Await a confirmation, or use a call that waits.
     #[error("the budget for unconfirmed appends is full; wait for a confirmation")]
     BudgetFull,
+    /// The client lacks a permission, or is blocked. The message has the command with which an admin can allow
+    /// the call. A writer or reader has terminated.
+    #[error("permission denied: {0}")]
+    PermissionDenied(String),
 }
 
 /// The category of an [`Error`], by what the caller can do about it.
@@ -194,7 +198,10 @@ pub struct NetworkError(#[doc(hidden)] pub inkfast_wire::Error);
 
 impl From<inkfast_metastore::Error> for Error {
     fn from(error: inkfast_metastore::Error) -> Self {
-        Self::Metastore(MetastoreError(error))
+        match error.denial() {
+            Some(why) => Self::PermissionDenied(why.to_owned()),
+            None => Self::Metastore(MetastoreError(error)),
+        }
     }
 }
 
@@ -204,6 +211,10 @@ impl From<CatalogError> for Error {
             CatalogError::LedgerNotFound(ledger) => Self::LedgerNotFound(ledger),
             CatalogError::LedgerDeleted(ledger) => Self::LedgerDeleted(ledger),
             CatalogError::BookieLeaving(_) => Self::NotEnoughBookies(error.to_string()),
+            CatalogError::PermissionDenied(why) => Self::PermissionDenied(why),
+            CatalogError::Conflict { key, found } => {
+                inkfast_metastore::Error::Conflict { key, found }.into()
+            }
             CatalogError::Metadata(error) => error.into(),
             CatalogError::Metastore(error) => error.into(),
             error => Self::Invalid(error.to_string()),
@@ -257,6 +268,7 @@ impl Error {
             | Self::AlreadyCreated { .. }
             | Self::EntryTooLarge(_)
             | Self::Invalid(_)
+            | Self::PermissionDenied(_)
             | Self::Metastore(_)
             | Self::Metadata(_)
             | Self::Network(_) => ErrorKind::Invalid,
@@ -276,6 +288,11 @@ impl Error {
     /// Returns whether another client has taken over or deleted the log or ledger.
     pub const fn is_fenced(&self) -> bool {
         matches!(self, Self::Fenced(_))
+    }
+
+    /// Returns whether the client lacks a permission, or is blocked.
+    pub const fn is_permission_denied(&self) -> bool {
+        matches!(self, Self::PermissionDenied(_))
     }
 
     /// Returns whether the call may have taken effect, or may still do so: for example, the record may be in
@@ -311,6 +328,11 @@ impl Error {
             }
             _ => self.is_metastore_unavailable(),
         }
+    }
+
+    /// Returns whether metadata has changed since it was read.
+    pub(crate) const fn is_conflict(&self) -> bool {
+        matches!(self, Self::Metastore(MetastoreError(inkfast_metastore::Error::Conflict { .. })))
     }
 
     /// Converts the error of a writer to `target`, a ledger or a log.

@@ -83,6 +83,7 @@
 //! | [`RuntimeEnded`](Error::RuntimeEnded) | Connect a new client. |
 //! | [`Trimmed`](Error::Trimmed), [`Lost`](Error::Lost) | Resume at the position given in the error, if you can skip the missing records. |
 //! | [`LogNotFound`](Error::LogNotFound), [`LogDeleted`](Error::LogDeleted), [`LogFull`](Error::LogFull), [`CursorMoved`](Error::CursorMoved), [`BudgetFull`](Error::BudgetFull), [`Invalid`](Error::Invalid) | Follow the error message. |
+//! | [`PermissionDenied`](Error::PermissionDenied) | Stop: an admin must grant the permission or unblock the client. |
 //! | [`EntryTooLarge`](Error::EntryTooLarge), [`Closed`](Error::Closed) | Fix the calling code. |
 //! | [`Metadata`](Error::Metadata) | Upgrade the program. |
 //!
@@ -113,9 +114,12 @@ pub use error::{Error, ErrorKind, MetastoreError, NetworkError};
 pub use inkfast_protocol::{PAYLOAD_BYTES_MAX, Replication};
 pub use inkfast_wire::{Identity, IdentityError, Role};
 pub use items::Items;
+#[doc(hidden)]
+pub use log::Enforcer;
 pub use log::{
     Append, BatchWriter, CommandAppend, CommandPosition, Cursor, CursorVersion, Leader, Log,
-    LogInfo, LogOptions, LogWriter, Record, Records, Reserved, Retention, TakeOver,
+    LogInfo, LogOptions, LogWriter, Record, Records, Reserved, Retention, RetentionStatus,
+    TakeOver,
 };
 pub use write::WriterStatus;
 
@@ -170,6 +174,7 @@ pub type Lost = UnreadableEntry;
 mod audit;
 #[cfg(feature = "blocking")]
 pub mod blocking;
+mod bookie_clocks;
 mod bookies;
 mod client;
 mod clock;

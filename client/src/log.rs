@@ -2,7 +2,7 @@
 //!
 //! A log is a chain of ledgers, its segments. [`inkfast_protocol::log`] defines the operations on a log, and
 //! [`operations`] executes them. A [`writer`] appends to the last ledger, and its [`task`] adds the next one.
-//! [`records`] reads across ledgers.
+//! [`records`] reads across ledgers. The [`enforcer`] applies [`retention`] policies in a bookie.
 
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
@@ -18,20 +18,25 @@ use operations::run;
 
 pub use batches::{BatchWriter, CommandAppend, CommandPosition};
 pub use cursor::{Cursor, CursorVersion};
+pub(crate) use directives::DirectiveFeed;
+pub use enforcer::Enforcer;
 pub use info::LogInfo;
 pub use leader::Leader;
 pub use records::{Record, Records};
-pub use retention::Retention;
+pub use retention::{Retention, RetentionStatus};
 pub use take_over::TakeOver;
 pub use writer::{Append, LogWriter, Reserved};
 
 mod batches;
 mod cursor;
+mod directives;
+mod enforcer;
 mod info;
 pub(crate) mod leader;
 mod operations;
 mod records;
 mod retention;
+mod roll;
 mod take_over;
 mod task;
 mod times;
@@ -80,6 +85,7 @@ pub struct LogOptions {
     /// over two racks is best effort.
     pub strict_racks: bool,
     /// The size at which the writer starts a new segment. Trimming deletes whole segments. Default: 1 GiB.
+    /// A [retention policy](Retention) can lower this limit and the next.
     pub segment_bytes: u64,
     /// The age at which the writer starts a new segment, unless the current one is empty. Default: 1 hour.
     pub segment_age: Duration,
@@ -215,13 +221,15 @@ impl Log {
     }
 
     /// Deletes the records before a position, in whole segments. Returns the first remaining position, which
-    /// may be lower than `before`.
+    /// may be lower than `before`. Cursors do not hold a trim back. To delete the current segment too,
+    /// [roll](Self::roll) the log first.
     pub async fn trim(&self, before: u64) -> Result<u64, Error> {
         run(self, Trim::new(before)).await?.map_err(|error| self.error(error))
     }
 
     /// Deletes the log with all its records and cursors, and fences its writer. A log created later with the
-    /// same name is a different log.
+    /// same name is a different log. If the call is interrupted, repeat it; otherwise a bookie finishes a
+    /// deletion that has begun.
     ///
     /// The writer's unconfirmed appends fail with [`Error::Unknown`], because readers may already have seen
     /// those records. Later appends fail with [`Error::Fenced`].

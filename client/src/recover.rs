@@ -34,6 +34,30 @@ pub(crate) async fn recover(
     catalog: &Catalog,
     ledger: LedgerId,
 ) -> Result<VersionedLedger, Error> {
+    run(bookies, catalog, ledger, Goal::Closed).await
+}
+
+/// Runs a recovery only until the ledger's writer is fenced. Reads no entry, and may leave the ledger in recovery.
+pub(crate) async fn fence(
+    bookies: &Bookies,
+    catalog: &Catalog,
+    ledger: LedgerId,
+) -> Result<VersionedLedger, Error> {
+    run(bookies, catalog, ledger, Goal::Fenced).await
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Goal {
+    Fenced,
+    Closed,
+}
+
+async fn run(
+    bookies: &Bookies,
+    catalog: &Catalog,
+    ledger: LedgerId,
+    goal: Goal,
+) -> Result<VersionedLedger, Error> {
     let connections = bookies.connections();
     let metadata = StoredMetadata { connections, catalog, ledger, begun_at: Instant::now() };
     let known = metadata.read().await?;
@@ -45,6 +69,10 @@ pub(crate) async fn recover(
     loop {
         while let Some(action) = recovery.next_action() {
             tracing::trace!(%ledger, ?action);
+            // Reads begin when no ack quorum is left to the writer.
+            if goal == Goal::Fenced && matches!(action, RecoveryAction::Read { .. }) {
+                return Ok(driver.known);
+            }
             if let Some(closed) = driver.act(&mut recovery, action).await? {
                 return Ok(closed);
             }

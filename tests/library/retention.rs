@@ -1,55 +1,130 @@
-//! Logs that do not keep their records for ever.
+//! Retention policies, and the ending of segments from outside their writer.
 
-use inkfast::{LogInfo, LogOptions, Retention};
+use inkfast::{Log, LogOptions, LogWriter, Retention};
 
 use super::*;
 
 /// Small, so that a log has many segments.
 const SEGMENT_BYTES: u64 = 10_000;
+const SHORT: Duration = Duration::from_millis(1);
+
+/// Waits until the first position of a log is at least this one, and returns it.
+async fn trimmed_to(client: &Client, log: &Log, position: u64) -> u64 {
+    let mut versions = client.catalog().subscribe_to_log(log.name());
+    let trimmed = async {
+        loop {
+            let first = versions.next().await.unwrap().unwrap().value.first();
+            if first >= position {
+                return first;
+            }
+        }
+    };
+    tokio::time::timeout(TIMEOUT, trimmed).await.expect("the log was not trimmed")
+}
+
+async fn append(writer: &LogWriter, count: usize, bytes: usize) {
+    for _ in 0..count {
+        writer.append(vec![7; bytes]).await.unwrap().await.unwrap();
+    }
+}
+
+async fn set_cursor(log: &Log, name: &str, position: u64) {
+    let cursor = log.cursor(name);
+    cursor.set(position, cursor.get().await.unwrap().1).await.unwrap();
+}
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_keeps_what_it_was_told_to() {
+async fn a_size_limit_keeps_its_bytes_and_what_cursors_need() {
     let (cluster, client) = start(3).await;
-    let options = LogOptions::default().with_segment_bytes(SEGMENT_BYTES);
-    let log = client.log("orders").with_options(options);
-    let writer = log.take_over().await.unwrap();
-    while log.info().await.unwrap().segments < 6 {
-        writer.append(vec![7; 1000]).await.unwrap().await.unwrap();
+    let log = client.log("orders");
+    for _ in 0..5 {
+        append(&log.take_over().await.unwrap(), 10, 1000).await;
     }
-    let first = async || log.info().await.unwrap().first;
-    client.enforce_retention().await.unwrap();
-    assert_eq!(first().await, 0, "without a limit everything stays");
+    let writer = log.take_over().await.unwrap();
+    set_cursor(&log, "billing", 15).await;
+    let policy = Retention::default().with_bytes(2 * SEGMENT_BYTES);
+    let status = log.retention_status(policy).await.unwrap();
+    assert_eq!((status.first, status.records, status.bytes), (10, 10, SEGMENT_BYTES));
+    assert_eq!(status.held_by.as_deref(), Some("billing"));
 
-    log.set_retention(Retention::default().with_bytes(2 * SEGMENT_BYTES)).await.unwrap();
-    let cursor = log.cursor("billing");
-    let (_, version) = cursor.get().await.unwrap();
-    let version = cursor.set(3, version).await.unwrap();
-    client.enforce_retention().await.unwrap();
-    assert_eq!(first().await, 0, "the cursor is in the first segment");
-
-    cursor.set(1_000_000, version).await.unwrap();
-    client.enforce_retention().await.unwrap();
-    let LogInfo { first: after_bytes, bytes, segments, .. } = log.info().await.unwrap();
-    assert!(after_bytes > 0);
-    assert!(bytes >= 2 * SEGMENT_BYTES, "{bytes} bytes are left");
-    assert!((3..6).contains(&segments), "{segments} segments");
-
-    let cursor = log.cursor("slow");
-    cursor.set(after_bytes, cursor.get().await.unwrap().1).await.unwrap();
-    let age = Retention::default().with_age(Duration::from_millis(1));
-    log.set_retention(age).await.unwrap();
-    client.enforce_retention().await.unwrap();
-    assert_eq!(first().await, after_bytes);
-    let age = age.with_ignored_cursors(true);
-    log.set_retention(age).await.unwrap();
-    assert_eq!(log.retention().await.unwrap(), age);
-    client.enforce_retention().await.unwrap();
-    assert_eq!(log.info().await.unwrap().segments, 1, "the last one always stays");
+    log.set_retention(policy).await.unwrap();
+    assert_eq!(log.retention().await.unwrap(), policy);
+    assert_eq!(trimmed_to(&client, &log, 1).await, 10);
+    log.set_retention(policy.with_ignored_cursors(true)).await.unwrap();
+    assert_eq!(trimmed_to(&client, &log, 11).await, 30);
 
     // Another log with this name is not concerned.
     drop(writer);
     log.delete().await.unwrap();
     log.take_over().await.unwrap();
     assert_eq!(log.retention().await.unwrap(), Retention::default());
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_writer_follows_a_new_policy_while_it_is_idle() {
+    let (cluster, client) = start(3).await;
+    let log = client.log("orders");
+    let writer = log.take_over().await.unwrap();
+    append(&writer, 3, 100_000).await;
+    log.set_retention(Retention::default().with_bytes(200_000)).await.unwrap();
+    // The open segment exceeds a quarter of the limit, and so does each further record.
+    let mut versions = client.catalog().subscribe_to_log("orders");
+    for end in 3..6 {
+        while versions.next().await.unwrap().unwrap().value.last().first < end {}
+        append(&writer, 1, 100_000).await;
+    }
+    assert!((3..=4).contains(&trimmed_to(&client, &log, 3).await));
+
+    append(&writer, 1, 1).await;
+    log.set_retention(Retention::default().with_age(SHORT)).await.unwrap();
+    assert_eq!(trimmed_to(&client, &log, 7).await, 7);
+    assert_eq!(writer.append("not fenced").await.unwrap().await.unwrap(), 7);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_records_expire_when_the_writer_has_closed_the_log_or_is_gone() {
+    let (cluster, client) = start(3).await;
+    let logs = ["closed", "gone"].map(|name| client.log(name));
+    let mut epochs = Vec::new();
+    for log in &logs {
+        let writer = log.take_over().await.unwrap();
+        append(&writer, 3, 10).await;
+        epochs.push(writer.epoch());
+        if log.name() == "closed" {
+            writer.close().await.unwrap();
+        }
+        drop(writer);
+        log.set_retention(Retention::default().with_age(SHORT)).await.unwrap();
+    }
+    for (log, epoch) in logs.iter().zip(epochs) {
+        assert_eq!(trimmed_to(&client, log, 1).await, 3);
+        let info = log.info().await.unwrap();
+        assert_eq!((info.end, info.bytes, info.epoch), (3, 0, epoch));
+        let writer = log.take_over().after(epoch).await.unwrap();
+        assert_eq!(writer.append("next").await.unwrap().await.unwrap(), 3);
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_roll_makes_the_current_segment_trimmable_and_fences_no_writer() {
+    let (cluster, client) = start(3).await;
+    let options = LogOptions::default().with_segment_bytes(SEGMENT_BYTES);
+    let writer = client.log("orders").with_options(options).take_over().await.unwrap();
+    let log = cluster.client().await.unwrap().log("orders");
+    append(&writer, 3, 10).await;
+    assert_eq!(log.trim(3).await.unwrap(), 0);
+    assert_eq!(log.roll().await.unwrap(), 3);
+    assert_eq!(log.trim(3).await.unwrap(), 3);
+    assert_eq!(log.roll().await.unwrap(), 3, "the segment is empty");
+
+    append(&writer, 2, 10).await;
+    assert_eq!(writer.close().await.unwrap(), 5);
+    assert_eq!(log.roll().await.unwrap(), 5);
+    assert_eq!(log.roll().await.unwrap(), 5, "the segment is empty and closed");
+    assert_eq!(log.trim(5).await.unwrap(), 5);
+    assert!(log.read(..).next().await.is_none());
     cluster.stop().await;
 }

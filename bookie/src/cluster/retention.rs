@@ -1,33 +1,33 @@
-//! Enforces the retention policies of logs.
+//! Runs the [housekeeping of logs](Enforcer) on one bookie of the cluster.
 
 use std::time::Duration;
 
-use inkfast::{Client, Error};
+use inkfast::{Client, Enforcer};
 use inkfast_protocol::BookieId;
-use tokio::time::sleep;
+use metrics::gauge;
+use tokio::time::{Instant, sleep_until};
 
-/// How often retention is enforced.
-const INTERVAL: Duration = Duration::from_secs(60);
-/// The delay before the first run.
-const FIRST_DELAY: Duration = Duration::from_secs(5);
+/// How often a bookie checks whether it is the one.
+const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Enforces the retention of all logs if this is the running bookie with the lowest id. Two bookies
-/// may briefly both do so, which is harmless.
+/// Enforces the retention of all logs while this is the running bookie with the lowest id. Two bookies may briefly
+/// both do so, which is harmless.
 pub(crate) async fn run(client: Client, bookie: BookieId) {
-    let mut delay = FIRST_DELAY;
+    let held_logs = gauge!("inkfast_bookie_logs_held_by_cursors", "bookie" => bookie.to_string());
+    let mut enforcer: Option<Enforcer> = None;
     loop {
-        sleep(delay).await;
-        delay = INTERVAL;
-        if let Err(error) = enforce(&client, bookie).await {
-            tracing::warn!(%error, "cannot enforce log retention, retrying");
+        let check_at = Instant::now() + INTERVAL;
+        while let Some(enforcer) = enforcer.as_mut().filter(|_| Instant::now() < check_at) {
+            if let Err(error) = enforcer.round().await {
+                tracing::warn!(%error, "cannot enforce log retention, retrying");
+            }
+        }
+        held_logs.set(enforcer.as_ref().map_or(0, Enforcer::held_logs) as f64);
+        sleep_until(check_at).await;
+        if let Ok(running) = client.catalog().registrations().await {
+            let is_lowest = running.iter().map(|(id, _)| *id).min() == Some(bookie);
+            enforcer =
+                is_lowest.then(|| enforcer.take().unwrap_or_else(|| Enforcer::new(client.clone())));
         }
     }
-}
-
-async fn enforce(client: &Client, bookie: BookieId) -> Result<(), Error> {
-    let running = client.catalog().registrations().await?;
-    if running.iter().map(|(id, _)| *id).min() == Some(bookie) {
-        client.enforce_retention().await?;
-    }
-    Ok(())
 }

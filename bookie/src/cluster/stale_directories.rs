@@ -19,7 +19,7 @@ use std::time::Duration;
 use inkfast::Error;
 use inkfast_catalog::directories::DirectoryState;
 use inkfast_catalog::{Catalog, CatalogError};
-use inkfast_metastore::{Error as StoreError, Version};
+use inkfast_metastore::Version;
 use inkfast_protocol::BookieId;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -174,7 +174,7 @@ async fn publish_mark(
     let next = DirectoryState { durable_batch, incomplete_below: known.incomplete_below, ..*state };
     match catalog.replace_directory(bookie, directory.journal(), version, &next).await {
         // Read again next time.
-        Err(CatalogError::Metastore(StoreError::Conflict { .. })) => {}
+        Err(CatalogError::Conflict { .. }) => {}
         replaced => {
             replaced?;
             *state = next;

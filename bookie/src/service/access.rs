@@ -61,23 +61,24 @@ impl LedgerAccess {
         Self { rules: self.rules.clone(), client }
     }
 
-    /// Fails if the client may not read a ledger.
-    pub(super) async fn check_read(&self, ledger: LedgerId) -> Result<(), Refusal> {
+    /// Fails if the client has none of these permissions for a ledger.
+    pub(super) async fn check(&self, ledger: LedgerId, rights: &[Right]) -> Result<(), Refusal> {
         match self.restricted() {
-            Some((rules, client)) => rules.check(client, Right::Read, ledger).await,
+            Some((rules, client)) => rules.check(client, rights, ledger).await,
             None => Ok(()),
         }
     }
 
-    /// Fails if the client may not write a ledger. `is_known` says whether this bookie has records of it;
-    /// otherwise also fails if there is no such ledger.
-    pub(super) async fn check_write(
+    /// Like [`check`](Self::check), for a request that stores something. `is_known` says whether this bookie has
+    /// records of the ledger; otherwise also fails if there is no such ledger.
+    pub(super) async fn check_change(
         &self,
         ledger: LedgerId,
+        rights: &[Right],
         is_known: impl Future<Output = bool>,
     ) -> Result<(), Refusal> {
         if let Some((rules, client)) = self.restricted() {
-            return rules.check(client, Right::Write, ledger).await;
+            return rules.check(client, rights, ledger).await;
         }
         if let (Some(rules), Some(_)) = (&self.rules, &self.client)
             && !is_known.await
@@ -137,9 +138,9 @@ impl RuleChanges {
 }
 
 impl Rules {
-    async fn check(&self, client: &str, right: Right, ledger: LedgerId) -> Result<(), Refusal> {
+    async fn check(&self, client: &str, rights: &[Right], ledger: LedgerId) -> Result<(), Refusal> {
         let subject = self.subject(ledger).await?;
-        let checked = self.current.borrow().check(client, right, &subject);
+        let checked = self.current.borrow().check_any(client, rights, &subject);
         checked.map_err(|why| {
             tracing::warn!(target: "inkfast_audit", name = client, role = %Role::Client, "refused: {why}");
             bad_request(why)

@@ -15,6 +15,7 @@ use foldhash::fast::RandomState;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
 use indexmap::IndexMap;
+use inkfast_catalog::access::Right;
 use inkfast_protocol::admission::Applicant;
 use inkfast_protocol::gate::AddSource;
 use inkfast_protocol::messages::{OpenSession, SESSIONS_MAX, decode_number, decode_session, kind};
@@ -251,7 +252,7 @@ impl AddStream {
         // Finding the store may take a look at every disk, and admitting a writer a read of the metastore. The
         // other sessions must not wait for that.
         let find = async move {
-            access.check_write(ledger, directories.knows(ledger)).await?;
+            access.check_change(ledger, &[Right::Write], directories.knows(ledger)).await?;
             let store = directories.assign(ledger).await?;
             if let Some(writers) = writers {
                 let is_in_limbo = store.is_in_limbo(ledger);
@@ -285,7 +286,9 @@ impl AddStream {
     fn check_sessions(&mut self) {
         for (number, session) in &self.sessions {
             let (access, number, ledger) = (self.access.clone(), *number, session.ledger);
-            let check = async move { (number, access.check_write(ledger, ready(true)).await) };
+            let check = async move {
+                (number, access.check_change(ledger, &[Right::Write], ready(true)).await)
+            };
             self.checking.push(check.boxed());
         }
     }

@@ -1,5 +1,7 @@
 //! Reports the bookie's load.
 
+use std::time::{SystemTime, UNIX_EPOCH};
+
 use inkfast_protocol::messages::{Load, kind};
 use inkfast_wire::{Frame, Stream};
 
@@ -7,7 +9,9 @@ use super::{BookieService, Served};
 
 impl BookieService {
     pub(super) async fn serve_load(&self, mut stream: Stream) -> Served {
-        let mut load = Load { clients: self.clients.all(), ..Load::default() };
+        let time = SystemTime::now().duration_since(UNIX_EPOCH).ok();
+        let time_ms = time.and_then(|time| time.as_millis().try_into().ok());
+        let mut load = Load { clients: self.clients.all(), time_ms, ..Load::default() };
         for store in self.directories.stores() {
             store.add_load(&mut load);
         }

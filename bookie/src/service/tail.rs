@@ -1,6 +1,7 @@
 //! Tailing reads: streams on which the bookie pushes one stripe of a ledger, as its entries are
 //! confirmed.
 
+use inkfast_catalog::access::Right;
 use inkfast_protocol::messages::{Missing, OpenTail, decode_number, encode_number, kind};
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
 use inkfast_wire::{FRAME_HEADER_BYTES, Frame, FrameBatch, FrameSender, Stream};
@@ -66,7 +67,7 @@ impl BookieService {
                     },
                     None => break,
                 },
-                () = rules.next() => if let Err(refusal) = self.access.check_read(tail.ledger).await {
+                () = rules.next() => if let Err(refusal) = self.access.check(tail.ledger, &[Right::Read]).await {
                     return refuse(&mut sender, refusal).await;
                 },
             }
@@ -79,7 +80,7 @@ impl BookieService {
         &self,
         ledger: LedgerId,
     ) -> Result<(LedgerStore, watch::Receiver<Progress>), Refusal> {
-        self.access.check_read(ledger).await?;
+        self.access.check(ledger, &[Right::Read]).await?;
         let store = self.directories.assign(ledger).await?;
         let progress = store.follow(ledger).await?;
         Ok((store, progress))

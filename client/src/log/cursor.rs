@@ -1,11 +1,15 @@
 //! Cursors: the stored positions of a log's consumers.
 
+use inkfast_catalog::CatalogError;
 use inkfast_metastore::Version;
 
 use super::Log;
 use crate::Error;
 
 /// A consumer's position in a log, stored in the metastore under a name.
+///
+/// A cursor belongs to the client that creates it, by the name in its certificate. That client needs the permission
+/// to read the log. Other clients need the permission to delete the log, because moving a cursor can delete records.
 ///
 /// ```
 /// # use inkfast_testing::Cluster;
@@ -50,39 +54,49 @@ impl Cursor {
             let log = self.log.metadata().await?.value;
             Ok(self.log.client.catalog().cursor(log.id, &self.name).await?)
         };
-        let (position, version) = self.log.client.runtime().run(read).await?.unzip();
+        let (version, position) = self.log.client.runtime().run(read).await?.unzip();
         Ok((position.unwrap_or_default(), CursorVersion(version)))
     }
 
     /// Moves the cursor if it still has this version, and returns the new version. Fails with
     /// [`Error::CursorMoved`] if another consumer has moved it.
     pub async fn set(&self, position: u64, version: CursorVersion) -> Result<CursorVersion, Error> {
-        self.log.client.runtime().run(self.move_to(position, version)).await
-    }
-
-    async fn move_to(&self, position: u64, version: CursorVersion) -> Result<CursorVersion, Error> {
-        let catalog = self.log.client.catalog();
-        loop {
-            let log = self.log.metadata().await?;
-            let target = (self.log.name(), &log);
-            let moved = catalog.move_cursor(target, &self.name, version.0, position).await?;
-            if moved.is_some() {
-                return Ok(CursorVersion(moved));
-            }
-            let found = catalog.cursor(log.value.id, &self.name).await?;
-            if found.map(|(_, version)| version) != version.0 {
-                return Err(Error::CursorMoved(self.name.clone()));
-            }
-            // The log has changed before the cursor was created.
-        }
+        let moved =
+            self.log.client.runtime().run(self.change(Some(position), Some(version))).await?;
+        Ok(CursorVersion(Some(moved)))
     }
 
     /// Deletes the cursor of a consumer that will not return. Afterwards it reads as position 0.
     pub async fn delete(&self) -> Result<(), Error> {
-        let delete = async {
-            let log = self.log.metadata().await?.value;
-            Ok(self.log.client.catalog().delete_cursor(log.id, &self.name).await?)
-        };
-        self.log.client.runtime().run(delete).await
+        self.log.client.runtime().run(self.change(None, None)).await.map(drop)
+    }
+
+    /// Moves or deletes the cursor if it has the expected version, or whatever its version is.
+    async fn change(
+        &self,
+        position: Option<u64>,
+        expected: Option<CursorVersion>,
+    ) -> Result<Version, Error> {
+        let catalog = self.log.client.catalog();
+        let mut log = self.log.metadata().await?;
+        let (id, mut version) = (log.value.id, expected.and_then(|expected| expected.0));
+        loop {
+            match catalog
+                .change_cursor((self.log.name(), &log), &self.name, version, position)
+                .await
+            {
+                Err(CatalogError::Conflict { .. }) => {}
+                changed => return Ok(changed?),
+            }
+            // The conflict may be due to the log, its retention policy or another cursor.
+            log = self.log.metadata().await?;
+            if log.value.id != id {
+                return Err(Error::LogDeleted(self.log.name.to_string()));
+            }
+            version = catalog.cursor(id, &self.name).await?.map(|(version, _)| version);
+            if expected.is_some_and(|expected| expected.0 != version) {
+                return Err(Error::CursorMoved(self.name.clone()));
+            }
+        }
     }
 }

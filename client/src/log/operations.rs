@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::Log;
 use super::times::LastSegment;
 use crate::client::{PreparedLedger, new_writer_id};
+use crate::clock::unix_time_ms;
 use crate::{Error, recover};
 
 /// How many ledgers are read at once.
@@ -54,7 +55,7 @@ async fn carry_out<O: LogOperation>(
             LogStep::Request(request) => request,
             LogStep::Done(output) => return Ok(output),
         };
-        let answer = match answer(log, &request, details, &mut last).await {
+        let answer = match answer(log, &request, O::NEEDS_END, details, &mut last).await {
             // A transaction may have to be settled, so the operation must continue.
             Err(error) if error.is_metastore_unavailable() => {
                 tracing::warn!(log = %log.name, %error, "log operation failed, retrying");
@@ -87,6 +88,31 @@ pub(super) async fn prepare_ledger(log: &Log) -> Result<PreparedLedger, Error> {
     Ok(PreparedLedger { metadata, away })
 }
 
+/// Prepares the log's next ledger on the bookies of the current one, although their disks are full. Returns `None`
+/// if one of them is down, or is leaving the cluster.
+pub(super) async fn prepare_in_place(
+    log: &Log,
+    current: &LedgerMetadata,
+) -> Result<Option<PreparedLedger>, Error> {
+    let (catalog, ensemble) = (log.client.catalog(), current.last_fragment().ensemble.clone());
+    let running = catalog.registrations().await?;
+    let mut away = catalog.away_bookies(&running).await?;
+    away.retain(|away| away.is_running && ensemble.contains(&away.bookie));
+    let writable =
+        running.iter().filter(|(id, it)| it.read_only.is_none() && ensemble.contains(id));
+    if writable.count() + away.len() < ensemble.len() {
+        return Ok(None);
+    }
+    let next = catalog.next_ledger_id().await?;
+    let metadata = LedgerMetadata {
+        owner: current.owner.clone(),
+        log: current.log.clone(),
+        created_at_ms: unix_time_ms(),
+        ..LedgerMetadata::new(next, new_writer_id(), current.replication, ensemble)
+    };
+    Ok(Some(PreparedLedger { metadata, away }))
+}
+
 /// Prepares the ledger that follows the last segment of a log. It must not seem to be older.
 async fn prepare_next(log: &Log, last: &LastSegment) -> Result<PreparedLedger, Error> {
     let (prepared, written_at_ms) = join(prepare_ledger(log), last.written_at_ms(log)).await;
@@ -98,6 +124,7 @@ async fn prepare_next(log: &Log, last: &LastSegment) -> Result<PreparedLedger, E
 async fn answer(
     log: &Log,
     request: &LogRequest,
+    needs_end: bool,
     details: &mut ChangeDetails,
     last: &mut Option<LastSegment>,
 ) -> Result<LogAnswer, Error> {
@@ -113,6 +140,10 @@ async fn answer(
             let reads: Vec<_> = reads.collect();
             let found: Vec<_> = stream::iter(reads).buffered(READS_MAX).try_collect().await?;
             LogAnswer::Ledgers(found.into_iter().flatten().collect())
+        }
+        LogRequest::Recover(ledger) if !needs_end => {
+            let fenced = recover::fence(log.client.bookies(), catalog, *ledger);
+            LogAnswer::Ledgers(existing(Box::pin(fenced)).await?.into_iter().collect())
         }
         LogRequest::Recover(ledger) => {
             let closed = recover(log, *ledger).await?;
@@ -148,8 +179,7 @@ async fn answer(
             LogAnswer::Committed(catalog.commit_log(&log.name, transaction, details).await?)
         }
         LogRequest::DeleteCursors(id) => {
-            catalog.delete_cursors(*id).await?;
-            catalog.remove_retention(*id).await?;
+            catalog.delete_dependents(&log.name, *id).await?;
             LogAnswer::CursorsDeleted
         }
     })

@@ -1,20 +1,28 @@
-//! Retention policies and their enforcement.
+//! Retention policies. The [enforcer](super::enforcer) applies them.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use inkfast_catalog::retention::LogRetention;
-use inkfast_protocol::log::{LogMetadata, VersionedLog};
+use futures::stream::{self, StreamExt, TryStreamExt};
+use inkfast_catalog::CatalogError;
+use inkfast_catalog::retention::expiry::{Clocks, ClosedSegments, Expiry};
+use inkfast_catalog::retention::{CloseTime, LogRetention};
+use inkfast_metastore::Version;
+use inkfast_protocol::log::{VersionedLedger, VersionedLog};
 use inkfast_protocol::{LedgerId, LedgerState};
 
-use super::{Log, operations::existing};
+use super::Log;
+use crate::Error;
 use crate::clock::unix_time_ms;
-use crate::{Client, Error};
+
+/// How many ledgers are read at once.
+const READS_MAX: usize = 16;
 
 /// A log's retention policy. By default, records are kept forever.
 ///
-/// Bookies enforce the policy every minute by deleting whole segments. Unless cursors are ignored, they keep
-/// the records that a [cursor](Log::cursor) has not passed. The last segment is never deleted, so a short
-/// retention period needs [short segments](super::LogOptions::with_segment_age).
+/// Bookies enforce the policy by deleting whole segments, when either limit is exceeded. Unless cursors are ignored,
+/// they keep the records that a [cursor](Log::cursor) has not passed. Segments end at a quarter of each limit, also
+/// if the writer is idle or gone.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -33,13 +41,38 @@ use crate::{Client, Error};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Retention {
-    /// Records older than this are deleted. Age is measured by a bookie's clock: a clock that is days ahead
-    /// deletes records days too early.
+    /// Records older than this are deleted. Age counts from the close of a record's segment, by the bookies'
+    /// clocks. If these disagree, the records are kept longer. The writer's clock does not count.
     pub age: Option<Duration>,
     /// The oldest segments are deleted as long as the remaining closed segments hold at least this many bytes.
     pub bytes: Option<u64>,
     /// Whether records are deleted even if a cursor has not passed them.
     pub ignores_cursors: bool,
+}
+
+/// What a retention policy does to a log at one moment. Ages are estimated with the caller's clock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RetentionStatus {
+    /// The policy.
+    pub retention: Retention,
+    /// The first position that remains once the policy is enforced.
+    pub first: u64,
+    /// The number of records before that position that have not been deleted yet.
+    pub records: u64,
+    /// Their size in bytes.
+    pub bytes: u64,
+    /// The cursor that keeps further records, which have expired.
+    pub held_by: Option<String>,
+}
+
+/// The segments of a log, and what is known about their age.
+pub(super) struct Segments {
+    pub(super) log: VersionedLog,
+    /// The ledger of the last segment, unless it was deleted.
+    pub(super) last: Option<VersionedLedger>,
+    pub(super) times: Vec<CloseTime>,
+    pub(super) times_version: Option<Version>,
 }
 
 impl Retention {
@@ -68,102 +101,119 @@ impl Retention {
             ignores_cursors: message.ignores_cursors,
         }
     }
+
+    fn to_message(self, log: &Log) -> LogRetention {
+        LogRetention {
+            log: log.name.to_string(),
+            age_ms: self.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
+            bytes: self.bytes,
+            ignores_cursors: self.ignores_cursors,
+        }
+    }
 }
 
 impl Log {
-    /// Sets the log's retention policy. The default policy keeps records forever.
+    /// Sets the log's retention policy. The default policy keeps records forever. Requires the permission to
+    /// delete the log.
+    ///
+    /// Once the call returns, the previous policy deletes nothing more.
     pub async fn set_retention(&self, retention: Retention) -> Result<(), Error> {
-        self.client.runtime().run(self.store_retention(retention)).await
+        let store = async {
+            let mut log = self.metadata().await?;
+            let (id, policy) = (log.value.id, retention.to_message(self));
+            while log.value.id == id {
+                match self.client.catalog().set_retention(&log, &policy).await {
+                    Err(CatalogError::Conflict { .. }) => log = self.metadata().await?,
+                    stored => return Ok(stored?),
+                }
+            }
+            Err(Error::LogDeleted(self.name.to_string()))
+        };
+        self.client.runtime().run(store).await
     }
 
     /// Returns the log's retention policy.
     pub async fn retention(&self) -> Result<Retention, Error> {
         let read = async {
             let id = self.metadata().await?.value.id;
-            let found = self.client.catalog().retention(id).await?;
-            Ok(found.as_ref().map(Retention::of_message).unwrap_or_default())
+            let found = self.client.catalog().retention(&self.name, id).await?;
+            Ok(found.map(|found| Retention::of_message(&found.policy)).unwrap_or_default())
         };
         self.client.runtime().run(read).await
     }
 
-    async fn store_retention(&self, retention: Retention) -> Result<(), Error> {
-        let catalog = self.client.catalog();
-        if retention.age.is_none() && retention.bytes.is_none() {
-            return Ok(catalog.remove_retention(self.metadata().await?.value.id).await?);
-        }
-        let age_ms = retention.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
-        let message = LogRetention {
-            log: self.name.to_string(),
-            age_ms,
-            bytes: retention.bytes,
-            ignores_cursors: retention.ignores_cursors,
-        };
-        while !catalog.set_retention(&self.metadata().await?, &message).await? {}
-        Ok(())
+    /// Returns what a policy would delete now, and which cursor would hold it back. Changes nothing.
+    pub async fn retention_status(&self, retention: Retention) -> Result<RetentionStatus, Error> {
+        self.client.runtime().run(self.estimate(retention)).await
     }
 
-    /// Returns the position before which the log need not keep its records.
-    async fn expired_before(&self, log: &LogMetadata, retention: Retention) -> Result<u64, Error> {
-        let now = unix_time_ms();
-        let too_old = |closed_at_ms: u64| {
-            retention
-                .age
-                .is_some_and(|age| u128::from(now.saturating_sub(closed_at_ms)) > age.as_millis())
-        };
-        // From the newest closed segment to the oldest.
-        let mut kept_bytes = 0_u64;
-        for pair in log.segments.windows(2).rev() {
-            let (segment, next) = (pair[0], pair[1]);
-            if too_old(next.created_at_ms) {
-                return Ok(next.first);
-            }
-            if let Some(limit) = retention.bytes {
-                let ledger = existing(self.client.catalog().ledger(segment.ledger)).await?;
-                if let Some(LedgerState::Closed { length, .. }) = ledger.map(|it| it.value.state) {
-                    kept_bytes += length;
-                }
-                if kept_bytes >= limit {
-                    return Ok(segment.first);
-                }
-            }
+    async fn estimate(&self, retention: Retention) -> Result<RetentionStatus, Error> {
+        let mut segments = Segments::read(self, self.metadata().await?).await?;
+        let clocks = Clocks { earliest_ms: unix_time_ms(), latest_ms: unix_time_ms() };
+        if segments.lack_times() {
+            let from = self.client.catalog().close_times_from().await?.unwrap_or(LedgerId::MAX);
+            segments.times = segments.closed().with_times(&segments.times, from, clocks);
         }
-        Ok(log.first())
+        let expiry = segments.expiry(self, &retention.to_message(self), Some(clocks)).await?;
+        let Expiry { delete_before: first, held_by, .. } = expiry;
+        let deleted =
+            segments.log.value.segments.iter().take_while(|segment| segment.first < first);
+        let sizes: Vec<_> = deleted.map(|segment| self.closed_size(segment.ledger)).collect();
+        let add = async |sum: (u64, u64), size: (u64, u64)| Ok((sum.0 + size.0, sum.1 + size.1));
+        let (records, bytes) =
+            stream::iter(sizes).buffered(READS_MAX).try_fold((0, 0), add).await?;
+        Ok(RetentionStatus { retention, first, records, bytes, held_by })
+    }
+
+    /// Returns the number of records and bytes in a closed segment. One that was deleted has none.
+    async fn closed_size(&self, ledger: LedgerId) -> Result<(u64, u64), Error> {
+        let ledger = self.client.catalog().existing_ledger(ledger).await?.map(|it| it.value);
+        Ok(match ledger.map(|ledger| (ledger.entry_count(), ledger.state)) {
+            Some((Some(count), LedgerState::Closed { length, .. })) => (count, length),
+            _ => (0, 0),
+        })
     }
 }
 
-impl Client {
-    /// Enforces the retention policies of all logs. Called by bookies. A failure on one log does not affect the
-    /// others.
-    #[doc(hidden)]
-    pub async fn enforce_retention(&self) -> Result<(), Error> {
-        for (id, message) in self.catalog().all_retentions().await? {
-            if let Err(error) = self.trim_expired(id, &message).await {
-                tracing::warn!(log = message.log, %error, "failed to enforce retention, retrying later");
-            }
-        }
-        Ok(())
+impl Segments {
+    pub(super) async fn read(log: &Log, known: VersionedLog) -> Result<Self, Error> {
+        let catalog = log.client.catalog();
+        let last = catalog.existing_ledger(known.value.last().ledger).await?;
+        let (times_version, times) = catalog.close_times(known.value.id).await?;
+        Ok(Self { log: known, last, times, times_version })
     }
 
-    async fn trim_expired(&self, id: LedgerId, message: &LogRetention) -> Result<(), Error> {
-        let log = self.log(&message.log);
-        let known = match log.metadata().await {
-            Ok(VersionedLog { value, .. }) if value.id == id => value,
-            // The log was deleted, and this is another one.
-            Ok(_) | Err(Error::LogNotFound(_)) => {
-                return Ok(self.catalog().remove_retention(id).await?);
+    pub(super) fn closed(&self) -> ClosedSegments<'_> {
+        let last_count = self.last.as_ref().and_then(|last| last.value.entry_count());
+        ClosedSegments { log: &self.log.value, last_count }
+    }
+
+    pub(super) fn lack_times(&self) -> bool {
+        self.closed().lack_times(&self.times)
+    }
+
+    /// Reads the sizes and the cursors that a policy depends on, and decides what it deletes.
+    pub(super) async fn expiry(
+        &self,
+        log: &Log,
+        policy: &LogRetention,
+        clocks: Option<Clocks>,
+    ) -> Result<Expiry, Error> {
+        let (closed, mut lengths, mut kept) = (self.closed(), Vec::new(), 0);
+        let open = usize::from(closed.last_count.is_none());
+        for segment in self.log.value.segments.iter().rev().skip(open) {
+            if policy.bytes.is_none_or(|limit| kept >= limit.max(1)) {
+                break;
             }
-            Err(error) => return Err(error),
-        };
-        let retention = Retention::of_message(message);
-        let mut before = log.expired_before(&known, retention).await?;
-        if !retention.ignores_cursors {
-            let cursors = self.catalog().cursors(id).await?;
-            before = cursors.into_values().fold(before, u64::min);
+            let (_, length) = log.closed_size(segment.ledger).await?;
+            lengths.push(length);
+            kept += length;
         }
-        if before > known.first() {
-            let first = log.trim(before).await?;
-            tracing::info!(log = message.log, first, "log trimmed by its retention policy");
+        let decide = |cursors| closed.expiry(policy, (&self.times, clocks), &lengths, &cursors);
+        let expiry = decide(BTreeMap::new());
+        if expiry.delete_before == self.log.value.first() {
+            return Ok(expiry);
         }
-        Ok(())
+        Ok(decide(log.client.catalog().cursors(self.log.value.id).await?))
     }
 }

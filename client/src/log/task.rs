@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use futures::future::{FutureExt, join_all};
 use inkfast_catalog::Catalog;
 use inkfast_catalog::away::AwayBookie;
-use inkfast_catalog::logs::ChangeDetails;
+use inkfast_catalog::logs::{ChangeDetails, ROLLED_SEGMENTS_MAX, WARNING_SEGMENTS};
 use inkfast_protocol::log::{Fate, Fates, Roll, Settlement, VersionedLog};
 use inkfast_protocol::writer::Writer;
 use inkfast_protocol::{BookieId, LedgerMetadata, LedgerState, MetadataVersion};
@@ -15,20 +15,21 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock};
 use tokio::time::{Duration, Instant, sleep_until};
 
+use super::Log;
+use super::directives::DirectiveWatch;
 use super::leader::failed;
-use super::operations::{prepare_ledger, run, run_with};
-use super::{Log, LogOptions};
+use super::operations::{prepare_in_place, prepare_ledger, run, run_with};
 use crate::Error;
 use crate::client::PreparedLedger;
 use crate::read::metadata_watch::MetadataWatch;
 use crate::write::{LogTaskRequest, WriterDriver, continue_in};
 
-/// With more segments than these, the log is rolled only when its ledger has failed.
-const SEGMENTS_MAX: usize = 10_000;
 /// The least age at which a segment is ended.
 const AGE_MIN: Duration = Duration::from_secs(1);
 /// The highest age of a segment that a timer can measure.
 const AGE_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+/// After how many further segments the warning about their number is repeated.
+const WARNING_STEP: usize = 100;
 /// The backoff between attempts to roll the log. Appends may be waiting for the roll.
 const ROLL_BACKOFF: Backoff = Backoff::from_millis(500, 1000);
 /// How long the bookies of the next ledger may take to be connected before the roll.
@@ -44,6 +45,11 @@ pub(super) struct LogTask {
     /// When the last ledger was added.
     rolled_at: Instant,
     backoff: Backoff,
+    directives: DirectiveWatch,
+    /// Whether the segment is to end because of its age or a request, even if no bookie is writable.
+    is_due: bool,
+    /// The number of segments at which to warn next.
+    warn_at: usize,
 }
 
 impl LogTask {
@@ -53,25 +59,41 @@ impl LogTask {
         driver: &Arc<Mutex<WriterDriver>>,
         rolling: Arc<RwLock<()>>,
     ) -> Self {
-        let wake = driver.lock().enable_rolling(ledger_bytes(&log.options, &known));
-        let driver = Arc::downgrade(driver);
-        let rolled_at = Instant::now();
-        Self { log, known, driver, wake, rolling, rolled_at, backoff: ROLL_BACKOFF }
+        let wake = driver.lock().enable_rolling(log.options.segment_bytes);
+        let directives = DirectiveWatch::start(&log.client, known.value.id);
+        let mut task = Self {
+            log,
+            known,
+            driver: Arc::downgrade(driver),
+            wake,
+            rolling,
+            rolled_at: Instant::now(),
+            backoff: ROLL_BACKOFF,
+            directives,
+            is_due: false,
+            warn_at: WARNING_SEGMENTS,
+        };
+        task.apply_limits(&mut driver.lock());
+        task
     }
 
     /// Runs until the writer has failed or is dropped.
     pub(super) async fn run(mut self) {
-        let age = self.log.options.segment_age.clamp(AGE_MIN, AGE_MAX);
         loop {
+            let by_policy = self.directives.current().limits.age.unwrap_or(AGE_MAX);
+            let age = self.log.options.segment_age.min(by_policy).clamp(AGE_MIN, AGE_MAX);
             tokio::select! {
                 () = self.wake.notified() => {}
+                () = self.directives.changed() => {
+                    let Some(driver) = self.driver.upgrade() else { return };
+                    self.refresh(&driver).await;
+                }
                 () = sleep_until(self.rolled_at + age) => {
                     self.rolled_at = Instant::now();
                     let Some(driver) = self.driver.upgrade() else { return };
-                    self.refresh(&driver).await;
-                    let mut driver = driver.lock();
-                    if !driver.is_empty() && self.known.value.segments.len() < SEGMENTS_MAX {
-                        driver.request_roll("segment age limit reached".to_owned());
+                    if !driver.lock().is_empty() {
+                        self.refresh(&driver).await;
+                        self.end_segment(&mut driver.lock(), "segment age limit reached");
                     }
                 }
             }
@@ -90,9 +112,44 @@ impl LogTask {
         }
     }
 
+    /// Applies the size limit and a roll request to the current segment.
+    fn apply_limits(&mut self, driver: &mut WriterDriver) {
+        let (segments, directives) = (self.known.value.segments.len(), self.directives.current());
+        let bytes = self.log.options.segment_bytes.min(directives.limits.bytes.unwrap_or(u64::MAX));
+        driver.enable_rolling(if segments < ROLLED_SEGMENTS_MAX { bytes } else { u64::MAX });
+        if directives.roll == Some(driver.ledger()) {
+            self.end_segment(driver, "roll requested");
+        }
+        if segments >= self.warn_at {
+            self.warn_at = segments + WARNING_STEP;
+            tracing::warn!(
+                log = %self.log.name, segments, limit = ROLLED_SEGMENTS_MAX,
+                "log has many segments and stops rolling at the limit: trim it, or set a retention policy"
+            );
+        }
+    }
+
+    fn end_segment(&mut self, driver: &mut WriterDriver, why: &str) {
+        if self.known.value.segments.len() < ROLLED_SEGMENTS_MAX {
+            self.is_due = true;
+            driver.request_roll(why.to_owned());
+        }
+    }
+
+    /// Chooses the bookies of the next ledger. An idle writer ends a segment that is due also while all disks are
+    /// full, so that space can be freed.
+    async fn prepare(&self, driver: &Mutex<WriterDriver>) -> Result<PreparedLedger, Error> {
+        let shortage = match prepare_ledger(&self.log).await {
+            Err(shortage @ Error::NotEnoughBookies(_)) if self.is_due => shortage,
+            prepared => return prepared,
+        };
+        let Some(current) = driver.lock().idle_ledger() else { return Err(shortage) };
+        prepare_in_place(&self.log, &current).await?.ok_or(shortage)
+    }
+
     async fn roll(&mut self, driver: &Arc<Mutex<WriterDriver>>, why: String) {
         let log = Arc::clone(&self.log.name);
-        let PreparedLedger { metadata: mut next, away } = match prepare_ledger(&self.log).await {
+        let PreparedLedger { metadata: mut next, away } = match self.prepare(driver).await {
             Ok(next) => next,
             Err(error) => {
                 tracing::warn!(%log, %error, why, "failed to roll log, retrying");
@@ -102,20 +159,20 @@ impl LogTask {
         self.connect(&next, &away).await;
         self.refresh(driver).await;
         let ledger = next.ledger;
-        let turn = self.rolling.write().await;
+        let turn = Arc::clone(&self.rolling).write_owned().await;
         let Some(closed) = driver.lock().detach() else { return };
         next.created_at_ms = next.created_at_ms.max(driver.lock().written_at_ms());
         let incomplete = driver.lock().incomplete_bookies();
-        let mut details = ChangeDetails { away, incomplete, announcement: None };
+        let mut details = ChangeDetails { away, incomplete, ..ChangeDetails::default() };
         let roll = Roll::new(self.known.clone(), closed, next);
         let error = match Box::pin(run_with(&self.log, roll, &mut details)).await {
             Ok(Ok(segment)) => {
                 tracing::info!(%log, %ledger, why, "log rolled");
                 self.backoff.reset();
                 self.known = segment.log.clone();
-                self.rolled_at = Instant::now();
+                (self.rolled_at, self.is_due) = (Instant::now(), false);
                 continue_in(driver, self.log.client.catalog().clone(), segment, &details.away);
-                driver.lock().enable_rolling(ledger_bytes(&self.log.options, &self.known));
+                self.apply_limits(&mut driver.lock());
                 return;
             }
             Ok(Err(error)) => self.log.error(error),
@@ -138,8 +195,8 @@ impl LogTask {
         if let Ok(Some(found)) = catalog.log_of_writer(&self.log.name, self.known.value.epoch).await
         {
             self.known = found;
-            driver.lock().enable_rolling(ledger_bytes(&self.log.options, &self.known));
         }
+        self.apply_limits(&mut driver.lock());
     }
 
     /// Requests the roll again after a backoff.
@@ -227,8 +284,4 @@ pub(super) async fn watch_fence(
             return;
         }
     }
-}
-
-fn ledger_bytes(options: &LogOptions, log: &VersionedLog) -> u64 {
-    if log.value.segments.len() < SEGMENTS_MAX { options.segment_bytes } else { u64::MAX }
 }

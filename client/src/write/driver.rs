@@ -300,9 +300,7 @@ impl WriterDriver {
             self.metrics().append_seconds.record(confirmed_at - appended_at);
         }
         self.changed.notify_waiters();
-        if self.log.ledger_bytes.is_some_and(|bytes| bytes <= self.writer.confirmed_length()) {
-            self.request_roll("segment size limit reached".to_owned());
-        }
+        self.roll_if_full();
     }
 
     fn fail(&mut self, error: WriteError) {

@@ -20,7 +20,21 @@ impl WriterDriver {
     /// Requests the next ledger once this one has `ledger_bytes`. Returns the notifier of the log's task.
     pub(crate) fn enable_rolling(&mut self, ledger_bytes: u64) -> Arc<Notify> {
         self.log.ledger_bytes = Some(ledger_bytes);
+        self.roll_if_full();
         Arc::clone(&self.log.wake)
+    }
+
+    /// Requests the next ledger if this one has reached its size limit.
+    pub(super) fn roll_if_full(&mut self) {
+        let length = self.writer.confirmed_length();
+        if self.log.ledger_bytes.is_some_and(|bytes| bytes.max(1) <= length) {
+            self.request_roll("segment size limit reached".to_owned());
+        }
+    }
+
+    /// Returns the metadata of the ledger if all its records are confirmed.
+    pub(crate) fn idle_ledger(&self) -> Option<LedgerMetadata> {
+        (self.confirmed() == self.next()).then(|| self.writer.metadata().clone())
     }
 
     /// Returns the next duty of the log's task.

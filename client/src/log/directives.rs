@@ -1,0 +1,114 @@
+//! Tells the writers of a client about retention policies and roll requests. They share one subscription, so the
+//! number of watches does not grow with the number of logs.
+
+use std::collections::HashMap;
+use std::future::pending;
+use std::sync::{Arc, OnceLock};
+
+use inkfast_catalog::retention::SegmentLimits;
+use inkfast_catalog::rolls::{Directive, DirectiveUpdate};
+use inkfast_catalog::subscription::{Subscription, Update};
+use inkfast_protocol::LedgerId;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+
+use crate::Client;
+
+/// What is asked of the writer of one log.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Directives {
+    pub(super) limits: SegmentLimits,
+    /// The ledger of the segment that is to end.
+    pub(super) roll: Option<LedgerId>,
+}
+
+/// The logs that have directives or a writer in this client, by their ids.
+type Logs = Mutex<HashMap<LedgerId, watch::Sender<Directives>>>;
+
+/// The subscription of a client. It starts with the first writer.
+#[derive(Default)]
+pub(crate) struct DirectiveFeed {
+    logs: Arc<Logs>,
+    task: OnceLock<AbortHandle>,
+}
+
+/// Follows the directives for one log.
+pub(super) struct DirectiveWatch {
+    logs: Arc<Logs>,
+    log: LedgerId,
+    receiver: watch::Receiver<Directives>,
+}
+
+impl DirectiveWatch {
+    pub(super) fn start(client: &Client, log: LedgerId) -> Self {
+        let DirectiveFeed { logs, task } = client.directives();
+        task.get_or_init(|| {
+            let feed = feed(client.catalog().subscribe_to_directives(), Arc::clone(logs));
+            client.runtime().spawn(feed).abort_handle()
+        });
+        let receiver = logs.lock().entry(log).or_default().subscribe();
+        Self { logs: Arc::clone(logs), log, receiver }
+    }
+
+    pub(super) fn current(&self) -> Directives {
+        *self.receiver.borrow()
+    }
+
+    pub(super) async fn changed(&mut self) {
+        if self.receiver.changed().await.is_err() {
+            pending().await
+        }
+    }
+}
+
+impl Drop for DirectiveWatch {
+    fn drop(&mut self) {
+        let mut logs = self.logs.lock();
+        if logs.get(&self.log).is_some_and(|it| it.receiver_count() == 1 && is_empty(it)) {
+            logs.remove(&self.log);
+        }
+    }
+}
+
+impl Drop for DirectiveFeed {
+    fn drop(&mut self) {
+        self.task.get().into_iter().for_each(AbortHandle::abort);
+    }
+}
+
+async fn feed(mut updates: Subscription<DirectiveUpdate>, logs: Arc<Logs>) {
+    loop {
+        let update = updates.next().await;
+        let mut logs = logs.lock();
+        let (mut changed, directives) = match update {
+            Ok(Update::Snapshot(all)) => {
+                (logs.keys().map(|log| (*log, Directives::default())).collect(), all)
+            }
+            Ok(Update::Changes(changes)) => (HashMap::new(), changes),
+            Err(error) => {
+                tracing::debug!(%error, "failed to read retention policies, retrying");
+                continue;
+            }
+        };
+        for (log, directive) in directives {
+            let known = || logs.get(&log).map(|known| *known.borrow()).unwrap_or_default();
+            let new = changed.entry(log).or_insert_with(known);
+            match directive {
+                Directive::Limits(limits) => new.limits = limits,
+                Directive::Roll(ledger) => new.roll = ledger,
+            }
+        }
+        for (log, new) in changed {
+            let sender = logs.entry(log).or_default();
+            sender.send_if_modified(|known| std::mem::replace(known, new) != new);
+            if sender.is_closed() && is_empty(sender) {
+                logs.remove(&log);
+            }
+        }
+    }
+}
+
+fn is_empty(directives: &watch::Sender<Directives>) -> bool {
+    *directives.borrow() == Directives::default()
+}

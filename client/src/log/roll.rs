@@ -1,0 +1,83 @@
+//! Ends the current segment of a log from outside its writer.
+
+use inkfast_catalog::CatalogError;
+use inkfast_catalog::logs::{ChangeDetails, ROLLED_SEGMENTS_MAX};
+use inkfast_protocol::log::{VersionedLedger, VersionedLog, end_last_segment};
+
+use super::Log;
+use super::times::LastSegment;
+use crate::Error;
+
+impl Log {
+    /// Ends the current segment, so that its records can be [trimmed](Self::trim). Returns the position at which
+    /// the next segment starts. Requires the permission to write or to delete the log.
+    ///
+    /// A live writer continues in a new segment, and is not fenced. If no bookie has seen the writer for 10 s, a
+    /// bookie recovers the segment. Neither needs free disk space.
+    ///
+    /// Fails with [`Error::TimedOut`] after [`Deadlines::recovery`](crate::Deadlines::recovery), for example
+    /// because the writer is older than release 0.1.3. The request then remains in effect.
+    pub async fn roll(&self) -> Result<u64, Error> {
+        let connections = self.client.bookies().connections();
+        let deadline = connections.deadlines().recovery;
+        let roll = async {
+            connections.clock().timeout(deadline, self.request_roll()).await.unwrap_or_else(|| {
+                let what = format!(
+                    "waiting for the segment of log {} to end ({deadline:?}); check that its bookies are up, \
+                     and restart its writer if that is older than 0.1.3",
+                    self.name
+                );
+                Err(Error::TimedOut { what })
+            })
+        };
+        self.client.runtime().run(roll).await
+    }
+
+    async fn request_roll(&self) -> Result<u64, Error> {
+        let catalog = self.client.catalog();
+        let mut log = self.metadata().await?;
+        let (id, last) = (log.value.id, log.value.last().ledger);
+        if log.value.restored {
+            let why =
+                format!("log {} must be taken over first: the metastore was restored", self.name);
+            return Err(Error::Invalid(why));
+        }
+        if log.value.segments.len() >= ROLLED_SEGMENTS_MAX {
+            return Err(Error::LogFull(self.name.to_string()));
+        }
+        // A takeover that replaces an empty segment has ended it too.
+        while log.value.last().ledger == last {
+            match catalog.request_roll(&self.name, &log).await {
+                Err(CatalogError::Conflict { .. }) => log = self.metadata().await?,
+                requested => {
+                    requested?;
+                    let mut is_pending = catalog.subscribe_to_roll(&self.name, &log);
+                    while is_pending.next().await? {}
+                    log = self.metadata().await?;
+                    break;
+                }
+            }
+        }
+        match log.value.id == id {
+            true => Ok(log.value.last().first),
+            false => Err(Error::LogDeleted(self.name.to_string())),
+        }
+    }
+
+    /// Appends an empty segment after a closed one with records. Does nothing if the log has changed.
+    pub(super) async fn end_closed_segment(
+        &self,
+        log: &VersionedLog,
+        last: &VersionedLedger,
+    ) -> Result<(), Error> {
+        let catalog = self.client.catalog();
+        let mut segment = LastSegment::new(&log.value);
+        segment.on_closed(Some(last));
+        let (time_ms, next) = (segment.written_at_ms(self).await, catalog.next_ledger_id().await?);
+        if let Some(change) = end_last_segment(log, &last.value, next, time_ms) {
+            // The new ledger takes its bookies from the last one, which a drain may move meanwhile.
+            catalog.commit_log(&self.name, &change, &ChangeDetails::based_on(last)).await?;
+        }
+        Ok(())
+    }
+}
