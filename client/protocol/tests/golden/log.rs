@@ -36,8 +36,18 @@ pub(crate) enum Input {
     Trim {
         #[arg(key)]
         before: u64,
+        /// The id of the log that the position refers to.
+        #[arg(key)]
+        log: Option<u64>,
     },
     Delete,
+    /// A bookie decides to end the last segment. Its transaction is delayed.
+    EndSegment,
+    /// Another client trims the log, or deletes it if no position is given.
+    Remove {
+        #[arg(key)]
+        before: Option<u64>,
+    },
     /// Executes the next requests, one if no number is given.
     Answer(Option<usize>),
     /// Executes a transaction without an answer.
@@ -92,7 +102,12 @@ impl goldenscript::Runner for Runner {
                 let epoch = LedgerId::new(*epoch).ok_or("too large")?;
                 self.begin(Operation::Settle(Settlement::new(log, epoch)))
             }
-            Input::Trim { before } => self.begin(Operation::Trim(Trim::new(*before))),
+            Input::Trim { before, log } => self.begin(Operation::Trim(match log {
+                Some(log) => Trim::of(LedgerId::new(*log).ok_or("too large")?, *before),
+                None => Trim::new(*before),
+            })),
+            Input::EndSegment => self.end_segment(),
+            Input::Remove { before } => self.remove(*before),
             Input::Delete => self.begin(Operation::Delete(Deletion::new())),
             Input::Answer(count) => {
                 let answers = (0..count.unwrap_or(1)).map(|_| self.answer());
@@ -134,14 +149,35 @@ impl goldenscript::Runner for Runner {
 }
 
 impl Runner {
-    /// Lets another client take the log over, and appends its records to the bookie.
-    fn write(&mut self, records: u64) {
+    /// Runs the operation of another client to its end.
+    fn interpose(&mut self, operation: Operation) {
         let running = self.running.take();
-        self.begin(Operation::TakeOver(TakeOver::new()));
+        self.begin(operation);
         while self.running.is_some() {
             self.answer().expect("a request");
         }
         self.running = running;
+    }
+
+    fn remove(&mut self, before: Option<u64>) -> String {
+        self.interpose(match before {
+            Some(before) => Operation::Trim(Trim::new(before)),
+            None => Operation::Delete(Deletion::new()),
+        });
+        self.describe_store()
+    }
+
+    fn end_segment(&mut self) -> String {
+        let Some(transaction) = self.store.end_last_segment() else {
+            return "nothing to end\n".to_owned();
+        };
+        self.store.delay(transaction.clone());
+        format!("{}\n", in_words(&LogRequest::Commit(Box::new(transaction)), true))
+    }
+
+    /// Lets another client take the log over, and appends its records to the bookie.
+    fn write(&mut self, records: u64) {
+        self.interpose(Operation::TakeOver(TakeOver::new()));
         let ledger = self.store.log.as_ref().expect("a log").value.last().ledger;
         for id in 0..records {
             let header = EntryHeader {
@@ -171,14 +207,16 @@ impl Runner {
 
     /// Executes the request.
     fn answer(&mut self) -> Result<String, &'static str> {
-        let (_, request) = self.running.as_ref().ok_or("no request is open")?;
+        let (operation, request) = self.running.as_ref().ok_or("no request is open")?;
+        let needs_end = !matches!(operation, Operation::Delete(_)) || Deletion::NEEDS_END;
+        let recover = if needs_end { Store::recover } else { Store::fence };
         let answer = match request {
             LogRequest::ReadLog => LogAnswer::Log(self.store.log.clone()),
             LogRequest::ReadLedgers(ids) => {
                 LogAnswer::Ledgers(ids.iter().filter_map(|id| self.store.ledger(*id)).collect())
             }
             LogRequest::Recover(id) => loop {
-                if let Some(closed) = self.store.recover(*id) {
+                if let Some(closed) = recover(&mut self.store, *id) {
                     break LogAnswer::Ledgers(closed.into_iter().collect());
                 }
             },
@@ -231,7 +269,7 @@ impl Operation {
             };
             match step {
                 LogStep::Request(request) => {
-                    let words = in_words(&request);
+                    let words = in_words(&request, O::NEEDS_END);
                     (Some(request), format!("{words}\n"))
                 }
                 LogStep::Done(output) => (None, format!("{}\n", ended(output))),
@@ -271,13 +309,14 @@ fn writes(outcome: Result<OpenSegment, LogError>) -> String {
     }
 }
 
-fn in_words(request: &LogRequest) -> String {
+fn in_words(request: &LogRequest, needs_end: bool) -> String {
     match request {
         LogRequest::ReadLog => "read the log".to_owned(),
         LogRequest::ReadLedgers(ids) => {
             let ids: Vec<_> = ids.iter().map(ToString::to_string).collect();
             format!("read ledgers {}", ids.join(" "))
         }
+        LogRequest::Recover(id) if !needs_end => format!("fence ledger {id}"),
         LogRequest::Recover(id) => format!("recover ledger {id}"),
         LogRequest::CheckBookies => "check that all bookies have registered".to_owned(),
         LogRequest::PrepareLedger => "prepare a ledger".to_owned(),

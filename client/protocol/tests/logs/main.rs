@@ -1,4 +1,5 @@
-//! Random schedules of a log: clients take it over, write, roll, trim and delete it, all at once.
+//! Random schedules of a log: clients take it over, write, roll, trim and delete it, and bookies end
+//! its last segment, all at once.
 //!
 //! Transactions take effect late, or without an answer. Each ledger has one bookie, because the
 //! schedules of the ledger protocol cover quorums. The promises must hold after every step. Once there
@@ -36,7 +37,11 @@ enum Step {
     Acknowledge(usize),
     Roll(usize),
     Trim(usize),
+    /// Of the log that a client knows, which may have been deleted.
+    TrimKnown(usize),
     Delete,
+    /// A bookie recovers the last segment or, if that is closed, ends it: now, or as a delayed transaction.
+    EndSegment(bool),
     /// A request of an operation is executed and answered.
     Answer(usize),
     /// A transaction is executed without an answer.
@@ -72,6 +77,8 @@ fn step(rare: u32) -> impl Strategy<Value = Step> {
         6 * rare => pick().prop_map(Step::Delay),
         6 * rare => pick().prop_map(Step::Land),
         4 * rare => pick().prop_map(Step::Trim),
+        2 * rare => pick().prop_map(Step::TrimKnown),
+        8 * rare => any::<bool>().prop_map(Step::EndSegment),
         2 * rare => pick().prop_map(Step::Rereplicate),
         2 * rare => pick().prop_map(Step::Recover),
         rare => Just(Step::Delete),
@@ -91,6 +98,8 @@ fn run(steps: Vec<Step>) -> World {
             Step::Acknowledge(which) => world.acknowledge(which),
             Step::Roll(which) => world.roll(which),
             Step::Trim(before) => world.trim(before),
+            Step::TrimKnown(which) => world.trim_known(which),
+            Step::EndSegment(is_delayed) => world.end_segment(is_delayed),
             Step::Delete => world.delete(),
             Step::Answer(which) => world.answer(which),
             Step::LoseAnswer(which) => world.lose_answer(which),

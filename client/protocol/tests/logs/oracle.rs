@@ -17,8 +17,8 @@ pub(crate) struct Oracle {
     readable: BTreeMap<(LedgerId, u64), Record>,
     /// Records may have been lost, because an end was forced or the metastore restored.
     pub(crate) may_lose: bool,
-    /// The highest position that a trim has asked to keep.
-    pub(crate) trimmed_before: u64,
+    /// For each log, the highest position that a trim has asked to keep.
+    trimmed_before: BTreeMap<LedgerId, u64>,
     pub(crate) may_be_deleted: bool,
 }
 
@@ -62,6 +62,11 @@ impl Oracle {
         }
     }
 
+    pub(crate) fn on_trim(&mut self, log: LedgerId, before: u64) {
+        let highest = self.trimmed_before.entry(log).or_default();
+        *highest = before.max(*highest);
+    }
+
     pub(crate) fn has_open_appends(&self, epoch: LedgerId) -> bool {
         self.appends.iter().any(|append| append.epoch == epoch && append.fate.is_none())
     }
@@ -77,7 +82,8 @@ impl Oracle {
             assert!(self.may_be_deleted || self.appends.is_empty(), "the log is gone");
             return;
         };
-        assert!(log.deleting || log.first() <= self.trimmed_before, "too much was trimmed");
+        let trimmed_before = self.trimmed_before.get(&log.id).copied().unwrap_or_default();
+        assert!(log.deleting || log.first() <= trimmed_before, "too much was trimmed");
         check_chain(log, store);
         let stored = records(log, store);
         for (position, record, is_readable) in &stored {
@@ -109,6 +115,8 @@ fn check_chain(log: &LogMetadata, store: &Store) {
         let closed = store.ledgers[&pair[0].ledger].metadata.entry_count();
         let end = pair[0].first + closed.expect("only the last ledger is open");
         assert!(end == pair[1].first || pair[1].gap && end < pair[1].first, "{pair:?}");
+        let is_forced = store.ledgers[&pair[0].ledger].metadata.forced_end.is_some();
+        assert!(pair[1].gap || !is_forced, "no gap after a forced end: {pair:?}");
         assert!(pair[0].epoch <= pair[1].epoch, "{pair:?}");
     }
 }

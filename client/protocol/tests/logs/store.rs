@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use inkfast_protocol::log::{
-    LedgerChange, LogMetadata, LogTransaction, VersionedLedger, VersionedLog,
+    LedgerChange, LogMetadata, LogTransaction, VersionedLedger, VersionedLog, end_last_segment,
 };
 use inkfast_protocol::metadata::ForcedEnd;
 use inkfast_protocol::writer::CasOutcome;
@@ -135,6 +135,24 @@ impl Store {
             LedgerState::Closed { .. } => return Some(self.ledger(id)),
         }
         None
+    }
+
+    /// Like [`recover`](Self::recover), but returns the ledger once it is fenced, and leaves it in recovery.
+    pub(crate) fn fence(&mut self, id: LedgerId) -> Option<Option<VersionedLedger>> {
+        match self.ledgers.get_mut(&id) {
+            Some(ledger) if ledger.metadata.state == LedgerState::InRecovery => {
+                ledger.is_fenced = true;
+                Some(self.ledger(id))
+            }
+            _ => self.recover(id),
+        }
+    }
+
+    /// Returns the transaction by which a bookie would end the last segment now.
+    pub(crate) fn end_last_segment(&mut self) -> Option<LogTransaction> {
+        let log = self.log.clone()?;
+        let last = self.ledger(log.value.last().ledger)?;
+        end_last_segment(&log, &last.value, self.prepare_ledger().ledger, 0)
     }
 
     pub(crate) fn recover_any(&mut self, which: usize) {

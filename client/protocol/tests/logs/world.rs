@@ -32,7 +32,8 @@ enum Operation {
     /// Of a client.
     Roll(usize, Roll),
     Settle(usize, Settlement),
-    Trim(Trim),
+    /// With its position, until it has read the log that this refers to.
+    Trim(Option<u64>, Trim),
     Delete(Deletion),
 }
 
@@ -62,8 +63,24 @@ impl World {
 
     pub(crate) fn trim(&mut self, before: usize) {
         let before = before as u64 % 16;
-        self.oracle.trimmed_before = self.oracle.trimmed_before.max(before);
-        self.begin(Operation::Trim(Trim::new(before)));
+        self.begin(Operation::Trim(Some(before), Trim::new(before)));
+    }
+
+    pub(crate) fn trim_known(&mut self, which: usize) {
+        self.with_client(which, |world, client| {
+            let ((log, _), before) = (world.clients[client].ids(), which as u64 / 16 % 16);
+            world.oracle.on_trim(log, before);
+            world.begin(Operation::Trim(None, Trim::of(log, before)));
+        });
+    }
+
+    pub(crate) fn end_segment(&mut self, is_delayed: bool) {
+        let Some(last) = self.store.log.as_ref().map(|log| log.value.last().ledger) else { return };
+        match self.store.end_last_segment() {
+            Some(transaction) if is_delayed => self.store.delay(transaction),
+            Some(transaction) => assert_ne!(self.store.commit(&transaction), CasOutcome::Lost),
+            None => drop(self.store.recover(last)),
+        }
     }
 
     pub(crate) fn delete(&mut self) {
@@ -123,12 +140,20 @@ impl World {
             return;
         }
         let which = which % self.operations.len();
-        let answer = match &self.operations[which].1 {
+        let (operation, request) = &mut self.operations[which];
+        if let (Operation::Trim(before, _), Some(log)) = (&mut *operation, &self.store.log)
+            && let Some(before) = before.take()
+        {
+            self.oracle.on_trim(log.value.id, before);
+        }
+        let needs_end = !matches!(operation, Operation::Delete(_)) || Deletion::NEEDS_END;
+        let recover = if needs_end { Store::recover } else { Store::fence };
+        let answer = match &*request {
             LogRequest::ReadLog => LogAnswer::Log(self.store.log.clone()),
             LogRequest::ReadLedgers(ids) => {
                 LogAnswer::Ledgers(ids.iter().filter_map(|id| self.store.ledger(*id)).collect())
             }
-            LogRequest::Recover(id) => match self.store.recover(*id) {
+            LogRequest::Recover(id) => match recover(&mut self.store, *id) {
                 Some(closed) => LogAnswer::Ledgers(closed.into_iter().collect()),
                 // It takes several steps.
                 None => return,
@@ -293,7 +318,7 @@ impl Operation {
             Self::Settle(client, operation) => {
                 run(operation, answer, |fates| Ended::Settled(*client, fates))
             }
-            Self::Trim(operation) => run(operation, answer, |_| Ended::Other),
+            Self::Trim(_, operation) => run(operation, answer, |_| Ended::Other),
             Self::Delete(operation) => run(operation, answer, |_| Ended::Other),
         }
     }
