@@ -3,6 +3,9 @@
 //! The guard denies by default. It parses each key as a [`Key`], whose table says how clients and bookies may write
 //! it. A write needs the permission for what it causes, also if a bookie carries that out later. Admins may change
 //! everything.
+//!
+//! The guard sees only metadata. It cannot tell how many entries an open ledger has, so whoever may write a log is
+//! trusted with the end of its open segment.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -276,9 +279,13 @@ impl<'a> Change<'a> {
         Ok(log)
     }
 
-    /// Returns whether the log with this name has this id, and is not being deleted.
+    /// Returns whether the log with this name has this id, and is not being deleted. A log whose metadata
+    /// cannot be decoded may be that one.
     fn is_live(&self, name: &str, id: LedgerId) -> Result<bool, StateError> {
-        Ok(self.log(name)?.is_some_and(|log| log.id == id && !log.deleting))
+        Ok(match self.log(name)? {
+            Some(log) => log.id == id && !log.deleting,
+            None => self.entry(&Key::Log(name.to_owned()))?.is_some(),
+        })
     }
 
     fn refusal(&self, key: &Key, write: &Write) -> Objection {

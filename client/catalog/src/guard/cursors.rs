@@ -1,9 +1,11 @@
-//! Cursors: who may change them, and what the leader adds to such a change.
+//! Cursors: who may change them, and what the leader adds to the transactions that depend on them.
 
 use inkfast_metastore::state::StateError;
-use inkfast_metastore::{TRANSACTION_OPERATIONS_MAX, Transaction, Write};
+use inkfast_metastore::{Condition, TRANSACTION_OPERATIONS_MAX, Transaction, Write};
+use inkfast_wire::Role;
 use prost::Message;
 
+use super::logs::LogChange;
 use super::{Change, Objection, value, written};
 use crate::Key;
 use crate::access::{AccessRules, Right};
@@ -49,15 +51,12 @@ impl Change<'_> {
         let mut added = Transaction::new();
         let mut rewound = Vec::new();
         for (key, write) in &self.writes {
+            if let Key::Log(name) = key {
+                added.conditions.extend(self.policy_in_force(name)?);
+            }
             let Some(id) = key.log_id() else { continue };
-            let found = self.entry(key)?;
-            // The verdict has depended on the key, which clients of earlier releases write without a condition.
-            let needs_condition = match key {
-                Key::Cursor(..) => !self.is_cleanup(key, write)? || found.is_none(),
-                _ => value(write).is_none() && found.is_none(),
-            };
-            if needs_condition && !self.conditions.contains(key) && self.has_room(&added) {
-                added.conditions.push(at(key.clone(), found.map(|found| found.version)));
+            if !self.conditions.contains(key) && self.needs_condition(key, write, &added)? {
+                added.conditions.push(at(key.clone(), self.entry(key)?.map(|found| found.version)));
             }
             let Key::Cursor(..) = key else { continue };
             added = self.with_owner(added, key, write)?;
@@ -79,6 +78,32 @@ impl Change<'_> {
             }
         }
         Ok(added)
+    }
+
+    /// Returns whether the verdict has depended on a key, which clients of earlier releases write without a
+    /// condition. A transaction that is too large for the conditions fails, unless they protect no known log.
+    fn needs_condition(
+        &self,
+        key: &Key,
+        write: &Write,
+        added: &Transaction,
+    ) -> Result<bool, StateError> {
+        let is_absent = self.entry(key)?.is_none();
+        let Key::Cursor(id, _) = key else { return Ok(is_absent && value(write).is_none()) };
+        Ok(match self.name_of(key)? {
+            Some(log) => self.is_live(&log, *id)?,
+            None => self.has_room(added),
+        })
+    }
+
+    /// Returns the condition on the policy that allows a bookie's trim. Bookies of earlier releases send none.
+    fn policy_in_force(&self, name: &str) -> Result<Option<Condition>, StateError> {
+        let is_automatic = self.caller.role == Role::Bookie
+            && matches!(self.log_change(name)?, Some(LogChange::Trim(_)));
+        let Some(log) = self.log(name)?.filter(|_| is_automatic) else { return Ok(None) };
+        let key = Key::Retention(log.id);
+        let version = self.entry(&key)?.map(|policy| policy.version);
+        Ok((!self.conditions.contains(&key)).then(|| at(key, version)))
     }
 
     /// Adds the change of a cursor's owner: the first client that writes the cursor. While access is allowed by

@@ -42,7 +42,10 @@ impl Change<'_> {
         // Only a cursor that no client owns does not name its log.
         let name = match (self.named_by(key)?, key) {
             (Some(name), _) => Some(name),
-            (None, Key::Cursor(..)) => self.name_of(key)?,
+            (None, Key::Cursor(..)) => match self.name_of(key)? {
+                None => self.named_by(&Key::CloseTimes(id))?,
+                name => name,
+            },
             (None, _) => return Ok(true),
         };
         name.map_or(Ok(false), |name| Ok(!self.is_live(&name, id)?))
@@ -52,17 +55,18 @@ impl Change<'_> {
     /// until bookies have recorded close times for its log.
     pub(super) fn name_of(&self, key: &Key) -> Result<Option<String>, StateError> {
         let Some(id) = key.log_id() else { return Ok(None) };
+        // What is stored comes before what the caller claims.
+        for source in [key, &Key::Retention(id), &Key::CloseTimes(id)] {
+            if let Some(name) = self.with_id(self.named_by(source)?.as_slice(), id)? {
+                return Ok(Some(name));
+            }
+        }
+        let first = self.stored::<LedgerMetadata>(&Key::Ledger(id))?;
         let conditions = self.conditions.iter().filter_map(|key| match key {
             Key::Log(name) => Some(name.clone()),
             _ => None,
         });
-        let mut names: Vec<_> = conditions.chain(self.named_by(key)?).collect();
-        if let Some(name) = self.with_id(&names, id)? {
-            return Ok(Some(name));
-        }
-        names.extend(self.named_by(&Key::CloseTimes(id))?);
-        names.extend(self.named_by(&Key::Retention(id))?);
-        names.extend(self.stored::<LedgerMetadata>(&Key::Ledger(id))?.and_then(|first| first.log));
+        let mut names: Vec<_> = first.and_then(|it| it.log).into_iter().chain(conditions).collect();
         if let Some(rules) = &self.rules {
             let granted = rules.log_patterns(&self.caller.name, &[Right::Read, Right::Delete]);
             names.extend(granted.into_iter().map(str::to_owned));

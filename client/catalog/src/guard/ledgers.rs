@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use inkfast_metastore::Write;
+use inkfast_protocol::metadata::FORMAT_VERSION;
 use inkfast_protocol::{LedgerId, LedgerMetadata, LedgerState};
 
 use super::logs::LogChange;
@@ -106,12 +107,19 @@ fn check(
     if after.is_some_and(|it| it.forced_end.is_some()) && forced_end(after) != forced_end(before) {
         return Ok(Some(("force-close a ledger", "admin")));
     }
+    if after.is_some_and(|it| it.modifiable_from > FORMAT_VERSION) {
+        // No client or bookie of this release could recover or delete the ledger.
+        return Ok(Some(("store a ledger in a newer format than the metastore's", "admin")));
+    }
     let (rights, ledger): (&[_], _) = match (before, after) {
         (None, None) => return Ok(None),
         (None, Some(after)) => {
             let log = after.log.as_deref().map(|log| change.log_change(log)).transpose()?;
             if !change.is_client() && log.flatten() != Some(LogChange::EndSegment) {
                 return Ok(Some(("create ledgers", "client or admin")));
+            }
+            if let Some(what) = check_new(change, after)? {
+                return Ok(Some((what, "admin")));
             }
             (&[Right::Write], after)
         }
@@ -139,6 +147,22 @@ fn check(
         }
     };
     change.check_subject(rights, &Subject::of(ledger)).map(|()| None)
+}
+
+/// Returns what is wrong with a new ledger.
+fn check_new(change: &Change<'_>, new: &LedgerMetadata) -> Result<Option<&'static str>, Objection> {
+    // Bookies may still have the entries, which the caller could then read.
+    if change.entry(&Key::Deleted(new.ledger))?.is_some() {
+        return Ok(Some("create a deleted ledger again"));
+    }
+    if let Some(request) = new.request
+        && change.replaced(&Key::Request(request))?.is_some()
+    {
+        return Ok(Some("create a ledger with the request id of another"));
+    }
+    let Some(log) = &new.log else { return Ok(None) };
+    let is_linked = change.resulting_log(log)?.is_some_and(|log| log.last().ledger == new.ledger);
+    Ok((!is_linked).then_some("create a segment without its log"))
 }
 
 /// Returns whether a ledger may get this state.

@@ -1,7 +1,8 @@
 //! Changes of a log's metadata. The guard recognizes the operation, and checks the permission for it.
 
 use inkfast_metastore::state::StateError;
-use inkfast_protocol::log::{LogMetadata, Segment};
+use inkfast_protocol::log::{GAP, LogMetadata, Segment};
+use inkfast_protocol::metadata::FORMAT_VERSION;
 use inkfast_protocol::{LedgerId, LedgerMetadata, LedgerState};
 
 use super::{Change, Objection, written};
@@ -61,11 +62,9 @@ impl Change<'_> {
         let (before, after) = (self.log(name)?, written::<LogMetadata>(write));
         Ok(match (before.as_deref(), &after) {
             (None, None) => None,
-            (None, Some(after)) => {
-                // Policies and cursors belong to the id of a log, which is that of its first ledger.
-                let is_new = matches!(after.segments[..], [only] if only.ledger == after.id);
-                (is_new && self.created(name, after.id)?.is_some()).then_some(LogChange::Write)
-            }
+            // No client or bookie of this release could change the log again.
+            (_, Some(after)) if after.modifiable_from > FORMAT_VERSION => None,
+            (None, Some(after)) => self.is_new(name, after)?.then_some(LogChange::Write),
             (Some(before), None) if before.deleting => Some(LogChange::FinishDeletion),
             (Some(_), None) => Some(LogChange::Delete),
             (Some(before), Some(after)) => {
@@ -93,8 +92,17 @@ impl Change<'_> {
             && !self.resulting_log(name)?.is_some_and(|log| has(&log)))
     }
 
-    fn resulting_log(&self, name: &str) -> Result<Option<LogMetadata>, StateError> {
+    pub(super) fn resulting_log(&self, name: &str) -> Result<Option<LogMetadata>, StateError> {
         self.resulting(&Key::Log(name.to_owned()))
+    }
+
+    /// Returns whether a log is empty, and has an id of its own. Policies and cursors belong to that id, which is
+    /// that of the first ledger, and another log keeps it when that ledger is trimmed.
+    fn is_new(&self, name: &str, log: &LogMetadata) -> Result<bool, StateError> {
+        let is_taken = self.entry(&Key::Retention(log.id))?.is_some()
+            || self.entry(&Key::CloseTimes(log.id))?.is_some();
+        let first = self.created(name, log.id)?;
+        Ok(!is_taken && first.is_some_and(|first| *log == LogMetadata::new(&first)))
     }
 
     /// Recognizes a new segment that hides no record of the others.
@@ -106,17 +114,24 @@ impl Change<'_> {
     ) -> Result<Option<LogChange>, StateError> {
         let (last, next) = (before.last(), after.last());
         let kept = &after.segments[..after.segments.len() - 1];
-        let Some(created) = self.created(name, next.ledger)?.filter(|_| before.id == after.id)
-        else {
+        let is_same_log = before.id == after.id
+            && !after.restored
+            && next.epoch == after.epoch
+            && [before.epoch, next.ledger].contains(&after.epoch);
+        let Some(created) = self.created(name, next.ledger)?.filter(|_| is_same_log) else {
             return Ok(None);
         };
         if kept == &before.segments[..before.segments.len() - 1] {
-            return Ok(self.replaces_empty(last, next)?.then_some(LogChange::Write));
+            let is_replaced = !before.restored && self.replaces_empty(last, next)?;
+            return Ok(is_replaced.then_some(LogChange::Write));
         }
         // A ledger that an admin has deleted has no records to hide.
-        let count = self.resulting::<LedgerMetadata>(&Key::Ledger(last.ledger))?;
-        let count = count.map_or(Some(0), |ledger| ledger.entry_count());
-        if kept != before.segments || count.is_none_or(|count| next.first - last.first < count) {
+        let closed = self.resulting::<LedgerMetadata>(&Key::Ledger(last.ledger))?;
+        let count = closed.as_ref().map_or(Some(0), LedgerMetadata::entry_count);
+        let has_gap = before.restored || closed.is_none_or(|closed| closed.forced_end.is_some());
+        let distance = count.and_then(|count| count.checked_add(if has_gap { GAP } else { 0 }));
+        let first = distance.and_then(|distance| last.first.checked_add(distance));
+        if kept != before.segments || (first, has_gap) != (Some(next.first), next.gap) {
             return Ok(None);
         }
         let is_end = created.entry_count() == Some(0)
@@ -128,10 +143,14 @@ impl Change<'_> {
     /// Returns whether a segment takes the place of an empty one. Only its writer knows whether an open one is.
     fn replaces_empty(&self, last: &Segment, next: &Segment) -> Result<bool, StateError> {
         let ledger = self.stored::<LedgerMetadata>(&Key::Ledger(last.ledger))?;
-        let may_be_empty =
-            |it: LedgerMetadata| it.state == LedgerState::Open || it.entry_count() == Some(0);
+        let may_be_empty = |it: LedgerMetadata| match it.state {
+            LedgerState::Open => it.fragments.len() == 1,
+            _ => it.entry_count() == Some(0) && it.forced_end.is_none(),
+        };
         let is_deleted = self.resulting::<LedgerMetadata>(&Key::Ledger(last.ledger))?.is_none();
-        Ok(next.first == last.first && is_deleted && ledger.is_some_and(may_be_empty))
+        Ok((next.first, next.gap) == (last.first, last.gap)
+            && is_deleted
+            && ledger.is_some_and(may_be_empty))
     }
 
     /// Returns a ledger if the transaction creates it for this log. A log adopts no other ledger: its trims would
