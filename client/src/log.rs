@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use inkfast_protocol::Replication;
 use inkfast_protocol::log::{Deletion, LogError, Trim, VersionedLog, check_name};
@@ -214,10 +214,8 @@ impl Log {
     /// Returns the position of the first record whose [time](Record::time) is at or after `time`, or the
     /// position of the next record if there is none.
     pub async fn position_at(&self, time: SystemTime) -> Result<u64, Error> {
-        let time_ms = time.duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis());
-        let time_ms = u64::try_from(time_ms).unwrap_or(u64::MAX);
-        let position = repeat_if_trimmed(|| times::position_at(self, time_ms));
-        self.client.runtime().run(position).await
+        let position = async || times::position_at(self, &self.metadata().await?, time).await;
+        self.client.runtime().run(repeat_if_trimmed(position)).await
     }
 
     /// Deletes the records before a position, in whole segments. Returns the first remaining position, which
@@ -225,6 +223,24 @@ impl Log {
     /// [roll](Self::roll) the log first.
     pub async fn trim(&self, before: u64) -> Result<u64, Error> {
         run(self, Trim::new(before)).await?.map_err(|error| self.error(error))
+    }
+
+    /// Deletes the segments whose records all have a [time](Record::time) before `time`, like [`trim`](Self::trim).
+    ///
+    /// A client that may not read the log keeps a segment unless the next one was created before `time`.
+    pub async fn trim_older(&self, time: SystemTime) -> Result<u64, Error> {
+        let trim = async || {
+            let known = self.metadata().await?;
+            let before = match times::position_at(self, &known, time).await {
+                Err(Error::PermissionDenied(_)) => {
+                    known.value.segments[times::segment_at(&known, time)].first
+                }
+                position => position?,
+            };
+            Ok(Trim::of(known.value.id, before))
+        };
+        let trim = self.client.runtime().run(repeat_if_trimmed(trim)).await?;
+        run(self, trim).await?.map_err(|error| self.error(error))
     }
 
     /// Deletes the log with all its records and cursors, and fences its writer. A log created later with the

@@ -65,6 +65,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is suspended for {{ $value | humanizePercentage }} of the time"
           description: The process is starved of CPU. Check for other load on the machine.
+      - alert: InkfastRetentionHeldBack
+        expr: max(inkfast_bookie_logs_held_by_cursors) > 0
+        for: 1h
+        annotations:
+          summary: "Cursors hold back the retention of {{ $value }} logs"
+          description: >
+            `inkfast log list` names the logs and cursors. Restart each consumer, or delete its cursor with
+            `inkfast log cursors LOG --delete CURSOR`.
       - alert: InkfastNoLeader
         expr: max(inkfast_metastore_leading) == 0
         for: 30s

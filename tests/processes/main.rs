@@ -47,6 +47,7 @@ mod references;
 mod releases;
 mod repair;
 mod restarts;
+mod retention;
 mod roles;
 mod startup;
 mod storage;

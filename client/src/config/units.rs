@@ -5,8 +5,16 @@ use std::time::Duration;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 
-const UNITS_MS: [(&str, u64); 5] =
-    [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
+const UNITS_MS: [(&str, u64); 7] = [
+    ("ms", 1),
+    ("s", 1000),
+    ("m", 60_000),
+    ("h", 3_600_000),
+    ("d", DAY_MS),
+    ("w", 7 * DAY_MS),
+    ("y", 365 * DAY_MS),
+];
+const DAY_MS: u64 = 86_400_000;
 
 /// Parses a duration: a whole number with the unit `ms`, `s`, `m`, `h` or `d`. A number without a unit
 /// means seconds.
@@ -22,11 +30,16 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let (number, unit) = text.split_at(digits);
     let unit = if unit.is_empty() { "s" } else { unit };
     let unit_ms = UNITS_MS.iter().find(|(name, _)| *name == unit).map(|(_, ms)| *ms);
-    // A `u32` keeps sums of durations and times from overflowing.
-    match (number.parse::<u32>(), unit_ms) {
-        (Ok(number), Some(unit_ms)) => Ok(Duration::from_millis(u64::from(number) * unit_ms)),
+    // The limit keeps sums of durations and times from overflowing.
+    let ms = number
+        .parse::<u32>()
+        .ok()
+        .zip(unit_ms)
+        .and_then(|(number, unit)| unit.checked_mul(number.into()));
+    match ms.filter(|ms| ms / DAY_MS <= u32::MAX.into()) {
+        Some(ms) => Ok(Duration::from_millis(ms)),
         _ => Err(format!(
-            "`{text}` is not a valid duration: use a number with a unit, such as 250ms, 30s, 5m, 2h or 7d; \
+            "`{text}` is not a valid duration: use a number with a unit, such as 250ms, 30s, 5m, 2h, 7d, 2w or 1y; \
              a bare number means seconds"
         )),
     }
@@ -54,6 +67,8 @@ mod tests {
             ("30", 30_000),
             ("0", 0),
             ("5m", 300_000),
+            ("2w", 14 * DAY_MS),
+            ("1y", 365 * DAY_MS),
             ("2h", 7_200_000),
             ("7d", 604_800_000),
         ] {

@@ -4,7 +4,9 @@
 //! previous entry's or the ledger's creation time. It is therefore enough that a ledger's creation time is not
 //! before the log's last record.
 
-use inkfast_protocol::log::{LogMetadata, VersionedLedger};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use inkfast_protocol::log::{LogMetadata, VersionedLedger, VersionedLog};
 use inkfast_protocol::{EntryId, LedgerState};
 
 use super::Log;
@@ -47,15 +49,14 @@ impl LastSegment {
 }
 
 /// Returns the position of the first record with this time or a later one, or that of the next record.
-pub(super) async fn position_at(log: &Log, time_ms: u64) -> Result<u64, Error> {
-    let known = log.metadata().await?;
-    let segments = &known.value.segments;
-    // In a log of an earlier release the times of the segments may decrease. The first one that fits skips
-    // the fewest records.
-    let later = segments.iter().position(|segment| segment.created_at_ms >= time_ms);
-    let index = later.unwrap_or(segments.len()).saturating_sub(1);
-    let segment = segments[index];
-    let Some(reader) = open_segment(log, &known, &segment).await? else {
+pub(super) async fn position_at(
+    log: &Log,
+    known: &VersionedLog,
+    time: SystemTime,
+) -> Result<u64, Error> {
+    let (index, time_ms) = (segment_at(known, time), to_ms(time));
+    let segment = known.value.segments[index];
+    let Some(reader) = open_segment(log, known, &segment).await? else {
         return Ok(known.value.end_of_deleted(index));
     };
     let mut low = 0;
@@ -68,6 +69,20 @@ pub(super) async fn position_at(log: &Log, time_ms: u64) -> Result<u64, Error> {
         }
     }
     Ok(segment.first + low)
+}
+
+/// Returns the index of the last segment that was created before a time, or of the first segment.
+pub(super) fn segment_at(log: &VersionedLog, time: SystemTime) -> usize {
+    let segments = &log.value.segments;
+    // In a log of an earlier release the times of the segments may decrease. The first one that fits skips
+    // the fewest records.
+    let later = segments.iter().position(|segment| segment.created_at_ms >= to_ms(time));
+    later.unwrap_or(segments.len()).saturating_sub(1)
+}
+
+fn to_ms(time: SystemTime) -> u64 {
+    let time_ms = time.duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis());
+    u64::try_from(time_ms).unwrap_or(u64::MAX)
 }
 
 async fn written_at_ms(reader: &LedgerReader, entry: EntryId) -> Result<Option<u64>, Error> {

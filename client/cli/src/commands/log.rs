@@ -2,25 +2,27 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast::config::parse_duration;
 use inkfast::{Client, Error, Log, Record};
+use tokio::time::timeout;
 
 use crate::error::CommandError;
 use crate::input::confirm;
-use crate::output::{Format, Output, note, print_line};
+use crate::output::{Format, Output, note, print_line, say_if_long};
 use print::Printer;
 use trim::Before;
-use view::{LogOrder, LogView, log_table};
+use view::{ListedLog, LogOrder, LogView, log_table, read_logs};
 
+mod cursors;
+mod policy;
 pub(crate) mod print;
 mod retain;
 mod trim;
 pub(crate) mod view;
 mod write;
 
-/// How many logs are asked at once for what `list` prints.
-const INFOS_MAX: usize = 16;
+/// How long `delete` waits for the end of a log, which it prints before the prompt.
+const END_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(clap::Subcommand)]
 pub(crate) enum LogCommand {
@@ -34,6 +36,8 @@ pub(crate) enum LogCommand {
     /// Prints a log's records as they are confirmed, across writer failovers, until interrupted
     Tail(TailArgs),
     /// Deletes the records before a position, in whole segments
+    ///
+    /// Never deletes the current segment: end that with `roll` first. Warns about the cursors that it passes.
     Trim {
         /// The name of the log
         name: String,
@@ -43,9 +47,19 @@ pub(crate) enum LogCommand {
     },
     /// Sets or prints a log's retention policy, by age or size
     ///
-    /// Only whole segments are deleted, and never the last one.
+    /// The options replace the whole policy. Prints the resulting policy and what it deletes now, and prompts for
+    /// confirmation at a terminal.
     Retain(retain::RetainArgs),
+    /// Lists a log's cursors with their lag, and sets or deletes one
+    Cursors(cursors::CursorsArgs),
+    /// Ends a log's current segment, so that it can be trimmed. Does not fence a live writer
+    Roll {
+        /// The name of the log
+        name: String,
+    },
     /// Lists logs
+    ///
+    /// A log that is denied or unreachable is listed with question marks, and the reason goes to standard error.
     List {
         /// The sort order
         #[arg(long, value_enum, default_value_t = LogOrder::Name)]
@@ -53,7 +67,7 @@ pub(crate) enum LogCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Prints the size and the last writer of a log
+    /// Prints the size, the retention policy and the last writer of a log
     Show {
         /// The name of the log
         name: String,
@@ -61,6 +75,8 @@ pub(crate) enum LogCommand {
         output: Output,
     },
     /// Deletes a log and all its records. Prompts for confirmation
+    ///
+    /// Repeat the command to finish a deletion that was interrupted.
     Delete {
         /// The name of the log
         name: String,
@@ -117,6 +133,7 @@ impl LogCommand {
     pub(crate) fn check(&self) -> Result<(), CommandError> {
         match self {
             Self::Write(write) => write.check(),
+            Self::Cursors(cursors) => cursors.target().map(drop),
             Self::Read(ReadArgs { from: Some(from), to: Some(to), .. }) if from > to => Err(
                 CommandError::Usage(format!("--from {from} is greater than --to {to}: swap them")),
             ),
@@ -132,17 +149,18 @@ impl LogCommand {
             Self::Retain(args) => args.run(client).await,
             Self::Trim { name, before } => before.trim(&client.log(&name)).await,
             Self::List { sort, output } => list(client, sort, &output).await,
+            Self::Cursors(args) => args.run(client).await,
+            Self::Roll { name } => {
+                let waiting = "waiting for the writer, or for a bookie to find that it is gone";
+                let first = say_if_long(waiting, client.log(&name).roll()).await?;
+                Ok(print_line(format_args!(
+                    "the last segment of log {name} begins at position {first}"
+                ))?)
+            }
             Self::Show { name, output } => {
-                let info = client.log(&name).info().await?;
-                Ok(output.print(&LogView::new(&name, &info))?)
+                Ok(output.print(&LogView::read(&client.log(&name)).await?)?)
             }
-            Self::Delete { name, yes } => {
-                let info = client.log(&name).info().await?;
-                let summary = LogView::new(&name, &info).summary();
-                confirm(format_args!("{summary}: it will be permanently deleted"), yes)?;
-                client.log(&name).delete().await?;
-                Ok(print_line(format_args!("log {name} deleted"))?)
-            }
+            Self::Delete { name, yes } => delete(client, &name, yes).await,
         }
     }
 }
@@ -197,10 +215,12 @@ impl FormatArgs {
 }
 
 async fn list(client: &Client, order: LogOrder, output: &Output) -> Result<(), CommandError> {
-    let names = client.list_logs().await?;
-    let infos = names.into_iter().map(|name| view(client.log(&name)));
-    let views: Vec<_> = stream::iter(infos).buffered(INFOS_MAX).try_collect().await?;
-    let mut views: Vec<_> = views.into_iter().flatten().collect();
+    let mut views = read_logs(client, client.list_logs().await?).await;
+    for view in &views {
+        if let ListedLog::Unreadable { log, error } = view {
+            note(format_args!("warning: cannot read log {log}: {error}"));
+        }
+    }
     order.sort(&mut views);
     let text = match output.format {
         Format::Json => serde_json::to_string_pretty(&views).map_err(std::io::Error::from)?,
@@ -209,13 +229,29 @@ async fn list(client: &Client, order: LogOrder, output: &Output) -> Result<(), C
     Ok(print_line(text)?)
 }
 
-/// Returns what is printed of a log; none if it was deleted meanwhile.
-async fn view(log: Log) -> Result<Option<LogView>, Error> {
-    match log.info().await {
-        Ok(info) => Ok(Some(LogView::new(log.name(), &info))),
-        Err(Error::LogNotFound(_) | Error::LedgerDeleted(_)) => Ok(None),
-        Err(error) => Err(error),
+async fn delete(client: &Client, name: &str, yes: bool) -> Result<(), CommandError> {
+    let log = client.log(name);
+    let read = async || Ok::<_, Error>(client.catalog().log(name).await?.map(|log| log.value));
+    // Without a log, the deletion returns the error.
+    if let Some(known) = read().await?.filter(|known| !known.deleting) {
+        let first = known.first();
+        // The log can be deleted although its end cannot be determined.
+        let size = match timeout(END_TIMEOUT, log.end()).await {
+            Ok(Ok(next)) => {
+                format!("positions {first} to {next}, {} records", next.saturating_sub(first))
+            }
+            _ => format!("positions from {first}"),
+        };
+        confirm(format_args!("log {name}, {size}: it will be permanently deleted"), yes)?;
+        if read().await?.is_some_and(|now| now.id != known.id) {
+            let why = format!(
+                "log {name} was deleted and created again meanwhile, so nothing was changed"
+            );
+            return Err(CommandError::Failed(why));
+        }
     }
+    log.delete().await?;
+    Ok(print_line(format_args!("log {name} deleted"))?)
 }
 
 /// Parses a duration. A number of seconds may be of any size.

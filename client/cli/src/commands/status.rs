@@ -21,6 +21,8 @@ use crate::config::{self, User};
 use crate::error::CommandError;
 use crate::output::{Format, Output, counted, note, write_line};
 
+mod warnings;
+
 /// How often `--watch` prints the status.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 /// How many under-replicated ledgers a problem names.
@@ -48,6 +50,8 @@ struct ClusterView {
     missing_since_restore: Vec<String>,
     /// The problems, most severe first. Empty if the cluster is healthy.
     problems: Vec<String>,
+    /// What needs attention, although the cluster may be healthy.
+    warnings: Vec<String>,
     /// How fast the number of under-replicated ledgers falls. Only with `--watch`, after the first
     /// refresh.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -80,6 +84,7 @@ impl StatusArgs {
             };
             let status = client.replication_status().await?;
             let (mut view, lacking) = ClusterView::read(members, client.catalog(), &status).await?;
+            view.warnings.extend(warnings::of_clocks(client).await?);
             let now = Instant::now();
             if let Some((at, count)) = before.replace((now, lacking)) {
                 let repaired = count.saturating_sub(lacking);
@@ -152,6 +157,7 @@ impl ClusterView {
             incomplete_ledgers,
             missing_since_restore: missing.iter().map(ToString::to_string).collect(),
             problems: Vec::new(),
+            warnings: warnings::of_logs(catalog).await?,
             repaired_per_second: None,
         };
         view.problems = view.find_problems(catalog, &incomplete).await?;
@@ -244,6 +250,9 @@ impl fmt::Display for ClusterView {
         }
         for bookie in &self.missing_since_restore {
             write!(f, "\n\nbookie {bookie} has not registered since the metastore was restored")?;
+        }
+        for warning in &self.warnings {
+            write!(f, "\n\nWARNING: {warning}")?;
         }
         let degraded: usize = self.degraded_ledgers.iter().map(|degraded| degraded.ledgers).sum();
         let lacking = degraded.max(count);

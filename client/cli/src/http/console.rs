@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::commands::ledger::view::LedgerView;
 use crate::commands::log::print::RecordView;
-use crate::commands::log::view::LogView;
+use crate::commands::log::view::{ListedLog, LogView, read_logs};
 
 /// The files of the page, with their types.
 pub(super) const FILES: [(&str, &str, &str); 3] = [
@@ -49,7 +49,7 @@ struct LoadView {
 struct LogsView {
     /// How many logs have the text in their names.
     count: usize,
-    logs: Vec<LogView>,
+    logs: Vec<ListedLog>,
 }
 
 #[derive(Serialize)]
@@ -111,21 +111,13 @@ async fn logs(client: &Client, parameters: &Parameters) -> Result<String, Error>
     names.retain(|name| name.contains(find));
     let count = names.len();
     let page = names.into_iter().skip(number(parameters, "from")).take(PAGE);
-    let read = page.map(|name| async move {
-        match client.log(&name).info().await {
-            Ok(info) => Ok(Some(LogView::new(&name, &info))),
-            Err(Error::LogNotFound(_) | Error::LogDeleted(_)) => Ok(None),
-            Err(error) => Err(error),
-        }
-    });
-    let logs = stream::iter(read).buffered(READS_MAX).try_filter_map(async |log| Ok(log));
-    json(&LogsView { count, logs: logs.try_collect().await? })
+    json(&LogsView { count, logs: read_logs(client, page.collect()).await })
 }
 
 /// Describes the log `name` with its segments.
 async fn log(client: &Client, parameters: &Parameters) -> Result<String, Error> {
     let name = name(parameters)?;
-    let log = LogView::new(name, &client.log(name).info().await?);
+    let log = LogView::read(&client.log(name)).await?;
     let known = client.catalog().log(name).await?;
     let segments = known.map(|known| known.value.segments).unwrap_or_default();
     let earlier_segments = segments.len().saturating_sub(SEGMENTS_MAX);

@@ -1,73 +1,145 @@
 //! `inkfast log retain`.
 
+use std::fmt;
+use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use inkfast::config::parse_duration;
-use inkfast::{Client, Retention};
+use inkfast::{Client, Retention, RetentionStatus};
 use inkfast_disk::parse_bytes;
+use serde::Serialize;
 
+use super::policy::{PolicyView, duration, size};
 use crate::error::CommandError;
-use crate::output::print_line;
+use crate::input::confirm;
+use crate::output::{Output, note};
 
 #[derive(clap::Args)]
 pub(crate) struct RetainArgs {
     /// The name of the log
     name: String,
-    /// Deletes records older than this, such as 12h or 7d
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-    age: Option<Duration>,
+    /// Deletes records older than this, such as 12h, 7d, 2w or 1y
+    #[arg(long, value_name = "DURATION", value_parser = |text: &str| Limit::parse(text, parse_duration))]
+    age: Option<Limit<Duration>>,
     /// Deletes the oldest segments as long as at least this many bytes remain, such as 100GiB
-    #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
-    bytes: Option<u64>,
+    #[arg(long, value_name = "BYTES", value_parser = |text: &str| Limit::parse(text, parse_bytes))]
+    bytes: Option<Limit<u64>>,
     /// Deletes records even if a cursor has not passed them
     #[arg(long, conflicts_with = "forever")]
     ignore_cursors: bool,
     /// Removes the retention policy, so that all records are kept
     #[arg(long, conflicts_with_all = ["age", "bytes"])]
     forever: bool,
+    /// Skips the confirmation prompt at a terminal
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// A limit as it was typed.
+#[derive(Clone, Copy)]
+struct Limit<T> {
+    value: T,
+    has_unit: bool,
+}
+
+/// The printed policy and its effect. The field names are part of the JSON output.
+#[derive(Serialize)]
+struct RetainView {
+    log: String,
+    /// Null if the log keeps its records forever.
+    retention: Option<PolicyView>,
+    /// The first position that remains once the policy is enforced.
+    first: u64,
+    expired_records: u64,
+    expired_bytes: u64,
 }
 
 impl RetainArgs {
     pub(super) async fn run(&self, client: &Client) -> Result<(), CommandError> {
         let log = client.log(&self.name);
+        let new = self.policy()?;
+        let old = log.retention().await?;
+        let view = RetainView::new(&self.name, &log.retention_status(new.unwrap_or(old)).await?);
+        if let Some(new) = new {
+            self.warnings(old, new).for_each(|warning| note(format_args!("warning: {warning}")));
+            if !self.forever && !self.yes && io::stdin().is_terminal() {
+                confirm(format_args!("with this policy, {view}"), false)?;
+            }
+            log.set_retention(new).await?;
+        }
+        Ok(self.output.print(&view)?)
+    }
+
+    /// Returns the policy to set; none if the command only prints it.
+    fn policy(&self) -> Result<Option<Retention>, CommandError> {
         let has_limit = self.age.is_some() || self.bytes.is_some();
         if self.ignore_cursors && !has_limit {
             let why = "--ignore-cursors requires --age or --bytes";
             return Err(CommandError::Usage(why.to_owned()));
         }
-        if self.forever || has_limit {
-            let retention = Retention::default().with_ignored_cursors(self.ignore_cursors);
-            let retention = self.age.map_or(retention, |age| retention.with_age(age));
-            let retention = self.bytes.map_or(retention, |bytes| retention.with_bytes(bytes));
-            log.set_retention(retention).await?;
-        }
-        Ok(print_line(describe(&self.name, log.retention().await?))?)
+        let mut retention = Retention::default().with_ignored_cursors(self.ignore_cursors);
+        retention.age = self.age.map(|age| age.value);
+        retention.bytes = self.bytes.map(|bytes| bytes.value);
+        Ok((self.forever || has_limit).then_some(retention))
+    }
+
+    fn warnings(&self, old: Retention, new: Retention) -> impl Iterator<Item = String> {
+        let bare_age = self.age.filter(|age| !age.has_unit).map(|age| age.value.as_secs());
+        let bare_bytes = self.bytes.filter(|bytes| !bytes.has_unit).map(|bytes| bytes.value);
+        let removed = |option: &str, limit: String| {
+            format!("the limit of {limit} is removed; to keep it, also pass {option} {limit}")
+        };
+        let warnings = [
+            bare_age.map(|age| format!("--age {age} has no unit, and means {age} seconds")),
+            bare_bytes.map(|bytes| format!("--bytes {bytes} has no unit, and means {bytes} bytes")),
+            old.age
+                .filter(|_| new.age.is_none() && !self.forever)
+                .map(|age| removed("--age", duration(age))),
+            old.bytes
+                .filter(|_| new.bytes.is_none() && !self.forever)
+                .map(|it| removed("--bytes", size(it))),
+        ];
+        warnings.into_iter().flatten()
     }
 }
 
-fn describe(name: &str, retention: Retention) -> String {
-    let age = retention.age.map(|age| format!("for {}", duration(age)));
-    let bytes = retention.bytes.map(|bytes| format!("up to about {bytes} bytes"));
-    let limits: Vec<_> = age.into_iter().chain(bytes).collect();
-    match (limits.is_empty(), retention.ignores_cursors) {
-        (true, _) => format!("log {name} keeps its records forever"),
-        (false, true) => format!("log {name} keeps its records {}", limits.join(" and ")),
-        (false, false) => {
-            format!(
-                "log {name} keeps its records {}, and until all cursors have passed them",
-                limits.join(" and ")
-            )
+impl<T> Limit<T> {
+    fn parse(text: &str, parse: fn(&str) -> Result<T, String>) -> Result<Self, String> {
+        Ok(Self {
+            value: parse(text)?,
+            has_unit: !text.trim().ends_with(|c: char| c.is_ascii_digit()),
+        })
+    }
+}
+
+impl RetainView {
+    fn new(log: &str, status: &RetentionStatus) -> Self {
+        Self {
+            log: log.to_owned(),
+            retention: PolicyView::new(status),
+            first: status.first,
+            expired_records: status.records,
+            expired_bytes: status.bytes,
         }
     }
 }
 
-/// Formats a duration in the largest unit that fits, as `--age` takes it.
-fn duration(duration: Duration) -> String {
-    let seconds = duration.as_secs();
-    let units = [(24 * 3600, "d"), (3600, "h"), (60, "m"), (1, "s")];
-    let fits = |(unit, _): &&(u64, &str)| seconds >= *unit && seconds.is_multiple_of(*unit);
-    let exact = duration.subsec_nanos() == 0;
-    let found = units.iter().find(fits).filter(|_| exact);
-    found
-        .map_or_else(|| format!("{duration:?}"), |(unit, name)| format!("{}{name}", seconds / unit))
+impl fmt::Display for RetainView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { log, retention, first, expired_records: records, expired_bytes: bytes } = self;
+        let Some(retention) = retention else {
+            return write!(f, "log {log} keeps its records forever");
+        };
+        writeln!(f, "log {log} keeps its records {retention}")?;
+        match records {
+            0 => write!(f, "the policy deletes no records now")?,
+            _ => write!(
+                f,
+                "the policy deletes {records} records ({bytes} bytes) now: those before position {first}"
+            )?,
+        }
+        retention.holder().map_or(Ok(()), |holder| write!(f, "\n{holder}"))
+    }
 }

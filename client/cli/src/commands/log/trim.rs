@@ -29,21 +29,27 @@ pub(super) fn parse_before(text: &str) -> Result<Before, String> {
 impl Before {
     /// Trims the log, and says what is left.
     pub(super) async fn trim(self, log: &Log) -> Result<(), CommandError> {
-        let before = match self {
-            Self::Position(position) => position,
+        let cursors = log.cursors().await?;
+        let first = match self {
+            Self::Position(position) => log.trim(position).await?,
             Self::Age(age) => {
-                log.position_at(
-                    SystemTime::now().checked_sub(age).unwrap_or(SystemTime::UNIX_EPOCH),
-                )
-                .await?
+                log.trim_older(SystemTime::now().checked_sub(age).unwrap_or(SystemTime::UNIX_EPOCH))
+                    .await?
             }
         };
-        let first = log.trim(before).await?;
         print_line(format_args!("log {} begins at position {first}", log.name()))?;
-        if first < before {
+        if let Self::Position(before) = self
+            && first < before
+        {
             note(format_args!(
                 "the records from position {first} are kept: their segment contains position \
-                 {before}, or is the last one"
+                 {before}, or is the last one, which `inkfast log roll` ends"
+            ));
+        }
+        for (cursor, position) in cursors.into_iter().filter(|(_, position)| *position < first) {
+            note(format_args!(
+                "warning: the log is trimmed past the cursor {cursor:?} at {position}, so its consumer \
+                 misses the records before {first}"
             ));
         }
         Ok(())

@@ -2,12 +2,20 @@
 
 use std::cmp::Reverse;
 use std::fmt;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
-use inkfast::LogInfo;
+use futures::stream::{self, StreamExt};
+use inkfast::{Client, Error, Log, LogInfo, Retention};
 use serde::Serialize;
+use tokio::time::timeout;
 
+use super::policy::PolicyView;
 use crate::output::{date, table};
+
+/// How many logs of a list are read at once.
+const READS_MAX: usize = 16;
+/// How long a list waits for one log.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The printed log. The field names are part of the JSON output.
 #[derive(Serialize)]
@@ -28,6 +36,20 @@ pub(crate) struct LogView {
     /// Whether the writer has neither closed the log nor lost it.
     open: bool,
     segment_created_at_ms: u64,
+    /// Null if the log keeps its records forever.
+    retention: Option<PolicyView>,
+}
+
+/// A log in a list. The field names are part of the JSON output.
+#[derive(Serialize)]
+#[serde(untagged)]
+pub(crate) enum ListedLog {
+    Read(Box<LogView>),
+    /// The caller has no permission, or the log's bookies are unreachable.
+    Unreadable {
+        log: String,
+        error: String,
+    },
 }
 
 /// The order in which logs are listed.
@@ -41,11 +63,66 @@ pub(crate) enum LogOrder {
     Time,
 }
 
-/// Returns logs as a table.
-pub(super) fn log_table(logs: &[LogView]) -> String {
-    let heads =
-        ["FIRST", "NEXT", "SEGMENTS", "BYTES", "EPOCH", "LAST SEGMENT (UTC)", "WRITER", "LOG"];
-    let row = |log: &LogView| {
+/// Reads the logs with these names, except those that were deleted. One log never fails the list.
+pub(crate) async fn read_logs(client: &Client, names: Vec<String>) -> Vec<ListedLog> {
+    let read = |name: String| {
+        let log = client.log(&name);
+        async move {
+            let error = match timeout(READ_TIMEOUT, LogView::read(&log)).await {
+                Ok(Ok(view)) => return Some(ListedLog::Read(Box::new(view))),
+                Ok(Err(Error::LogNotFound(_) | Error::LogDeleted(_))) => return None,
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => format!("timed out after {READ_TIMEOUT:?}"),
+            };
+            Some(ListedLog::Unreadable { log: name, error })
+        }
+    };
+    let logs: Vec<_> = stream::iter(names).map(read).buffered(READS_MAX).collect().await;
+    logs.into_iter().flatten().collect()
+}
+
+/// Returns logs as a table. It has the columns for retention only if a log has a policy.
+pub(super) fn log_table(logs: &[ListedLog]) -> String {
+    let heads = [
+        "FIRST",
+        "NEXT",
+        "SEGMENTS",
+        "BYTES",
+        "EPOCH",
+        "LAST SEGMENT (UTC)",
+        "WRITER",
+        "RETENTION",
+        "HELD BY",
+        "LOG",
+    ];
+    let rows = logs.iter().map(ListedLog::row);
+    if logs.iter().filter_map(ListedLog::view).any(|log| log.retention.is_some()) {
+        return table(heads, 5, &rows.collect::<Vec<_>>());
+    }
+    table(without_retention(heads), 5, &rows.map(without_retention).collect::<Vec<_>>())
+}
+
+fn without_retention<T>(row: [T; 10]) -> [T; 8] {
+    let [first, next, segments, bytes, epoch, created, writer, _, _, log] = row;
+    [first, next, segments, bytes, epoch, created, writer, log]
+}
+
+impl ListedLog {
+    const fn view(&self) -> Option<&LogView> {
+        match self {
+            Self::Read(view) => Some(view),
+            Self::Unreadable { .. } => None,
+        }
+    }
+
+    fn row(&self) -> [String; 10] {
+        let log = match self {
+            Self::Read(log) => log,
+            Self::Unreadable { log, .. } => {
+                return ["?", "?", "?", "?", "?", "?", "?", "?", "?", log].map(str::to_owned);
+            }
+        };
+        let held_by = log.retention.as_ref().and_then(|policy| policy.held_by.as_ref());
         [
             log.first.to_string(),
             log.next.to_string(),
@@ -54,14 +131,24 @@ pub(super) fn log_table(logs: &[LogView]) -> String {
             log.epoch.to_string(),
             date(log.segment_created_at_ms),
             log.writer.clone(),
+            log.retention.as_ref().map_or_else(|| "-".to_owned(), PolicyView::limits),
+            held_by.map_or_else(|| "-".to_owned(), |cursor| printable(cursor.as_bytes())),
             log.log.clone(),
         ]
-    };
-    table(heads, 5, &logs.iter().map(row).collect::<Vec<_>>())
+    }
 }
 
 impl LogView {
-    pub(crate) fn new(name: &str, info: &LogInfo) -> Self {
+    pub(crate) async fn read(log: &Log) -> Result<Self, Error> {
+        let (info, retention) = tokio::try_join!(log.info(), log.retention())?;
+        let retention = match retention == Retention::default() {
+            true => None,
+            false => PolicyView::new(&log.retention_status(retention).await?),
+        };
+        Ok(Self::new(log.name(), &info, retention))
+    }
+
+    fn new(name: &str, info: &LogInfo, retention: Option<PolicyView>) -> Self {
         let created = info.segment_created_at.duration_since(UNIX_EPOCH).unwrap_or_default();
         Self {
             log: name.to_owned(),
@@ -75,23 +162,20 @@ impl LogView {
             announcement: info.announcement.as_deref().map(printable),
             open: info.is_open,
             segment_created_at_ms: u64::try_from(created.as_millis()).unwrap_or(u64::MAX),
+            retention,
         }
-    }
-
-    /// Returns the size of the log in one line.
-    pub(super) fn summary(&self) -> String {
-        let Self { log, first, next, .. } = self;
-        format!("log {log}, positions {first} to {next}, {} records", next.saturating_sub(*first))
     }
 }
 
 impl LogOrder {
     /// Sorts logs, which are in the order of their names.
-    pub(super) fn sort(self, logs: &mut [LogView]) {
+    pub(super) fn sort(self, logs: &mut [ListedLog]) {
         match self {
             Self::Name => {}
-            Self::Size => logs.sort_by_key(|log| Reverse(log.bytes)),
-            Self::Time => logs.sort_by_key(|log| Reverse(log.segment_created_at_ms)),
+            Self::Size => logs.sort_by_key(|log| Reverse(log.view().map(|log| log.bytes))),
+            Self::Time => {
+                logs.sort_by_key(|log| Reverse(log.view().map(|log| log.segment_created_at_ms)))
+            }
         }
     }
 }
@@ -111,6 +195,13 @@ impl fmt::Display for LogView {
                 self.deleted_segments
             )?;
         }
+        match &self.retention {
+            Some(policy) => writeln!(f, "retention {policy}")?,
+            None => writeln!(f, "retention forever")?,
+        }
+        if let Some(holder) = self.retention.as_ref().and_then(PolicyView::holder) {
+            writeln!(f, "          {holder}")?;
+        }
         writeln!(f, "epoch     {}", self.epoch)?;
         let state = if self.open { "open" } else { "closed or fenced" };
         write!(f, "writer    {}, {state}", self.writer)?;
@@ -122,6 +213,6 @@ impl fmt::Display for LogView {
 }
 
 /// Returns text without control characters, which could change the terminal.
-fn printable(bytes: &[u8]) -> String {
+pub(super) fn printable(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).replace(char::is_control, "\u{fffd}")
 }

@@ -188,8 +188,9 @@ async function showLogs() {
   const {count, logs} = await read('/logs', {find: find('find').value, from});
   const rows = logs.map((log) => make('tr', {},
     cell(make('a', {href: `#log=${encodeURIComponent(log.log)}`}, log.log), 'name'),
-    cell(whole(log.next - log.first), 'number'), cell(bytes(log.bytes), 'number'), cell(whole(log.segments), 'number'),
-    cell(`${log.writer}${log.open ? '' : ' (closed)'}`, 'name'), cell(date(log.segment_created_at_ms))));
+    ...(log.error ? [cell('?', 'number'), cell('?', 'number'), cell('?', 'number'), cell(log.error), cell('')] : [
+      cell(whole(log.next - log.first), 'number'), cell(bytes(log.bytes), 'number'), cell(whole(log.segments), 'number'),
+      cell(`${log.writer}${log.open ? '' : ' (closed)'}`, 'name'), cell(date(log.segment_created_at_ms))])));
   fill(find('logs'), ['Name', ' Records', ' Size', ' Segments', 'Writer', 'Last segment (UTC)'], rows);
   find('logs-count').textContent = whole(count);
   const turn = (text, to, possible) =>

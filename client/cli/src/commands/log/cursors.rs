@@ -1,0 +1,130 @@
+//! `inkfast log cursors`.
+
+use std::fmt;
+
+use inkfast::{Client, Error, Log};
+use serde::Serialize;
+
+use super::view::printable;
+use crate::error::CommandError;
+use crate::output::{Output, note, table};
+
+#[derive(clap::Args)]
+pub(crate) struct CursorsArgs {
+    /// The name of the log
+    name: String,
+    /// Moves a cursor to a position, or creates it there
+    #[arg(long, num_args = 2, value_names = ["CURSOR", "POSITION"], action = clap::ArgAction::Set)]
+    set: Option<Vec<String>>,
+    /// Deletes a cursor, so that it no longer holds back the retention policy
+    #[arg(long, value_name = "CURSOR", conflicts_with = "set")]
+    delete: Option<String>,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// The printed cursors. The field names are part of the JSON output.
+#[derive(Serialize)]
+struct CursorsView(Vec<CursorView>);
+
+#[derive(Serialize)]
+struct CursorView {
+    cursor: String,
+    position: u64,
+    /// The number of positions from the cursor to the end of the log. Null if the end cannot be determined.
+    lag: Option<u64>,
+    /// The client that the cursor belongs to. Null until a client has moved it.
+    owner: Option<String>,
+    /// Whether the cursor keeps records that have expired.
+    holds_retention: bool,
+}
+
+impl CursorsArgs {
+    /// Returns the cursor to set, and its position.
+    pub(super) fn target(&self) -> Result<Option<(&str, u64)>, CommandError> {
+        let Some([cursor, position]) = self.set.as_deref() else { return Ok(None) };
+        let invalid = |_| format!("`{position}` is not a valid position: use --set CURSOR NUMBER");
+        Ok(Some((cursor, position.parse().map_err(invalid).map_err(CommandError::Usage)?)))
+    }
+
+    pub(super) async fn run(&self, client: &Client) -> Result<(), CommandError> {
+        let log = client.log(&self.name);
+        let before = log.cursors().await?;
+        let end = log.end().await;
+        let end = end
+            .inspect_err(|error| note(format_args!("warning: the lag is unknown: {error}")))
+            .ok();
+        if let Some((name, position)) = self.target()? {
+            set(&log, name, position).await?;
+            match before.get(name) {
+                Some(before) => {
+                    note(format_args!("cursor {name:?} moved from {before} to {position}"))
+                }
+                None => note(format_args!("cursor {name:?} created at {position}")),
+            }
+            if let Some(end) = end.filter(|end| position > *end) {
+                note(format_args!(
+                    "warning: the log ends at {end}, so the consumer will skip future records"
+                ));
+            }
+        }
+        if let Some(name) = &self.delete {
+            let Some(position) = before.get(name) else {
+                return Err(CommandError::Failed(format!(
+                    "log {} has no cursor {name:?}; omit --delete to list its cursors",
+                    self.name
+                )));
+            };
+            log.cursor(name).delete().await?;
+            note(format_args!("cursor {name:?} deleted at {position}"));
+        }
+        Ok(self.output.print(&CursorsView::read(client, &log, end).await?)?)
+    }
+}
+
+/// Moves a cursor, even while its consumer does.
+async fn set(log: &Log, name: &str, position: u64) -> Result<(), Error> {
+    let cursor = log.cursor(name);
+    let mut tries = 0;
+    loop {
+        tries += 1;
+        match cursor.set(position, cursor.get().await?.1).await {
+            Err(Error::CursorMoved(_)) if tries < 10 => {}
+            moved => return moved.map(drop),
+        }
+    }
+}
+
+impl CursorsView {
+    async fn read(client: &Client, log: &Log, end: Option<u64>) -> Result<Self, Error> {
+        let catalog = client.catalog();
+        let known = catalog.log(log.name()).await?;
+        let known = known.ok_or_else(|| Error::LogNotFound(log.name().to_owned()))?;
+        let mut owners = catalog.cursor_owners(known.value.id).await?;
+        let held_by = log.retention_status(log.retention().await?).await?.held_by;
+        let view = |(cursor, position): (String, u64)| CursorView {
+            position,
+            lag: end.map(|end| end.saturating_sub(position)),
+            owner: owners.remove(&cursor),
+            holds_retention: held_by.as_ref() == Some(&cursor),
+            cursor,
+        };
+        Ok(Self(log.cursors().await?.into_iter().map(view).collect()))
+    }
+}
+
+impl fmt::Display for CursorsView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let row = |cursor: &CursorView| {
+            [
+                cursor.position.to_string(),
+                cursor.lag.map_or_else(|| "?".to_owned(), |lag| lag.to_string()),
+                cursor.owner.as_deref().unwrap_or("-").to_owned(),
+                if cursor.holds_retention { "yes" } else { "no" }.to_owned(),
+                printable(cursor.cursor.as_bytes()),
+            ]
+        };
+        let heads = ["POSITION", "LAG", "OWNER", "HOLDS RETENTION", "CURSOR"];
+        f.write_str(&table(heads, 2, &self.0.iter().map(row).collect::<Vec<_>>()))
+    }
+}

@@ -1,0 +1,94 @@
+//! The retention policy of a log, as JSON and as text.
+
+use std::fmt;
+use std::time::Duration;
+
+use inkfast::RetentionStatus;
+use serde::Serialize;
+
+/// The printed policy. The field names are part of the JSON output.
+#[derive(Serialize)]
+pub(super) struct PolicyView {
+    age_ms: Option<u64>,
+    bytes: Option<u64>,
+    ignores_cursors: bool,
+    /// The cursor that keeps expired records.
+    pub(super) held_by: Option<String>,
+}
+
+impl PolicyView {
+    /// Returns `None` if the log keeps its records forever.
+    pub(super) fn new(
+        RetentionStatus { retention, held_by, .. }: &RetentionStatus,
+    ) -> Option<Self> {
+        let age_ms = retention.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+        let (bytes, ignores_cursors) = (retention.bytes, retention.ignores_cursors);
+        age_ms.or(bytes).map(|_| Self { age_ms, bytes, ignores_cursors, held_by: held_by.clone() })
+    }
+
+    /// Returns the limits as one word.
+    pub(super) fn limits(&self) -> String {
+        let limits = [self.age().map(duration), self.bytes.map(size)];
+        limits.into_iter().flatten().collect::<Vec<_>>().join(",")
+    }
+
+    /// Says which cursor holds the policy back.
+    pub(super) fn holder(&self) -> Option<String> {
+        let cursor = self.held_by.as_ref()?;
+        Some(format!("held back by the cursor {cursor:?}, which has not passed expired records"))
+    }
+
+    fn age(&self) -> Option<Duration> {
+        self.age_ms.map(Duration::from_millis)
+    }
+}
+
+impl fmt::Display for PolicyView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let age = self.age().map(|age| format!("for {}", duration(age)));
+        let bytes = self.bytes.map(|bytes| format!("up to about {}", size(bytes)));
+        f.write_str(&age.into_iter().chain(bytes).collect::<Vec<_>>().join(" and "))?;
+        f.write_str(match self.ignores_cursors {
+            true => ", whatever its cursors need",
+            false => ", and until all cursors have passed them",
+        })
+    }
+}
+
+/// Formats a duration as `--age` takes it.
+pub(super) fn duration(duration: Duration) -> String {
+    let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s"), (1, "ms")];
+    in_largest_unit(duration.as_millis(), &units)
+}
+
+/// Formats a size as `--bytes` takes it.
+pub(super) fn size(bytes: u64) -> String {
+    let binary = [(1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB")];
+    let decimal = [(1_000_000_000_000, "TB"), (1_000_000_000, "GB"), (1_000_000, "MB")];
+    in_largest_unit(bytes.into(), &[&binary[..], &decimal, &[(1 << 10, "KiB"), (1, "B")]].concat())
+}
+
+/// Formats a number in the first unit that divides it. The last unit is 1.
+fn in_largest_unit(number: u128, units: &[(u128, &str)]) -> String {
+    let fits = |(unit, _): &&(u128, &str)| number.max(1).is_multiple_of(*unit);
+    let (unit, name) = units.iter().find(fits).unwrap_or(&(1, ""));
+    format!("{}{name}", number / unit)
+}
+
+#[cfg(test)]
+mod tests {
+    use inkfast::config::parse_duration;
+    use inkfast_disk::parse_bytes;
+
+    use super::*;
+
+    #[test]
+    fn limits_are_printed_as_they_can_be_typed() {
+        for text in ["7d", "36h", "90s", "1500ms", "0ms"] {
+            assert_eq!(duration(parse_duration(text).unwrap()), text);
+        }
+        for text in ["100GiB", "100GB", "1536KiB", "500000B", "0B"] {
+            assert_eq!(size(parse_bytes(text).unwrap()), text);
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! `inkfast log retain`, `cursors`, `roll`, `trim` and `list`.
+
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use crate::harness::{Cluster, Outcome, lines};
+
+fn log(cluster: &Cluster, args: &[&str]) -> Outcome {
+    cluster.cli.run(&[&["log"], args].concat())
+}
+
+fn text(bytes: Vec<u8>) -> String {
+    String::from_utf8(bytes).unwrap()
+}
+
+fn json(cluster: &Cluster, args: &[&str]) -> Value {
+    serde_json::from_slice(&log(cluster, &[args, &["-o", "json"]].concat()).expect_success())
+        .unwrap()
+}
+
+/// Returns the standard error of a command that succeeds.
+fn notes(cluster: &Cluster, args: &[&str]) -> String {
+    let outcome = log(cluster, args);
+    let notes = outcome.stderr.clone();
+    outcome.expect_success();
+    notes
+}
+
+/// Writes a segment of 100 records for each number.
+fn write(cluster: &Cluster, name: &str, segments: u64) {
+    for segment in 0..segments {
+        let mut writer = cluster.cli.start(&["log", "write", name]);
+        writer.send(lines(segment * 100..(segment + 1) * 100));
+        writer.end_input();
+        writer.wait().expect_success();
+    }
+}
+
+fn wait_for_first(cluster: &Cluster, name: &str, first: u64) {
+    let since = Instant::now();
+    while json(cluster, &["show", name])["first"] != first {
+        assert!(since.elapsed() < Duration::from_secs(60), "{}", json(cluster, &["show", name]));
+        std::thread::sleep(Duration::from_millis(200));
+    }
+}
+
+#[test]
+fn a_cursor_that_holds_a_policy_back_can_be_found_moved_and_deleted() {
+    let cluster = Cluster::start(3);
+    write(&cluster, "orders", 4);
+    assert!(notes(&cluster, &["cursors", "orders", "--set", "billing", "150"]).contains("created"));
+    let set = json(&cluster, &["retain", "orders", "--bytes", "1B"]);
+    assert_eq!((&set["expired_records"], &set["first"]), (&json!(100), &json!(100)), "{set}");
+    wait_for_first(&cluster, "orders", 100);
+    for args in [&["show", "orders"][..], &["list"], &["retain", "orders"]] {
+        let printed = text(log(&cluster, args).expect_success());
+        assert!(printed.contains("billing") && printed.contains("1B"), "{printed}");
+    }
+    let cursor = json!({"cursor": "billing", "position": 150, "lag": 250, "owner": "client", "holds_retention": true});
+    assert_eq!(json(&cluster, &["cursors", "orders"]), json!([cursor]));
+
+    let trimmed = notes(&cluster, &["trim", "orders", "--before", "200"]);
+    assert!(trimmed.contains("past the cursor \"billing\" at 150"), "{trimmed}");
+    let missing = log(&cluster, &["cursors", "orders", "--delete", "biling"]).expect_failure(1);
+    assert!(missing.contains("has no cursor \"biling\""), "{missing}");
+    log(&cluster, &["cursors", "orders", "--set", "billing", "end"]).expect_failure(2);
+    assert_eq!(json(&cluster, &["cursors", "orders", "--delete", "billing"]), json!([]));
+    wait_for_first(&cluster, "orders", 300);
+}
+
+#[test]
+fn retain_warns_of_bare_numbers_and_of_the_limits_that_it_removes() {
+    let cluster = Cluster::start(3);
+    write(&cluster, "orders", 1);
+    assert_eq!(notes(&cluster, &["retain", "orders", "--age", "2w"]), "");
+    let warnings = notes(&cluster, &["retain", "orders", "--bytes", "1000000000"]);
+    assert!(
+        warnings.contains("means 1000000000 bytes") && warnings.contains("--age 14d"),
+        "{warnings}"
+    );
+    let warnings = notes(&cluster, &["retain", "orders", "--age", "86400"]);
+    assert!(
+        warnings.contains("means 86400 seconds") && warnings.contains("--bytes 1GB"),
+        "{warnings}"
+    );
+    let policy =
+        json!({"age_ms": 86_400_000, "bytes": null, "ignores_cursors": false, "held_by": null});
+    assert_eq!(json(&cluster, &["show", "orders"])["retention"], policy);
+    assert_eq!(json(&cluster, &["retain", "orders", "--forever"])["retention"], Value::Null);
+}
+
+#[test]
+fn a_log_whose_writer_was_killed_can_be_rolled_and_trimmed() {
+    let cluster = Cluster::start(3);
+    let mut writer = cluster.cli.start(&["log", "write", "orders", "--confirmations"]);
+    writer.send(lines(0..10));
+    writer.wait_for_line("confirmed 9");
+    writer.kill();
+    assert!(text(log(&cluster, &["roll", "orders"]).expect_success()).ends_with("position 10\n"));
+    assert!(
+        text(log(&cluster, &["trim", "orders", "--before", "10"]).expect_success())
+            .ends_with(" 10\n")
+    );
+}
+
+#[test]
+fn a_log_whose_bookies_are_down_does_not_fail_the_list() {
+    let mut cluster = Cluster::start(3);
+    write(&cluster, "closed", 1);
+    let mut writer = cluster.cli.start(&["log", "write", "open", "--confirmations"]);
+    writer.send(lines(0..1));
+    writer.wait_for_line("confirmed 0");
+    cluster.bookies.iter_mut().for_each(|bookie| bookie.kill());
+    let logs = json(&cluster, &["list"]);
+    assert_eq!((&logs[0]["next"], &logs[1]["log"]), (&json!(100), &json!("open")), "{logs}");
+    assert!(logs[1]["error"].is_string(), "{logs}");
+}
