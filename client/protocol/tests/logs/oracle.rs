@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use inkfast_protocol::log::{Fate, LogMetadata};
+use inkfast_protocol::log::{Fate, Fates, LogMetadata};
 use inkfast_protocol::{LedgerId, Versioned};
 
 use crate::store::Store;
@@ -60,6 +60,19 @@ impl Oracle {
                 assert!(!is_confirmed || !append.is_late, "confirmed in a deleted log");
             }
         }
+    }
+
+    /// Notes the outcome of a settlement. Unlike a confirmation, it follows the close of the ledger, so no record
+    /// that it reports in the log can be lost by a forced end.
+    pub(crate) fn on_settled(&mut self, epoch: LedgerId, fates: Fates) {
+        for (record, append) in self.appends.iter().enumerate() {
+            let is_open = append.epoch == epoch && append.fate.is_none();
+            if is_open && fates.of(append.position) == Fate::InLog {
+                let found = self.readable.get(&(append.log, append.position));
+                assert_eq!(found, Some(&record), "the record has never been in the log");
+            }
+        }
+        self.on_fates(epoch, |position| Some(fates.of(position)));
     }
 
     pub(crate) fn on_trim(&mut self, log: LedgerId, before: u64) {

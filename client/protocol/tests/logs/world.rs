@@ -258,7 +258,7 @@ impl World {
             }
             Ended::Settled(client, fates) => {
                 let (_, epoch) = self.clients[client].ids();
-                self.oracle.on_fates(epoch, |position| Some(fates.of(position)));
+                self.oracle.on_settled(epoch, fates);
             }
             Ended::TakenOver(Err(_)) | Ended::TakenOverAfter(_, Err(_)) | Ended::Other => {}
         }
