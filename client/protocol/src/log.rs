@@ -111,7 +111,8 @@ pub enum LogRequest {
     CheckBookies,
     /// Commit a transaction. The response is [`LogAnswer::Committed`].
     Commit(Box<LogTransaction>),
-    /// Delete the cursors and the retention policy of the log with this id. The response is [`LogAnswer::CursorsDeleted`].
+    /// Delete the cursors and the retention policy of the log with this id. The response is
+    /// [`LogAnswer::CursorsDeleted`].
     DeleteCursors(LedgerId),
 }
 
