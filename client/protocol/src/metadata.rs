@@ -216,6 +216,11 @@ impl LedgerMetadata {
         Ok(metadata)
     }
 
+    /// Validates the name of a namespace.
+    pub fn check_namespace(name: &str) -> Result<(), String> {
+        check_name("namespace", name)
+    }
+
     /// Returns the first violated rule as an error.
     fn check(&self) -> Result<(), String> {
         let custom: usize = self.custom.iter().map(|(key, value)| key.len() + value.len()).sum();
@@ -224,7 +229,7 @@ impl LedgerMetadata {
                 "custom metadata is too large: {custom} bytes, limit {CUSTOM_METADATA_BYTES_MAX}"
             ));
         }
-        check_name("namespace", &self.namespace)?;
+        Self::check_namespace(&self.namespace)?;
         check_name("owner", &self.owner)?;
         self.log.as_deref().map_or(Ok(()), log_name::check_name)?;
         if self.fragments.len() > FRAGMENTS_MAX {
