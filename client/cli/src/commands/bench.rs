@@ -207,8 +207,8 @@ async fn with_client<T>(
     bookies: usize,
     measure: impl AsyncFnOnce(&Client) -> Result<T, CommandError>,
 ) -> Result<T, CommandError> {
-    if let Some(config) = config::find(User::Client, config)? {
-        return measure(&Client::connect(config).await?).await;
+    if config::find(User::Client, config)?.is_some() {
+        return measure(&config::connect(User::Client, config).await?).await;
     }
     let cluster = Cluster::start(bookies).await?;
     let measured = measure(&cluster.client().await?).await;
