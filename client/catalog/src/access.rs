@@ -8,6 +8,7 @@ use std::fmt;
 
 use inkfast_metastore::{KeyValue, Version};
 use inkfast_protocol::LedgerMetadata;
+use inkfast_protocol::log::check_name;
 use prost::Message;
 
 pub use crate::proto::{ClientAccess, Grant};
@@ -44,7 +45,20 @@ pub struct AccessRules {
     clients: BTreeMap<String, ClientAccess>,
 }
 
+impl Right {
+    /// All permissions.
+    pub const ALL: [Self; 3] = [Self::Read, Self::Write, Self::Delete];
+}
+
 impl Subject {
+    /// Fails if no log or namespace can have the name.
+    pub fn check_name(&self) -> Result<(), String> {
+        match self {
+            Self::Log(name) => check_name(name),
+            Self::Namespace(name) => LedgerMetadata::check_namespace(name),
+        }
+    }
+
     /// Returns what a ledger belongs to.
     pub fn of(ledger: &LedgerMetadata) -> Self {
         match &ledger.log {
@@ -88,6 +102,20 @@ impl Grant {
         let all =
             [(self.read, Right::Read), (self.write, Right::Write), (self.delete, Right::Delete)];
         all.into_iter().filter_map(|(is_granted, right)| is_granted.then_some(right))
+    }
+
+    /// Returns the permissions that are lost if another grant replaces this one.
+    pub fn lost_with(&self, replacement: &Self) -> impl Iterator<Item = Right> {
+        Right::ALL.into_iter().filter(|right| self.has(*right) && !replacement.has(*right))
+    }
+
+    /// Fails if the pattern can match no log or namespace.
+    pub fn check_pattern(&self) -> Result<(), String> {
+        match self.pattern.strip_suffix('*').unwrap_or(&self.pattern) {
+            "" if self.pattern == "*" => Ok(()),
+            name if self.is_namespace => LedgerMetadata::check_namespace(name),
+            name => check_name(name),
+        }
     }
 
     const fn has(&self, right: Right) -> bool {
@@ -169,24 +197,26 @@ impl AccessRules {
         if !self.needs_grants() || rights.iter().any(|right| has(*right)) {
             return Ok(());
         }
-        let (right, command) = (rights[0], self.grant_command(client, rights[0], subject));
+        let (right, command) = (rights[0], self.grant_command(client, &rights[..1], subject));
         Err(format!(
             "the client '{client}' may not {right} {subject}: an admin can allow it with `{command}`"
         ))
     }
 
-    /// Returns the command that adds a permission. A grant replaces the one with the same pattern, so the command
+    /// Returns the command that adds permissions. A grant replaces the one with the same pattern, so the command
     /// repeats the permissions of that one.
-    fn grant_command(&self, client: &str, right: Right, subject: &Subject) -> String {
+    pub fn grant_command(&self, client: &str, added: &[Right], subject: &Subject) -> String {
         let (name, is_namespace) = match subject {
             Subject::Log(name) => (name, false),
             Subject::Namespace(name) => (name, true),
         };
         let own = self.clients.get(client).into_iter().flat_map(|access| &access.grants);
         let replaced = own.filter(|it| it.pattern == *name && it.is_namespace == is_namespace);
-        let rights: BTreeSet<_> = replaced.flat_map(Grant::rights).chain([right]).collect();
+        let rights: BTreeSet<_> =
+            replaced.flat_map(Grant::rights).chain(added.iter().copied()).collect();
         let mut options = if is_namespace { " --namespace" } else { "" }.to_owned();
         options.extend(rights.iter().map(|right| format!(" --{right}")));
+        let client = if client == ALL_CLIENTS { "'*'" } else { client };
         let quoted = name.replace('\'', r"'\''");
         match name.starts_with('-') {
             true => format!("inkfast access grant {client}{options} -- '{quoted}'"),
@@ -220,6 +250,16 @@ impl Catalog {
     /// Returns what clients may do.
     pub async fn access_rules(&self) -> Result<AccessRules, CatalogError> {
         Ok(self.access_rules_at().await?.0)
+    }
+
+    /// Returns whether access is denied by default. Needs no leader, so the result may be slightly out of date.
+    pub async fn denies_by_default(&self) -> Result<bool, CatalogError> {
+        let mut rules = AccessRules::default();
+        let key = Key::Access(ALL_CLIENTS.to_owned()).to_string();
+        if let Some(found) = self.store.get_stale(&key).await? {
+            rules.set(ALL_CLIENTS, &found.value);
+        }
+        Ok(rules.needs_grants())
     }
 
     /// Subscribes to what clients may do.

@@ -144,18 +144,29 @@ impl Catalog {
 
     /// Lists the ledgers of one namespace, or all, in the order of their ids. The list of a namespace omits those
     /// that the caller may not read.
+    ///
+    /// A ledger that cannot be decoded is an item with [`CatalogError::Corrupt`], after which the list continues.
     pub fn ledgers(&self, namespace: Option<&str>) -> Listing<LedgerMetadata> {
+        let decode = |found: KeyValue| {
+            LedgerMetadata::decode(&found.value)
+                .map_err(|why| CatalogError::corrupt(&found.key, why))
+        };
         let Some(namespace) = namespace else {
-            return self.entries(Kind::Ledger.prefix()).map(|found| Value::of(&found?)).boxed();
+            return self.entries(Kind::Ledger.prefix()).map(move |found| decode(found?)).boxed();
         };
         let listed = self.entries(Kind::Namespace.within(&namespace.to_owned()));
         let catalog = self.clone();
         let read = move |found: KeyValue| {
             let catalog = catalog.clone();
             async move {
-                match catalog.existing_ledger(ledger_in(&found.key)?).await {
-                    Err(CatalogError::PermissionDenied(_)) => Ok(None),
-                    found => Ok(found?.map(|found| found.value)),
+                let key = Key::Ledger(ledger_in(&found.key)?).to_string();
+                match catalog.store.get(&key).await {
+                    Err(error) if error.denial().is_some() => {
+                        // Fails if the caller is blocked.
+                        catalog.store.get(&found.key).await?;
+                        Ok(None)
+                    }
+                    found => found?.map(decode).transpose(),
                 }
             }
         };

@@ -17,14 +17,34 @@ use crate::output::note;
 /// The role in which a command connects. Each role has its own certificate.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum User {
+    /// [`connect`] uses the admin's certificate instead where the client's would be restricted.
     Client,
     /// Changes the cluster.
     Admin,
 }
 
 /// Connects to the configured cluster.
+///
+/// If the cluster denies access by default, [`User::Client`] connects as the admin, provided that the configuration
+/// has that certificate and names no identity. Otherwise the command remains the client, whose name is stored in
+/// ledgers and can be blocked.
 pub(crate) async fn connect(user: User, file: Option<&Path>) -> Result<Client, CommandError> {
-    Ok(Client::connect(required(user, file)?).await?)
+    let connected = Client::connect(required(user, file)?).await;
+    let admin = path(file).filter(|_| user == User::Client);
+    let Some(admin) = admin.and_then(|file| Config::unnamed_admin_of_file(&file)) else {
+        return Ok(connected?);
+    };
+    let may_be_restricted = match &connected {
+        Ok(client) => client.catalog().denies_by_default().await != Ok(false),
+        Err(error) => error.is_permission_denied(),
+    };
+    if may_be_restricted
+        && let Ok(admin) = Client::connect(with_valid_addresses(admin)).await
+        && admin.catalog().denies_by_default().await?
+    {
+        return Ok(admin);
+    }
+    Ok(connected?)
 }
 
 /// Returns a client of the configured cluster's metastore. Sends nothing yet.
@@ -56,20 +76,27 @@ fn required(user: User, file: Option<&Path>) -> Result<Config, CommandError> {
 /// Reads the configuration from `file`, or else from the file that the environment names. Returns `None`
 /// without either.
 pub(crate) fn find(user: User, file: Option<&Path>) -> Result<Option<Config>, CommandError> {
-    let variable = || std::env::var_os(CONFIG_VARIABLE).filter(|path| !path.is_empty());
-    let Some(file) = file.map(Path::to_owned).or_else(|| variable().map(PathBuf::from)) else {
-        return Ok(None);
-    };
+    let Some(file) = path(file) else { return Ok(None) };
     let config = match user {
         User::Client => Config::from_file(file),
         User::Admin => Config::from_file_for_admin(file),
     };
-    let mut config = config.map_err(|error| CommandError::Usage(error.to_string()))?;
+    let config = config.map_err(|error| CommandError::Usage(error.to_string()))?;
+    Ok(Some(with_valid_addresses(config)))
+}
+
+/// Returns `file`, or else the file that the environment names.
+fn path(file: Option<&Path>) -> Option<PathBuf> {
+    let variable = || std::env::var_os(CONFIG_VARIABLE).filter(|path| !path.is_empty());
+    file.map(Path::to_owned).or_else(|| variable().map(PathBuf::from))
+}
+
+fn with_valid_addresses(mut config: Config) -> Config {
     // If all are invalid, connecting reports that.
     if let Ok(usable) = skip_invalid(&config.metastore) {
         config.metastore = usable;
     }
-    Ok(Some(config))
+    config
 }
 
 /// Returns the valid addresses of the metastore, and warns about the others. Fails if all are invalid.

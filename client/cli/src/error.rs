@@ -4,7 +4,7 @@ use std::io;
 
 use inkfast_catalog::CatalogError;
 use inkfast_testing::Error as ClusterError;
-use inkfast_wire::IdentityError;
+use inkfast_wire::{IdentityError, denied};
 
 /// The reason why a command failed, in one line, with the next step where there is one.
 #[derive(Debug, thiserror::Error)]
@@ -72,6 +72,8 @@ fn next_step(error: &inkfast::Error) -> &'static str {
              crashed"
         }
         Error::LogNotFound(_) => "; `inkfast log list` shows the existing logs",
+        // A write that a block has interrupted times out.
+        Error::Metastore(_) if error.to_string().contains(&denied("")) => "",
         Error::Metastore(_) | Error::Network(_) if error.is_retryable() => {
             "; check that the cluster is running and that the configured addresses are correct"
         }
@@ -92,5 +94,6 @@ mod tests {
         assert!(unreachable.contains("check that the cluster is running"), "{unreachable}");
         let conflict = text(MetastoreError::Conflict { key: "key".into(), found: None });
         assert!(!conflict.contains("check that the cluster is running"), "{conflict}");
+        assert_eq!(text(MetastoreError::denied("blocked")), "permission denied: blocked");
     }
 }

@@ -49,6 +49,14 @@ impl Config {
         Self::read_file(path.as_ref(), super::admin_identity)
     }
 
+    /// Like [`from_file_for_admin`](Self::from_file_for_admin), but returns `None` if the file names an identity, or
+    /// if no admin certificate can be loaded.
+    #[doc(hidden)]
+    pub fn unnamed_admin_of_file(path: &Path) -> Option<Self> {
+        let file: ClientFile = read(path).ok()?;
+        file.identity.is_none().then(|| Self::from_file_for_admin(path).ok())?
+    }
+
     /// Reads the file, and the identity with the configured name out of the directory of certificates.
     fn read_file(
         path: &Path,

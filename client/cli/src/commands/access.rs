@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
-use std::sync::Arc;
 
+use inkfast::Client;
 use inkfast_catalog::Catalog;
 use inkfast_catalog::access::{ALL_CLIENTS, AccessRules, ClientAccess, Grant, Right, Subject};
-use inkfast_metastore::{Metastore, RemoteMetastore};
+use inkfast_metastore::RemoteMetastore;
+use inkfast_wire::{PeerName, Role, check_label};
 use serde::Serialize;
 
 use crate::config::{self, User};
@@ -17,6 +18,8 @@ use crate::output::{Output, note, print_line, table};
 #[derive(clap::Subcommand)]
 pub(crate) enum AccessCommand {
     /// Grants a client permission to read, write or delete logs
+    ///
+    /// Replaces the client's grant with the same pattern, and warns if that removes permissions.
     Grant(GrantArgs),
     /// Revokes one of a client's grants, or all of them
     Revoke {
@@ -72,18 +75,43 @@ pub(crate) struct GrantArgs {
     /// Treats LOG as a namespace of ledgers that are not part of a log
     #[arg(long)]
     namespace: bool,
-    /// Allows reading and tailing
+    /// Allows reading, tailing, and creating, moving and deleting the client's own cursors
     #[arg(long, required_unless_present_any = ["write", "delete"])]
     read: bool,
-    /// Allows creating, taking over and appending. Implies --read
+    /// Allows creating, taking over, appending and rolling. Implies --read
     #[arg(long)]
     write: bool,
-    /// Allows trimming, deleting and setting the retention policy
+    /// Allows trimming, deleting and rolling, setting the retention policy, and changing the cursors
+    /// of all clients
     #[arg(long)]
     delete: bool,
 }
 
 impl AccessCommand {
+    /// Rejects names and patterns that can never match. `revoke` and `unblock` accept them, because earlier
+    /// releases may have stored them.
+    fn check(&self) -> Result<(), CommandError> {
+        let (client, checked) = match self {
+            Self::Grant(args) => (&args.client, args.grant().check_pattern()),
+            Self::Check { client, name, namespace } => {
+                (client, subject(name.clone(), *namespace).check_name())
+            }
+            Self::Block(ClientArg { client }) if client == ALL_CLIENTS => {
+                return Err(CommandError::Usage(
+                    "* cannot be blocked: name a single client".to_owned(),
+                ));
+            }
+            Self::Block(client) => (client, Ok(())),
+            _ => return Ok(()),
+        };
+        client.check()?;
+        checked.map_err(|why| {
+            CommandError::Usage(format!(
+                "LOG can never match: {why}; use a valid name, or in a grant a prefix with *"
+            ))
+        })
+    }
+
     const fn user(&self) -> User {
         match self {
             Self::List(_) | Self::Check { .. } => User::Client,
@@ -92,20 +120,11 @@ impl AccessCommand {
     }
 
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
-        let store = Arc::new(config::metastore(self.user(), config)?);
-        let catalog = Catalog::new(Arc::clone(&store) as Arc<dyn Metastore>);
+        self.check()?;
+        let connected = config::connect(self.user(), config).await?;
+        let catalog = connected.catalog();
         match self {
-            Self::Grant(args) => {
-                let client = args.client.client.clone();
-                let grant = args.into_grant();
-                let line = format!("client {client} may {}", describe(&grant));
-                let replace = |access: &mut ClientAccess| {
-                    access.grants.retain(|old| !is_for_same(old, &grant));
-                    access.grants.push(grant.clone());
-                };
-                catalog.change_access(&client, replace).await?;
-                Ok(print_line(line)?)
-            }
+            Self::Grant(args) => args.run(catalog).await,
             Self::Revoke { client: ClientArg { client }, pattern } => {
                 let is_kept =
                     |grant: &Grant| pattern.as_ref().is_some_and(|it| *it != grant.pattern);
@@ -124,16 +143,11 @@ impl AccessCommand {
             }
             Self::Check { client: ClientArg { client }, name, namespace } => {
                 let rules = catalog.access_rules().await?;
-                let subject = if namespace { Subject::Namespace(name) } else { Subject::Log(name) };
-                Ok(print_line(check(&rules, &client, &subject))?)
+                Ok(print_line(check(&rules, &client, &subject(name, namespace)))?)
             }
             Self::Block(ClientArg { client }) => {
-                if client == ALL_CLIENTS {
-                    let why = "* cannot be blocked: name a single client";
-                    return Err(CommandError::Usage(why.to_owned()));
-                }
                 catalog.change_access(&client, |access| access.is_blocked = true).await?;
-                check_enforced(&store, &catalog).await?;
+                check_enforced(&config::metastore(User::Admin, config)?, catalog).await?;
                 Ok(print_line(format_args!("client {client} is blocked"))?)
             }
             Self::Unblock(ClientArg { client }) => {
@@ -146,7 +160,7 @@ impl AccessCommand {
             }
             Self::Close { force } => {
                 if !force {
-                    check_connected(&catalog, config).await?;
+                    check_connected(&connected).await?;
                 }
                 catalog.change_access(ALL_CLIENTS, |all| all.needs_grants = true).await?;
                 Ok(print_line("access is denied by default")?)
@@ -156,16 +170,73 @@ impl AccessCommand {
 }
 
 impl GrantArgs {
-    fn into_grant(self) -> Grant {
-        let Self { client: _, pattern, namespace: is_namespace, read, write, delete } = self;
-        Grant { pattern, is_namespace, read, write, delete }
+    fn grant(&self) -> Grant {
+        let Self { namespace: is_namespace, read, write, delete, .. } = *self;
+        Grant { pattern: self.pattern.clone(), is_namespace, read, write, delete }
+    }
+
+    async fn run(self, catalog: &Catalog) -> Result<(), CommandError> {
+        let (client, grant) = (&self.client.client, self.grant());
+        let before = catalog.access_rules().await?;
+        let replace = |access: &mut ClientAccess| {
+            access.grants.retain(|old| !is_for_same(old, &grant));
+            access.grants.push(grant.clone());
+        };
+        catalog.change_access(client, replace).await?;
+        if grant.pattern.strip_suffix('*').unwrap_or(&grant.pattern).contains('*') {
+            note(format_args!(
+                "warning: in the pattern '{}', a * that is not at the end matches only itself",
+                grant.pattern
+            ));
+        }
+        let own = before.clients().get(client).into_iter().flat_map(|access| &access.grants);
+        let replaced = own.filter(|old| is_for_same(old, &grant));
+        let lost = names(replaced.flat_map(|old| old.lost_with(&grant)));
+        if !lost.is_empty() {
+            let subject = subject(self.pattern, self.namespace);
+            let command = before.grant_command(client, &Vec::from_iter(grant.rights()), &subject);
+            note(format_args!(
+                "warning: this replaces an earlier grant, and removes these permissions: {}; to keep them, \
+                 run `{command}`",
+                lost.join(", ")
+            ));
+        }
+        Ok(print_line(format_args!("client {client} may {grant}"))?)
     }
 }
 
+impl ClientArg {
+    /// Fails if no certificate can have the name.
+    fn check(&self) -> Result<(), CommandError> {
+        let client = &self.client;
+        let Some(error) = check_label(client).err().filter(|_| client != ALL_CLIENTS) else {
+            return Ok(());
+        };
+        let lowercase = client.to_ascii_lowercase();
+        let advice = match lowercase.parse() {
+            Ok(PeerName { name, role: Role::Client, .. }) => {
+                format!("use only the first label: '{name}'")
+            }
+            Ok(PeerName { role, .. }) => format!("ACLs and blocks do not apply to the role {role}"),
+            Err(_) if check_label(&lowercase).is_ok() => format!("did you mean '{lowercase}'?"),
+            Err(_) => "use the name that was passed to `inkfast certs create --name`".to_owned(),
+        };
+        Err(CommandError::Usage(format!("no certificate can have this name: {error}; {advice}")))
+    }
+}
+
+const fn subject(name: String, is_namespace: bool) -> Subject {
+    if is_namespace { Subject::Namespace(name) } else { Subject::Log(name) }
+}
+
+fn names(rights: impl Iterator<Item = Right>) -> Vec<String> {
+    rights.map(|right| right.to_string()).collect()
+}
+
 /// Fails if any connected client has no grants.
-async fn check_connected(catalog: &Catalog, config: Option<&Path>) -> Result<(), CommandError> {
+async fn check_connected(client: &Client) -> Result<(), CommandError> {
+    let catalog = client.catalog();
     let rules = catalog.access_rules().await?;
-    let client = config::connect(User::Admin, config).await?;
     let mut shut_out = BTreeSet::new();
     for (bookie, _) in catalog.registrations().await? {
         let load = client.bookie_load(bookie).await.map_err(|why| {
@@ -226,23 +297,12 @@ fn check(rules: &AccessRules, client: &str, subject: &Subject) -> String {
     if rules.is_blocked(client) {
         return format!("client {client} is blocked");
     }
-    let all = [Right::Read, Right::Write, Right::Delete];
-    let allowed = all.into_iter().filter(|right| rules.check(client, *right, subject).is_ok());
-    let allowed: Vec<_> = allowed.map(|right| right.to_string()).collect();
+    let allowed =
+        names(Right::ALL.into_iter().filter(|right| rules.check(client, *right, subject).is_ok()));
     match allowed.is_empty() {
         true => format!("client {client} may do nothing with {subject}"),
         false => format!("client {client} may {} {subject}", allowed.join(", ")),
     }
-}
-
-fn rights(grant: &Grant) -> Vec<&'static str> {
-    let all = [(grant.read, "read"), (grant.write, "write"), (grant.delete, "delete")];
-    all.into_iter().filter_map(|(is_granted, right)| is_granted.then_some(right)).collect()
-}
-
-fn describe(grant: &Grant) -> String {
-    let kind = if grant.is_namespace { "ledgers of namespace" } else { "log" };
-    format!("{} {kind} {}", rights(grant).join(", "), grant.pattern)
 }
 
 /// The ACLs. The field names are part of the JSON output.
@@ -264,7 +324,7 @@ struct ClientView {
 struct GrantView {
     pattern: String,
     is_namespace: bool,
-    rights: Vec<&'static str>,
+    rights: Vec<String>,
     #[serde(skip)]
     text: String,
 }
@@ -274,8 +334,8 @@ impl AccessView {
         let grant = |grant: &Grant| GrantView {
             pattern: grant.pattern.clone(),
             is_namespace: grant.is_namespace,
-            rights: rights(grant),
-            text: describe(grant),
+            rights: names(grant.rights()),
+            text: grant.to_string(),
         };
         let clients = rules.clients().iter().map(|(client, access)| ClientView {
             client: client.clone(),

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::io::{self, BufWriter, IsTerminal as _, Write as _};
 use std::pin::pin;
 
-use futures::TryStreamExt;
 use futures::future::ready;
-use inkfast::{Client, EntryId, Error, LedgerId, LedgerState, Remains};
+use futures::{Stream, StreamExt, TryStreamExt};
+use inkfast::{Client, EntryId, Error, LedgerId, LedgerMetadata, LedgerState, Remains};
+use inkfast_catalog::CatalogError;
 
 use crate::config::User;
 use crate::error::{CommandError, ignore_closed_output};
 use crate::input::confirm;
-use crate::output::{Format, Output, print_line};
+use crate::output::{Format, Output, note, print_line};
 use view::LedgerView;
 
 mod tail;
@@ -43,6 +44,9 @@ pub(crate) enum LedgerCommand {
     /// Prints the metadata of a ledger
     Show(LedgerArgs),
     /// Lists ledgers
+    ///
+    /// Skips ledgers whose metadata cannot be decoded, with a warning. With --namespace, also omits
+    /// those that the client may not read.
     List(ListArgs),
     /// Deletes a ledger. Prompts for confirmation if standard input is a terminal
     Delete {
@@ -183,9 +187,25 @@ impl RecoverArgs {
     }
 }
 
+/// Lists ledgers. Warns about those whose metadata cannot be decoded, and continues.
+fn ledgers(
+    client: &Client,
+    namespace: Option<&str>,
+) -> impl Stream<Item = Result<LedgerMetadata, Error>> {
+    client.catalog().ledgers(namespace).filter_map(|found| {
+        ready(match found {
+            Err(error @ CatalogError::Corrupt { .. }) => {
+                note(format_args!("warning: skipping a ledger: {error}"));
+                None
+            }
+            found => Some(found.map_err(Error::from)),
+        })
+    })
+}
+
 /// Closes all ledgers that are in recovery. Prints those that fail, and continues.
 async fn recover_all(client: &Client) -> Result<(), CommandError> {
-    let in_recovery = client.list_ledgers(None).try_filter_map(|metadata| {
+    let in_recovery = ledgers(client, None).try_filter_map(|metadata| {
         let is_in_recovery = metadata.state == LedgerState::InRecovery;
         ready(Ok(is_in_recovery.then_some(metadata.ledger)))
     });
@@ -267,7 +287,7 @@ impl ListArgs {
             }
             _ => BTreeMap::new(),
         };
-        let mut ledgers = Box::pin(client.list_ledgers(self.namespace.as_deref()));
+        let mut ledgers = Box::pin(ledgers(client, self.namespace.as_deref()));
         let mut stdout = BufWriter::new(io::stdout().lock());
         let json = matches!(self.output.format, Format::Json);
         let (head, end) = if json { ("[", "\n]\n") } else { (view::ROW_HEAD, "\n") };
