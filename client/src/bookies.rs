@@ -26,12 +26,14 @@ use backlog::Backlog;
 
 pub(crate) use add_stream::{AddEvent, AddSession};
 pub(crate) use connections::{Connections, refusal};
+pub(crate) use denials::{denial, unconfirmed};
 pub(crate) use in_flight::{InFlight, InFlightBudget, InFlightPermit};
 pub(crate) use send_queue::SendQueue;
 
 mod add_stream;
 mod backlog;
 mod connections;
+mod denials;
 mod in_flight;
 pub(crate) mod push_stream;
 pub(crate) mod read_stream;

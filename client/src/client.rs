@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::future::ready;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::TryFutureExt;
-use futures::stream::{self, TryStreamExt};
+use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast_catalog::away::AwayBookie;
-use inkfast_catalog::{Catalog, Registration};
+use inkfast_catalog::{Catalog, CatalogError, Registration};
 use inkfast_metastore::validation::usable_addresses;
 use inkfast_metastore::{Metastore, RemoteMetastore};
 use inkfast_protocol::log::VersionedLedger;
@@ -29,6 +30,8 @@ use crate::{
     recover,
 };
 
+mod revocation;
+
 /// The maximum number of remembered request ids that have not returned a writer yet.
 const PENDING_REQUESTS_MAX: usize = 1024;
 /// The maximum number of read-only bookies, and of bookies that are down, named in an error.
@@ -48,6 +51,7 @@ pub struct Client {
     /// The writer id of each creation that has a request id and has not returned a writer yet.
     pending_requests: Arc<Mutex<BTreeMap<Uuid, WriterId>>>,
     directives: Arc<DirectiveFeed>,
+    acl_changes: Arc<revocation::AclChanges>,
 }
 
 /// Options for a new ledger. Later versions may add fields, so set only those that you need:
@@ -134,7 +138,7 @@ impl Client {
     ///
     /// If no server responds in time, the error [is retryable](Error::is_retryable), because the servers may
     /// still be starting. It is not retryable if every address is invalid or belongs to a server that rejects
-    /// the certificates.
+    /// the certificates, or if the client is blocked ([`Error::PermissionDenied`]).
     pub async fn connect(config: Config) -> Result<Self, Error> {
         if config.metastore.is_empty() {
             return Err(Error::Invalid("no metastore address is configured".to_owned()));
@@ -167,6 +171,7 @@ impl Client {
             name,
             pending_requests: Arc::default(),
             directives: Arc::default(),
+            acl_changes: Arc::default(),
         }
     }
 
@@ -360,9 +365,15 @@ impl Client {
     }
 
     /// Lists the ledgers of one namespace, or of all namespaces, in ascending id order. The stream fetches them
-    /// from the metastore page by page.
+    /// from the metastore page by page. Ledgers whose metadata cannot be decoded are skipped with a warning, and
+    /// the list of a namespace omits those that the client may not read.
     pub fn list_ledgers(&self, namespace: Option<&str>) -> Items<LedgerMetadata> {
-        let state = (self.runtime().clone(), self.catalog.ledgers(namespace));
+        let ledgers = self.catalog.ledgers(namespace).filter(|found| {
+            let Err(error @ CatalogError::Corrupt { .. }) = found else { return ready(true) };
+            tracing::warn!(%error, "ledger skipped");
+            ready(false)
+        });
+        let state = (self.runtime().clone(), ledgers.boxed());
         Items::new(stream::try_unfold(state, async |(runtime, mut ledgers)| {
             let next = runtime.run(ledgers.try_next().err_into()).await?;
             Ok(next.map(|next| (next, (runtime, ledgers))))

@@ -7,6 +7,8 @@ use inkfast_protocol::writer::WriteError;
 use inkfast_protocol::{EntryId, LedgerId, MetadataError, PAYLOAD_BYTES_MAX};
 use uuid::Uuid;
 
+use crate::bookies::denial;
+
 /// The error of a failed call. The documentation of each variant says what to do next.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -163,7 +165,8 @@ pub enum Error {
     #[error("the budget for unconfirmed appends is full; wait for a confirmation")]
     BudgetFull,
     /// The client lacks a permission, or is blocked. The message has the command with which an admin can allow
-    /// the call. A writer or reader has terminated.
+    /// the call. A writer or reader has terminated: unconfirmed appends to a log fail with
+    /// [`Unknown`](Self::Unknown), and those to a standalone ledger may or may not be in it.
     #[error("permission denied: {0}")]
     PermissionDenied(String),
 }
@@ -323,9 +326,10 @@ impl Error {
     pub(crate) fn is_temporary(&self) -> bool {
         match self {
             Self::NotEnoughBookies(_) => true,
-            Self::Unreadable { lost, .. } => {
-                lost.refusals.iter().any(|(_, refusal)| refusal.is_temporary())
-            }
+            Self::Unreadable { lost, .. } => lost
+                .refusals
+                .iter()
+                .any(|(_, refusal)| refusal.is_temporary() || denial(refusal).is_some()),
             _ => self.is_metastore_unavailable(),
         }
     }

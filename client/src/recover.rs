@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::ops::RangeInclusive;
 
+use inkfast_catalog::access::{Right, Subject};
 use inkfast_catalog::{Catalog, METASTORE_BACKOFF};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::recovery::{Recovery, RecoveryAction, Round};
@@ -16,7 +17,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::Error;
 use crate::bookies::read_stream::{self, ReadAnswer, ReadStream};
-use crate::bookies::{AddEvent, Bookies, Connections, SendQueue};
+use crate::bookies::{AddEvent, Bookies, Connections, SendQueue, denial, unconfirmed};
 use crate::placement::{self, Vacancies};
 
 pub(crate) mod forced_end;
@@ -83,7 +84,10 @@ async fn run(
         }
         let retry_at = driver.retry_at;
         tokio::select! {
-            Some(event) = events.recv() => on_event(&mut recovery, event),
+            Some(mut event) = events.recv() => {
+                driver.check_denial(&mut event, goal).await?;
+                on_event(&mut recovery, event);
+            }
             () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {
                 driver.retry_at = None;
                 driver.streams.retries += 1;
@@ -105,6 +109,23 @@ struct RecoveryDriver<'a> {
 }
 
 impl RecoveryDriver<'_> {
+    /// Fails if an event is a denial that the metastore confirms. Makes any other denial a temporary refusal.
+    async fn check_denial(&self, event: &mut Event, goal: Goal) -> Result<(), Error> {
+        let (Event::Fenced { answer: Err(refusal), .. }
+        | Event::Read { answer: ReadAnswer { copy: Err(refusal), .. }, .. }
+        | Event::NotWritten { refusal, .. }) = event
+        else {
+            return Ok(());
+        };
+        let Some(why) = denial(refusal) else { return Ok(()) };
+        *refusal = unconfirmed(why);
+        let rights: &[_] = match goal {
+            Goal::Fenced => &[Right::Delete, Right::Write],
+            Goal::Closed => &[Right::Write],
+        };
+        self.metadata.connections.confirm_denial(rights, &Subject::of(&self.known.value)).await
+    }
+
     /// Carries out an action of the protocol's recovery. Returns the ledger's metadata once it is
     /// closed.
     async fn act(

@@ -4,9 +4,6 @@ use std::time::Duration;
 
 use crate::keys::Version;
 
-/// Starts the reason of a request that was denied. It is part of the protocol: clients recognize denials by it.
-const DENIED: &str = "permission denied: ";
-
 /// Why a request failed. Each variant calls for a different reaction.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -77,15 +74,15 @@ impl Error {
         Self::BadRequest { why: why.into() }
     }
 
-    /// Creates the [`Error::BadRequest`] for a caller that lacks a permission.
+    /// Creates the [`Error::BadRequest`] for a caller that lacks a permission, or is blocked.
     pub fn denied(why: &str) -> Self {
-        Self::bad_request(format!("{DENIED}{why}"))
+        Self::bad_request(inkfast_wire::denied(why))
     }
 
     /// Returns the reason if the request was [denied](Self::denied).
     pub fn denial(&self) -> Option<&str> {
         let Self::BadRequest { why } = self else { return None };
-        why.strip_prefix(DENIED)
+        inkfast_wire::denial(why)
     }
 
     /// Creates an [`Error::Unavailable`].

@@ -66,6 +66,9 @@ const REFUSALS_MAX: Duration = Duration::from_secs(1);
 /// A request that gets no response is retried until the timeout, and a write for at most 30 s.
 /// Retries have the same request id, so the metastore applies a write only once.
 ///
+/// If the members that respond close the connections because this process is blocked, requests fail at once
+/// with a [denial](Error::denial). A write that may have been applied fails with [`Error::TimedOut`] instead.
+///
 /// A watch resumes at the new leader, and fails with [`Error::Unavailable`] if there is none within
 /// the timeout. A client can have 10,000 watches. While it has any, it sends the leader a heartbeat
 /// every 0.5 to 1 s.
@@ -296,7 +299,9 @@ impl Metastore for RemoteMetastore {
             let why = || self.leader.members().describe();
             match is_found {
                 Ok(true) => {}
-                Ok(false) => return Err(Error::Refused { why: why() }),
+                Ok(false) => {
+                    return Err(self.leader.denial().unwrap_or(Error::Refused { why: why() }));
+                }
                 Err(_) => return Err(Error::unavailable(why())),
             }
         }

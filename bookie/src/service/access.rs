@@ -10,7 +10,7 @@ use inkfast_catalog::guard::blocked;
 use inkfast_catalog::subscription::Subscription;
 use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_protocol::{LedgerId, Refusal};
-use inkfast_wire::{PeerName, Role};
+use inkfast_wire::{AUDIT, PeerName, Role, denied};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -103,7 +103,7 @@ impl LedgerAccess {
         if let (Some(rules), Some(client)) = (&self.rules, &self.client)
             && rules.current.subscribe().wait_for(|rules| rules.is_blocked(client)).await.is_ok()
         {
-            return blocked(client);
+            return denied(&blocked(client));
         }
         pending().await
     }
@@ -142,8 +142,8 @@ impl Rules {
         let subject = self.subject(ledger).await?;
         let checked = self.current.borrow().check_any(client, rights, &subject);
         checked.map_err(|why| {
-            tracing::warn!(target: "inkfast_audit", name = client, role = %Role::Client, "refused: {why}");
-            bad_request(why)
+            tracing::warn!(target: AUDIT, name = client, role = %Role::Client, "refused: {why}");
+            bad_request(denied(&why))
         })
     }
 

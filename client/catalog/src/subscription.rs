@@ -136,7 +136,9 @@ where
 
     fn restart(&mut self, error: &StoreError) {
         let prefixes = &self.prefixes;
-        if matches!(error, StoreError::BadRequest { .. }) && !self.is_retrying {
+        // The next read reports a denial.
+        let is_refused = matches!(error, StoreError::BadRequest { .. }) && error.denial().is_none();
+        if is_refused && !self.is_retrying {
             tracing::warn!(?prefixes, %error, "watch refused, polling until it is accepted");
         } else {
             tracing::debug!(?prefixes, %error, "watch failed, reading again");

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::{Arc, Weak};
 
-use inkfast_catalog::{Catalog, Registration};
+use inkfast_catalog::{Catalog, CatalogError, Registration};
 use inkfast_protocol::messages::{
     CheckReplicas, Fence, FenceStatus, GetLoad, Load, Refused, ReplicasProgress, kind,
 };
 use inkfast_protocol::{BookieId, EntryId, LedgerId, Refusal};
-use inkfast_wire::{Backoff, Connection, Endpoint, Frame, Remote, Role, Stream, Target};
+use inkfast_wire::{Backoff, Connection, Endpoint, Frame, Remote, Role, Stream, Target, denied};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Duration, sleep, sleep_until};
@@ -90,6 +90,15 @@ impl Connections {
 
     pub(crate) fn registry(&self) -> &Registry {
         &self.0.registry
+    }
+
+    pub(super) fn catalog(&self) -> &Catalog {
+        &self.0.catalog
+    }
+
+    /// Returns the name in the client's certificate.
+    pub(super) fn name(&self) -> &str {
+        &self.0.endpoint.name().name
     }
 
     /// Opens a stream to a bookie.
@@ -292,6 +301,7 @@ impl Connections {
         match self.0.catalog.registration(bookie).await {
             Ok(Some(found)) => Ok(self.remote(bookie, found)),
             Ok(None) => Err(Refusal::Unknown("the bookie is down (not registered)".to_owned())),
+            Err(CatalogError::PermissionDenied(why)) => Err(Refusal::BadRequest(denied(&why))),
             Err(error) => {
                 Err(Refusal::Unknown(format!("cannot look up the bookie's address: {error}")))
             }
@@ -392,5 +402,8 @@ pub(crate) fn refusal(frame: &Frame) -> Refusal {
 
 /// Makes a refusal of a failure to reach a bookie. It decides nothing about a ledger.
 pub(super) fn unreachable(error: inkfast_wire::Error) -> Refusal {
-    Refusal::Unknown(error.to_string())
+    match error.denial() {
+        Some(why) => Refusal::BadRequest(denied(why)),
+        None => Refusal::Unknown(error.to_string()),
+    }
 }

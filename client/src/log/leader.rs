@@ -6,7 +6,7 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use futures::stream;
+use futures::{TryFutureExt, stream};
 use inkfast_catalog::METASTORE_BACKOFF;
 use inkfast_catalog::leaders::{Announcement, LogLeader};
 use inkfast_catalog::subscription::Subscription;
@@ -50,7 +50,8 @@ async fn changed(
 ) -> Result<Leader, Error> {
     check_name(&log.name).map_err(Error::Invalid)?;
     loop {
-        let (epoch, announcement) = leaders.next().await?.unzip();
+        let next = log.client.while_permitted(&log.name, leaders.next().err_into());
+        let (epoch, announcement) = next.await?.unzip();
         let leader =
             Leader { epoch: epoch.map(LedgerId::get), announcement: announcement.flatten() };
         if known.as_ref() != Some(&leader) {

@@ -28,8 +28,8 @@ pub(super) async fn run<O: LogOperation>(log: &Log, operation: O) -> Result<O::O
 /// Runs an operation to completion. If it prepares the next ledger, `details` receives that ledger's bookies
 /// that are down or read-only.
 ///
-/// Fails with [`Error::TimedOut`] if the metastore is unavailable until the recovery deadline. The operation
-/// may still take effect.
+/// Fails with [`Error::TimedOut`] if the metastore is unavailable until the recovery deadline, or denies the
+/// operation after a transaction with an unknown outcome. The operation may still take effect.
 pub(super) async fn run_with<O: LogOperation>(
     log: &Log,
     operation: O,
@@ -49,6 +49,7 @@ async fn carry_out<O: LogOperation>(
     let mut step = operation.begin();
     let mut obstacle = String::new();
     let mut last = None;
+    let mut may_be_changed = false;
     let mut backoff = METASTORE_BACKOFF;
     loop {
         let request = match step {
@@ -62,8 +63,13 @@ async fn carry_out<O: LogOperation>(
                 obstacle = format!(": {error}");
                 None
             }
+            Err(error @ Error::PermissionDenied(_)) if may_be_changed => {
+                let what = format!("changing log {}, with an unknown outcome: {error}", log.name);
+                return Err(Error::TimedOut { what });
+            }
             answer => Some(answer?),
         };
+        may_be_changed |= matches!(answer, Some(LogAnswer::Committed(CasOutcome::Unknown)));
         if matches!(answer, None | Some(LogAnswer::Committed(CasOutcome::Unknown))) {
             if connections.clock().has_passed(begun_at, deadline) {
                 let what = format!("changing log {} ({deadline:?}){obstacle}; try again", log.name);

@@ -4,6 +4,7 @@ use std::ops::{Bound, RangeBounds};
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use futures::TryFutureExt;
 use futures::stream::{self, TryStreamExt};
 use inkfast_catalog::METASTORE_BACKOFF;
 use inkfast_protocol::log::{Segment, VersionedLog, check_name};
@@ -255,9 +256,10 @@ impl LogReader {
 
     /// Waits until the log has another version, and reads it.
     async fn wait_for_change(&mut self, known: MetadataVersion) -> Result<(), Error> {
-        let mut versions = self.log.client.catalog().subscribe_to_log(&self.log.name);
+        let Log { client, name, .. } = &self.log;
+        let mut versions = client.catalog().subscribe_to_log(name);
         loop {
-            let found = versions.next().await?;
+            let found = client.while_permitted(name, versions.next().err_into()).await?;
             if found.as_ref().is_none_or(|found| found.version != known) {
                 return self.set_chain(found);
             }

@@ -199,8 +199,11 @@ impl LogTask {
         self.apply_limits(&mut driver.lock());
     }
 
-    /// Requests the roll again after a backoff.
+    /// Requests the roll again after a backoff, unless it was denied.
     async fn retry(&mut self, driver: &Arc<Mutex<WriterDriver>>, why: String, error: Error) {
+        if error.is_permission_denied() {
+            return driver.lock().deny(error);
+        }
         driver.lock().note_obstacle(format!("{why}; the log has no next ledger: {error}"));
         self.backoff.wait().await;
         driver.lock().request_roll(why);

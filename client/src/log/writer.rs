@@ -25,7 +25,8 @@ use crate::{Error, LedgerWriter};
 ///
 /// A writer recovers from failures automatically where it can. It terminates when another client takes over
 /// ([`Error::Fenced`]), or when too many bookies or the metastore are unavailable for longer than the
-/// [deadlines](crate::Deadlines::quorum) allow ([`Error::WriterEnded`]). To write again, take over again.
+/// [deadlines](crate::Deadlines::quorum) allow ([`Error::WriterEnded`]). It also terminates when the client is
+/// blocked or loses its permission ([`Error::PermissionDenied`]). To write again, take over again.
 /// [`closed`](Self::closed) returns the reason.
 ///
 /// Dropping a writer without calling [`close`](Self::close) is like a crash: the next writer has to recover the

@@ -15,8 +15,8 @@ use tokio::time::Instant;
 
 use super::delivery::{self, Delivery};
 use super::reader::{End, LedgerReader};
-use crate::bookies::Connections;
 use crate::bookies::read_stream::{self, ReadAnswer, ReadStream};
+use crate::bookies::{Connections, denial};
 use crate::{Error, Items};
 
 /// How many requests may wait for one stream: more than the protocol's reader has entries under
@@ -123,6 +123,9 @@ async fn try_read(
         let ended = driver.run(state, delivery).await;
         let Err(Error::Unreadable { lost, .. }) = &ended else { return ended };
         *next = lost.entry;
+        if lost.refusals.iter().any(|(_, refusal)| denial(refusal).is_some()) {
+            reader.confirm_denial().await?;
+        }
         // The entry may have moved to another ensemble since the metadata was read.
         let newest = reader.catalog.ledger(ledger).await?;
         let ensemble = &newest.value.fragment_of(*next).ensemble;

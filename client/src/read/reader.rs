@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use inkfast_catalog::Catalog;
+use inkfast_catalog::access::{Right, Subject};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, LedgerState, Places, Refusal};
 use parking_lot::Mutex;
 use tokio::time::{Duration, sleep};
 
 use crate::Error;
-use crate::bookies::Connections;
+use crate::bookies::{Connections, denial};
 
 /// The first interval at which bookies are polled until their last entry is confirmed. It doubles each time,
 /// without jitter, so that a live writer always has a full second to send its last add confirmed.
@@ -195,10 +196,19 @@ impl LedgerReader {
                 Err(refusal) => refusals.push((bookie, refusal)),
             }
         }
+        if refusals.iter().any(|(_, refusal)| denial(refusal).is_some()) {
+            self.confirm_denial().await?;
+        }
         let refusals =
             refusals.iter().map(|(bookie, refusal)| format!("bookie {bookie}: {refusal}"));
         let refusals = refusals.collect::<Vec<_>>().join("; ");
         Err(Error::NotEnoughBookies(format!("not enough bookies: {refusals}")))
+    }
+
+    /// Fails if the metastore confirms a bookie's denial of a read.
+    pub(super) async fn confirm_denial(&self) -> Result<(), Error> {
+        let subject = self.known(|known| Subject::of(&known.metadata.value));
+        self.connections.confirm_denial(&[Right::Read], &subject).await
     }
 
     fn known<T>(&self, work: impl FnOnce(&mut Known) -> T) -> T {

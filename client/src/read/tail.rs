@@ -17,6 +17,7 @@ use super::delivery::{self, Delivery};
 use super::metadata_watch::MetadataWatch;
 use super::reader::LedgerReader;
 use super::stripe::Stripe;
+use crate::bookies::denial;
 use crate::bookies::push_stream::{self, PushEvent, PushEvents, PushStream};
 use crate::{Error, Items};
 
@@ -42,7 +43,8 @@ impl LedgerReader {
     /// confirmed, until the ledger is closed.
     ///
     /// The stream stops after the ledger's last entry or after an error: [`Error::LedgerDeleted`] if the ledger
-    /// was deleted, or [`Error::Unreadable`] if no bookie can return a confirmed entry. While no new entry is
+    /// was deleted, [`Error::PermissionDenied`] if the client is blocked or loses its permission, or
+    /// [`Error::Unreadable`] if no bookie can return a confirmed entry. While no new entry is
     /// confirmed, it waits, even if all bookies and the metastore are unreachable.
     ///
     /// The bookies push the entries. If one fails, is slow or is missing an entry, another takes over. The
@@ -92,6 +94,8 @@ struct TailDriver {
     requests: FuturesUnordered<BoxFuture<'static, Answer>>,
     /// Whether the tail waits for the metadata that it has asked for.
     is_reading_metadata: bool,
+    /// Whether the metastore is being asked to confirm a bookie's denial.
+    is_confirming_denial: bool,
     /// Entries that the user has not taken yet.
     ready: VecDeque<Entry>,
     retry_at: Option<Instant>,
@@ -116,6 +120,7 @@ struct Awaited {
 enum Answer {
     Metadata(Result<VersionedLedger, Error>),
     LastConfirmed(Result<(), Error>),
+    Permission(Result<(), Error>),
 }
 
 impl TailDriver {
@@ -137,6 +142,7 @@ impl TailDriver {
             events,
             requests: FuturesUnordered::new(),
             is_reading_metadata: false,
+            is_confirming_denial: false,
             ready: VecDeque::new(),
             retry_at: None,
             backoff: TAIL_BACKOFF,
@@ -253,6 +259,14 @@ impl TailDriver {
                 }
                 PushEvent::Ended(refusal) => {
                     tracing::debug!(%ledger, %bookie, %refusal, "push stream closed");
+                    if denial(&refusal).is_some()
+                        && !mem::replace(&mut self.is_confirming_denial, true)
+                    {
+                        let reader = self.reader.clone();
+                        let confirm =
+                            async move { Answer::Permission(reader.confirm_denial().await) };
+                        self.requests.push(Box::pin(confirm));
+                    }
                     self.tail.on_failed(stream, &refusal.to_string());
                 }
             }
@@ -292,6 +306,10 @@ impl TailDriver {
                     }
                     read => return self.on_metadata(read),
                 }
+            }
+            Answer::Permission(outcome) => {
+                self.is_confirming_denial = false;
+                outcome?;
             }
             Answer::LastConfirmed(outcome) => {
                 if let Err(error) = outcome {

@@ -9,8 +9,8 @@ use inkfast_protocol::{BookieId, Entry, EntryId, ForcedEnd, LedgerId, LedgerStat
 use tokio::sync::mpsc;
 
 use crate::Error;
-use crate::bookies::Connections;
 use crate::bookies::read_stream::{self, ReadStream};
+use crate::bookies::{Connections, denial};
 use crate::clock::unix_time_ms;
 
 /// How many entries are read at once to find the last one with an intact replica.
@@ -61,7 +61,11 @@ pub(crate) async fn examine(
                     remains.confirmed = remains.confirmed.max(last.header().last_add_confirmed);
                 }
             }
-            Err(refusal) => remains.missing.push((bookie, refusal)),
+            Err(refusal) => match denial(&refusal) {
+                // The bookie may have later entries, and is not lost.
+                Some(why) => return Err(Error::PermissionDenied(why.to_owned())),
+                None => remains.missing.push((bookie, refusal)),
+            },
         }
     }
     Ok(remains)
@@ -110,7 +114,9 @@ async fn last_copy(
             for answer in answers {
                 match answer.copy {
                     Ok(entry) => found = Some(entry),
-                    Err(refusal) if answer.is_unresponsive => return Err(refusal),
+                    Err(refusal) if answer.is_unresponsive || denial(&refusal).is_some() => {
+                        return Err(refusal);
+                    }
                     Err(_) => {}
                 }
             }

@@ -432,6 +432,7 @@ impl Drop for WriterDriver {
     }
 }
 
+mod denials;
 mod next_ledger;
 mod sessions;
 pub(super) mod status;

@@ -6,7 +6,7 @@ use inkfast_catalog::away::AwayBookie;
 use inkfast_catalog::{Catalog, CatalogError, METASTORE_BACKOFF};
 use inkfast_protocol::log::OpenSegment;
 use inkfast_protocol::log::VersionedLedger;
-use inkfast_protocol::writer::Writer;
+use inkfast_protocol::writer::{CasOutcome, Writer};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
@@ -94,15 +94,24 @@ async fn run_metadata_requests(
     mut requests: mpsc::Receiver<MetadataRequest>,
 ) {
     let ledger = known.value.ledger;
-    let notify = |event: &dyn Fn(&mut Writer)| {
+    let with_driver = |event: &dyn Fn(&mut WriterDriver)| {
         if let Some(driver) = driver.upgrade() {
             let mut driver = driver.lock();
             // The writer of a log may be in another ledger by now.
             if driver.ledger() == ledger {
-                driver.on_event(event);
+                event(&mut driver);
             }
         }
     };
+    let notify = |event: &dyn Fn(&mut Writer)| with_driver(&|driver| driver.on_event(event));
+    let fail = |error: CatalogError, may_be_changed: bool| match error {
+        CatalogError::PermissionDenied(why) => {
+            with_driver(&|driver| driver.on_metastore_denial(why.clone(), may_be_changed));
+        }
+        error => notify(&|writer| writer.on_metastore_error(error.to_string())),
+    };
+    // The version that a change with an unknown outcome may still replace.
+    let mut unsettled = None;
     let mut backoff = METASTORE_BACKOFF;
     while let Some(request) = requests.recv().await {
         match request {
@@ -120,14 +129,19 @@ async fn run_metadata_requests(
                     backoff.wait().await;
                     notify(&Writer::on_metadata_unavailable);
                 }
-                Err(error) => notify(&|writer| writer.on_metastore_error(error.to_string())),
+                Err(error) => fail(error, unsettled == Some(known.version)),
             },
             MetadataRequest::Cas(version, metadata, incomplete) => {
                 let replaced =
                     catalog.replace_and_mark(&mut known, version, *metadata, &incomplete);
                 match replaced.await {
-                    Ok(outcome) => notify(&|writer| writer.on_cas(outcome)),
-                    Err(error) => notify(&|writer| writer.on_metastore_error(error.to_string())),
+                    Ok(outcome) => {
+                        if outcome == CasOutcome::Unknown {
+                            unsettled = Some(version);
+                        }
+                        notify(&|writer| writer.on_cas(outcome));
+                    }
+                    Err(error) => fail(error, unsettled == Some(known.version)),
                 }
             }
         }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use uuid::Uuid;
 
 use super::jittered;
-use super::leader::{Leader, PROBE_DEADLINE, PROBE_INTERVAL, Refusals, is_refusal};
+use super::leader::{Leader, PROBE_DEADLINE, PROBE_INTERVAL, Refusals};
 use super::members::Member;
 use crate::status::MemberStatus;
 
@@ -85,7 +85,7 @@ impl Leader {
                 () = sleep_until(end.unwrap_or(next)), if end.is_some() => {}
                 Some(Ok((member, claim))) = asking.join_next() => {
                     unanswered.remove(member.address());
-                    refusals.note(&member, claim.as_ref().is_err_and(is_refusal));
+                    refusals.note(&member, claim.as_ref().err());
                     match claim {
                         Ok(claim) => {
                             end = end.or_else(|| Some(Instant::now() + OTHERS_DEADLINE));

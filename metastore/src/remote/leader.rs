@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::members::{Member, Members};
 use super::{AbortOnDrop, REFUSALS_MAX, jittered};
+use crate::error::Error;
 use crate::status::MemberStatus;
 
 /// How long the leader may take for an answer before the search for another begins.
@@ -32,6 +33,8 @@ pub(super) struct Leader {
     members: Members,
     known: watch::Sender<KnownLeader>,
     search: Mutex<Search>,
+    /// The reason, if the search was last given up because the members deny this process access.
+    denial: Mutex<Option<String>>,
 }
 
 /// The leader, as far as it is known.
@@ -45,13 +48,17 @@ enum KnownLeader {
     NoCluster,
     /// No leader is known.
     Unknown,
-    /// No leader is known, and every member refuses our connections.
+    /// No leader is known, and the members refuse our connections.
     Refused,
 }
 
-/// Since when members refuse our connections, by their addresses.
+/// The failures of the last requests to the members, by their addresses.
 #[derive(Default)]
-pub(super) struct Refusals(BTreeMap<String, Instant>);
+pub(super) struct Refusals {
+    /// Since when members refuse our connections.
+    since: BTreeMap<String, Instant>,
+    errors: BTreeMap<String, WireError>,
+}
 
 /// The search for the leader, which may be running.
 struct Search {
@@ -70,7 +77,12 @@ impl Leader {
             None => KnownLeader::Unknown,
         };
         let search = Search { running: Weak::new(), next: Instant::now() };
-        Self { members, known: watch::Sender::new(known), search: Mutex::new(search) }
+        Self {
+            members,
+            known: watch::Sender::new(known),
+            search: Mutex::new(search),
+            denial: Mutex::default(),
+        }
     }
 
     pub(super) fn members(&self) -> &Members {
@@ -86,6 +98,11 @@ impl Leader {
     /// no address is known.
     pub(super) fn is_refused(&self) -> bool {
         matches!(*self.known.borrow(), KnownLeader::Refused) || self.members.all().is_empty()
+    }
+
+    /// Returns the error of a request for which it is useless to wait, if the cause is a denial.
+    pub(super) fn denial(&self) -> Option<Error> {
+        self.denial.lock().as_deref().map(Error::denied)
     }
 
     /// Waits until the cluster is known. Returns false if it is useless to wait.
@@ -259,12 +276,11 @@ impl Leader {
                 }
                 Some(Ok((member, answer))) = statuses.join_next() => {
                     unanswered.remove(member.address());
-                    let refused = answer.as_ref().is_err_and(is_refusal);
+                    refusals.note(&member, answer.as_ref().err());
                     match answer {
                         Ok(status) => self.note_status(&member, &status),
                         Err(error) => member.note(error.to_string()),
                     }
-                    refusals.note(&member, refused);
                     self.give_up_if_refused(&refusals);
                 }
             }
@@ -279,11 +295,18 @@ impl Leader {
         self.on_status(status);
     }
 
-    /// Ends the waiting for a leader if every member has refused our connections for a while. Returns whether
-    /// they have.
-    pub(super) fn give_up_if_refused(&self, Refusals(since): &Refusals) -> bool {
+    /// Ends the waiting for a leader if every member has refused our connections for a while, or if the members
+    /// deny this process access. Returns whether they have.
+    pub(super) fn give_up_if_refused(&self, refusals: &Refusals) -> bool {
+        if let Some(why) = refusals.denial(&self.members.all()) {
+            self.end_waiting(Some(why.to_owned()));
+            return true;
+        }
         let refuses = |member: &Arc<Member>| {
-            since.get(member.address()).is_some_and(|since| since.elapsed() >= REFUSALS_MAX)
+            refusals
+                .since
+                .get(member.address())
+                .is_some_and(|since| since.elapsed() >= REFUSALS_MAX)
         };
         let all_refuse = self.members.all().iter().all(refuses);
         if all_refuse {
@@ -294,6 +317,11 @@ impl Leader {
 
     /// Ends the waiting for a leader.
     pub(super) fn give_up(&self) {
+        self.end_waiting(None);
+    }
+
+    fn end_waiting(&self, denial: Option<String>) {
+        *self.denial.lock() = denial;
         self.known.send_if_modified(|known| {
             let waits = matches!(known, KnownLeader::Unknown | KnownLeader::NoCluster);
             if waits {
@@ -325,13 +353,25 @@ impl KnownLeader {
 }
 
 impl Refusals {
-    /// Notes whether a member has refused our connection.
-    pub(super) fn note(&mut self, member: &Member, refused: bool) {
-        if refused {
-            self.0.entry(member.address().to_owned()).or_insert_with(Instant::now);
+    /// Notes how a request to a member has failed, if it has.
+    pub(super) fn note(&mut self, member: &Member, error: Option<&WireError>) {
+        let address = member.address();
+        if error.is_some_and(is_refusal) {
+            self.since.entry(address.to_owned()).or_insert_with(Instant::now);
         } else {
-            self.0.remove(member.address());
+            self.since.remove(address);
         }
+        match error {
+            Some(error) => self.errors.insert(address.to_owned(), error.clone()),
+            None => self.errors.remove(address),
+        };
+    }
+
+    /// Returns the reason if a member denies this process access, and no other serves it. One denial is not
+    /// enough: a member that lags may not know that a block was lifted.
+    pub(super) fn denial(&self, members: &[Arc<Member>]) -> Option<&str> {
+        let errors = members.iter().map(|member| self.errors.get(member.address()));
+        errors.collect::<Option<Vec<_>>>()?.into_iter().find_map(WireError::denial)
     }
 }
 

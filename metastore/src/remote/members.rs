@@ -166,6 +166,11 @@ impl Member {
         self.connection.lock().as_ref().is_some_and(Connection::is_closed)
     }
 
+    /// Fails if the member has closed the last connection with a denial.
+    pub(super) fn check_not_denied(&self) -> Result<(), WireError> {
+        self.remote.close_reason().filter(|error| error.denial().is_some()).map_or(Ok(()), Err)
+    }
+
     /// Sends a request to this member, and returns its answer.
     pub(super) async fn request(
         &self,

@@ -4,10 +4,10 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use inkfast_wire::{Connection, Error as WireError, Frame, Stream};
+use inkfast_wire::{Connection, Error as WireError, Frame, Stream, denied};
 use tokio::time::{Instant, timeout};
 
-use super::leader::{Leader, is_refusal};
+use super::leader::{Leader, Refusals, is_refusal};
 use super::members::Member;
 use super::{BACKOFF, REFUSALS_MAX};
 use crate::command::Answer;
@@ -92,13 +92,14 @@ impl Leader {
     /// Sends a request to one member after the other. Returns none if all refuse our connections.
     async fn try_all(self: &Arc<Self>, frame: &Frame) -> Option<Result<Answer, Error>> {
         if !self.find_cluster().await {
-            return None;
+            return self.denial().map(Err);
         }
         let started = Instant::now();
         let mut deadline = ANY_MEMBER_DEADLINE;
         let mut backoff = BACKOFF;
         loop {
             let mut only_refused = true;
+            let mut refusals = Refusals::default();
             for member in self.preferred_first() {
                 match member.request(frame.clone(), deadline).await {
                     Ok(Err(Error::Unavailable { why })) => member.note(why),
@@ -109,12 +110,16 @@ impl Leader {
                     }
                     Err(error) => {
                         member.note(error.to_string());
+                        refusals.note(&member, Some(&error));
                         if is_refusal(&error) {
                             continue;
                         }
                     }
                 }
                 only_refused = false;
+            }
+            if let Some(why) = refusals.denial(&self.members().all()) {
+                return Some(Err(Error::denied(why)));
             }
             if only_refused
                 && (started.elapsed() >= REFUSALS_MAX || self.members().all().is_empty())
@@ -147,17 +152,17 @@ impl PendingRequest {
     /// Returns the answer, and the member that gave it.
     async fn complete(&mut self, leader: &Arc<Leader>) -> Result<(Arc<Member>, Reply), Error> {
         let limit = self.timeout;
-        match timeout(limit, self.retry(leader)).await {
-            Ok(Some(answered)) => Ok(answered),
-            Ok(None) | Err(_) => {
-                let why = leader.members().describe();
-                Err(if self.may_be_applied {
-                    Error::TimedOut { timeout: limit, why }
-                } else {
-                    Error::Unavailable { why }
-                })
-            }
-        }
+        let denial = match timeout(limit, self.retry(leader)).await {
+            Ok(Some(answered)) => return Ok(answered),
+            Ok(None) => leader.denial(),
+            Err(_) => None,
+        };
+        let why = leader.members().describe();
+        Err(if self.may_be_applied {
+            Error::TimedOut { timeout: limit, why }
+        } else {
+            denial.unwrap_or(Error::Unavailable { why })
+        })
     }
 
     /// Sends the request to the known leader until there is an answer. Returns none if it is useless
@@ -186,6 +191,8 @@ impl PendingRequest {
 
     async fn exchange(&mut self, member: &Member) -> Result<Reply, WireError> {
         self.connection = None;
+        // A new connection would be closed after the handshake, and leave the outcome of a write unknown.
+        member.check_not_denied()?;
         let connection = self.connection.insert(member.connection().await?);
         // From here on only an answer proves that the write was not applied.
         let before = mem::replace(&mut self.may_be_applied, self.changes);
@@ -201,6 +208,11 @@ impl PendingRequest {
         if matches!(answer, Err(Error::NotLeader { .. })) {
             self.may_be_applied = before;
         }
+        let answer = answer.map_err(|error| match error.denial() {
+            // The earlier attempt may have been allowed.
+            Some(why) if before => Error::TimedOut { timeout: self.timeout, why: denied(why) },
+            _ => error,
+        });
         Ok((answer, stream))
     }
 }

@@ -117,6 +117,11 @@ impl Connection {
         self.quinn.close_reason().is_some()
     }
 
+    /// Returns why the connection was closed or lost, if it was.
+    pub(crate) fn close_reason(&self) -> Option<Error> {
+        self.quinn.close_reason().map(Error::connection_lost)
+    }
+
     /// Counts the packets that the peer has acknowledged, and the sent QUIC frames that it must
     /// acknowledge.
     pub(crate) fn acknowledged_and_sent(&self) -> (u64, u64) {

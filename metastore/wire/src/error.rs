@@ -104,6 +104,12 @@ pub enum Error {
 }
 
 impl Error {
+    /// Returns the reason if the peer has closed the connection with a [denial](crate::denied).
+    pub fn denial(&self) -> Option<&str> {
+        let Self::Refused { why, .. } = self else { return None };
+        crate::denial(why)
+    }
+
     pub(crate) fn lost(why: impl Into<String>) -> Self {
         Self::Lost { why: why.into() }
     }

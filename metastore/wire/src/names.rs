@@ -112,7 +112,7 @@ pub(crate) fn role_name(cluster: &str, role: Role) -> String {
 }
 
 /// Checks that a cluster's or a process's name can be a DNS label.
-pub(crate) fn check_label(label: &str) -> Result<(), IdentityError> {
+pub fn check_label(label: &str) -> Result<(), IdentityError> {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     let has_outer_hyphen = label.starts_with('-') || label.ends_with('-');
     let has_valid_length = (1..=LABEL_BYTES_MAX).contains(&label.len());

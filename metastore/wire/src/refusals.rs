@@ -11,6 +11,7 @@ use quinn::ConnectionError;
 use tokio::time::Instant;
 
 use crate::{
+    AUDIT, PeerName, denial,
     error::{
         BAD_CERTIFICATE, CERTIFICATE_EXPIRED, UNKNOWN_AUTHORITY, WRONG_SIGNATURE, is_tls_alert,
     },
@@ -36,6 +37,17 @@ impl RefusalLog {
             tracing::warn!(%client, why, "connection refused");
         } else {
             tracing::debug!(%client, why, "connection refused again");
+        }
+    }
+
+    /// Logs the refusal of an authenticated peer. A denial is an event of the audit log.
+    pub(crate) fn log_peer(&self, peer: &PeerName, address: SocketAddr, reason: &str) {
+        let Some(why) = denial(reason) else { return self.log(address, reason) };
+        let PeerName { name, role, .. } = peer;
+        if self.is_due(address.ip(), reason) {
+            tracing::warn!(target: AUDIT, name, %role, %address, "connection refused: {why}");
+        } else {
+            tracing::debug!(%address, why, "connection refused again");
         }
     }
 

@@ -111,6 +111,12 @@ impl Remote {
         matches!(attempt, Some(Ok(connection)) if !connection.is_closed())
     }
 
+    /// Returns why the last connection was closed or lost, unless a new attempt has begun.
+    pub fn close_reason(&self) -> Option<Error> {
+        let attempt = self.0.state.lock().attempt.borrow().clone();
+        attempt?.ok()?.close_reason()
+    }
+
     /// Closes the current connection, if there is one. Its streams and requests fail.
     pub fn close(&self, reason: &str) {
         if let Some(Ok(connection)) = &*self.0.state.lock().attempt.borrow() {

@@ -45,7 +45,8 @@ pub trait Service: Clone + Send + Sync + 'static {
     fn serve(&self, peer: Arc<Peer>, stream: Stream) -> impl Future<Output = ()> + Send;
 
     /// Decides whether to serve a peer, before its first stream is accepted. An error closes the
-    /// connection with that reason. The default admits every peer.
+    /// connection with that reason. A [denial](crate::denied) is recorded in the audit log. The default
+    /// admits every peer.
     fn admit(&self, _peer: &Peer) -> impl Future<Output = Result<(), String>> + Send {
         ready(Ok(()))
     }
@@ -134,7 +135,7 @@ async fn serve_connection<S: Service>(
     drop(handshake);
     let refuse = |why: String| {
         quinn.close(CLOSE_REFUSED, why.as_bytes());
-        refusals.log(address, &why);
+        refusals.log_peer(&peer.name, address, &why);
     };
     tokio::select! {
         biased;

@@ -7,7 +7,7 @@ use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::{BookieId, EntryId, LedgerMetadata, Tenure};
 
 use super::WriterDriver;
-use crate::bookies::{AddEvent, AddSession};
+use crate::bookies::{AddEvent, AddSession, denial, unconfirmed};
 
 impl WriterDriver {
     /// Opens the add sessions before there are entries for them. So an idle writer notices when a bookie
@@ -83,6 +83,11 @@ impl WriterDriver {
                 }
             }
             AddEvent::Ended(refusal) => {
+                if let Some(why) = denial(&refusal) {
+                    return self.on_bookie_denial(unconfirmed(why), move |driver, refusal| {
+                        driver.on_add_event(place, tenure, bookie, AddEvent::Ended(refusal));
+                    });
+                }
                 let ledger = self.ledger();
                 tracing::info!(%ledger, place, %bookie, %refusal, "bookie stopped accepting writes");
                 self.counts.bookie_failures += 1;

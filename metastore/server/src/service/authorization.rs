@@ -19,15 +19,13 @@ use inkfast_metastore::messages::Request;
 use inkfast_metastore::state::{self, Answer, Operation, Rows, StateError};
 use inkfast_metastore::validation::check_operation;
 use inkfast_metastore::{Condition, Error, LeaseId, Scan, Transaction, Version, Write};
-use inkfast_wire::{Peer, PeerName, Role, Stream};
+use inkfast_wire::{AUDIT, Peer, PeerName, Role, Stream};
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::MetastoreService;
 use crate::raft::types::Outcome;
 
-/// The target of the audit log.
-const AUDIT: &str = "inkfast_audit";
 /// How many keys of a transaction the audit log names.
 const KEYS_MAX: usize = 4;
 /// The version of the operations that has leases with owners.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use inkfast_metastore::messages::{Request, answer_frame, decode_request};
 use inkfast_metastore::state::{self, Answer, ChangeBatch, PROGRESS_INTERVAL, Watcher};
 use inkfast_metastore::{Error, Version};
-use inkfast_wire::{Error as WireError, Frame, Peer, Role, Service, Stream};
+use inkfast_wire::{Error as WireError, Frame, Peer, Role, Service, Stream, denied};
 use tokio::time::timeout;
 
 use super::MetastoreService;
@@ -27,11 +27,11 @@ impl Service for MetastoreService {
     }
 
     async fn admit(&self, peer: &Peer) -> Result<(), String> {
-        self.check_unblocked(&peer.name).await
+        self.check_unblocked(&peer.name).await.map_err(|why| denied(&why))
     }
 
     async fn accompany(&self, peer: Arc<Peer>) -> String {
-        self.blocked(&peer.name).await
+        denied(&self.blocked(&peer.name).await)
     }
 }
 

@@ -1,0 +1,71 @@
+//! Ends calls that only wait for the metastore when the client loses its permission. The metastore does not check
+//! watches, so such a call repeats a read whenever the ACLs change. All calls share one subscription to them.
+
+use std::future::pending;
+use std::sync::OnceLock;
+
+use inkfast_catalog::access::AccessRules;
+use inkfast_catalog::subscription::Subscription;
+use inkfast_catalog::{CatalogError, METASTORE_BACKOFF};
+use tokio::sync::watch;
+
+use crate::{Client, Error};
+
+/// Whether access is denied by default, sent again at each change of the ACLs. It starts with its first use.
+pub(super) type AclChanges = OnceLock<watch::Receiver<bool>>;
+
+impl Client {
+    /// Waits for `work`, but fails as soon as the client may not read the metadata of a log.
+    pub(crate) async fn while_permitted<T>(
+        &self,
+        log: &str,
+        work: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        tokio::select! {
+            biased;
+            done = work => done,
+            denial = self.revoked(log) => Err(denial),
+        }
+    }
+
+    async fn revoked(&self, log: &str) -> Error {
+        let mut changes = self.acl_changes.get_or_init(|| self.watch_acls()).clone();
+        let mut backoff = METASTORE_BACKOFF;
+        loop {
+            if *changes.borrow_and_update() {
+                match self.catalog.log(log).await {
+                    Err(CatalogError::PermissionDenied(why)) => {
+                        return Error::PermissionDenied(why);
+                    }
+                    Err(error) if error.is_metastore_unavailable() => {
+                        backoff.wait().await;
+                        continue;
+                    }
+                    _ => backoff.reset(),
+                }
+            }
+            if changes.changed().await.is_err() {
+                return pending().await;
+            }
+        }
+    }
+
+    fn watch_acls(&self) -> watch::Receiver<bool> {
+        let (sender, receiver) = watch::channel(false);
+        let acls = self.catalog.subscribe_to_access();
+        self.runtime().spawn(async move {
+            tokio::select! {
+                () = publish(acls, &sender) => {}
+                () = sender.closed() => {}
+            }
+        });
+        receiver
+    }
+}
+
+async fn publish(mut acls: Subscription<AccessRules>, sender: &watch::Sender<bool>) {
+    loop {
+        // After an error the client may be blocked, which a read reveals.
+        sender.send_replace(acls.next().await.map_or(true, |acls| acls.needs_grants()));
+    }
+}
