@@ -14,6 +14,7 @@ use uuid::Uuid;
 mod connect;
 mod consumers;
 mod deadlines;
+mod denials;
 mod ensemble_changes;
 mod ledgers;
 mod log_names;

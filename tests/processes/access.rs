@@ -1,6 +1,10 @@
 //! Which clients may use which logs.
 
-use crate::harness::{Cli, Cluster, Process, write_config};
+use inkfast_catalog::access::Grant;
+use inkfast_catalog::{Catalog, Key};
+use inkfast_metastore::Transaction;
+
+use crate::harness::{Cli, Cluster, Library, Process, lines, write_config};
 
 /// Returns a client with a certificate of its own.
 fn client(cluster: &Cluster, name: &str) -> Cli {
@@ -11,6 +15,10 @@ fn client(cluster: &Cluster, name: &str) -> Cli {
     let text = std::fs::read_to_string(&config).unwrap();
     std::fs::write(&config, format!("identity = \"{name}\"\n{text}")).unwrap();
     Cli::new(cluster.home(), config)
+}
+
+fn library(cluster: &Cluster) -> Library {
+    Library::new(cluster.home().join("certs"), vec![cluster.metastore.address])
 }
 
 /// Begins to write a log.
@@ -69,7 +77,6 @@ fn clients_do_only_what_is_granted_in_a_closed_cluster() {
 
     // A reader gets nothing more once its grant is revoked.
     admin(&["revoke", "bank"]).expect_success();
-    admin(&["grant", "client", "bills", "--write"]).expect_success();
     let mut writer = write(&cluster.cli, "bills");
     writer.end_input();
     writer.wait().expect_success();
@@ -90,15 +97,26 @@ fn a_blocked_client_is_shut_out_at_once() {
     for bookie in &mut cluster.bookies {
         bookie.process().wait_for_log(blocked);
     }
-    writer.send("another record\n");
-    let error = thief.run(&["log", "read", "orders"]).expect_failure(1);
-    assert!(error.contains(blocked), "{error}");
+    for ended in [writer.wait(), thief.run(&["log", "read", "orders"])] {
+        let error = ended.expect_failure(1);
+        assert!(error.contains(&format!("permission denied: {blocked}")), "{error}");
+        assert!(!error.contains("check that the cluster is running"), "{error}");
+    }
+    let refused = format!("connection refused: {blocked}");
+    for server in [cluster.metastore.process(), cluster.bookies[0].process()] {
+        server.wait_for_log(&refused);
+        let log = server.log();
+        let lines: Vec<_> = log.lines().filter(|line| line.contains(&refused)).collect();
+        assert!(
+            matches!(lines[..], [line] if line.contains("inkfast_audit") && line.contains("role=client")),
+            "{log}"
+        );
+    }
 
     let mut next = write(&cluster.cli, "orders");
     next.wait_for_line("confirmed 1");
     next.end_input();
     next.wait().expect_success();
-    writer.kill();
     cluster.cli.run(&["access", "unblock", "thief"]).expect_success();
     assert_eq!(thief.run(&["log", "read", "orders"]).expect_success(), b"a record\na record\n");
 }
@@ -153,5 +171,108 @@ fn a_retention_policy_needs_the_permission_to_delete_and_is_audited() {
     owner.run(&["log", "delete", "orders", "--yes"]).expect_success();
     for event in ["set the retention policy of", "remove the retention policy of", "delete"] {
         cluster.metastore.process().wait_for_log(&format!("{event} log orders"));
+    }
+}
+
+#[test]
+fn a_grant_says_what_it_removes_and_the_advice_keeps_it() {
+    let cluster = Cluster::start(1);
+    let grant = |args: &[&str]| {
+        let outcome = cluster.cli.run(&[&["access", "grant", "shop"], args].concat());
+        let warning = outcome.stderr.clone();
+        (String::from_utf8(outcome.expect_success()).unwrap(), warning)
+    };
+    assert_eq!(grant(&["orders", "--read"]).1, "");
+    assert_eq!(
+        grant(&["orders", "--write"]),
+        ("client shop may write log orders\n".into(), String::new())
+    );
+    assert_eq!(grant(&["orders", "--namespace", "--read"]).1, "");
+    let (granted, warning) = grant(&["orders", "--delete"]);
+    assert_eq!(granted, "client shop may delete log orders\n");
+    assert!(warning.contains("removes these permissions: read, write;"), "{warning}");
+    assert!(warning.contains("`inkfast access grant shop 'orders' --write --delete`"), "{warning}");
+    assert_eq!(grant(&["orders", "--write", "--delete"]).1, "");
+    assert_eq!(grant(&["*", "--read"]).1, "");
+    assert!(grant(&["*-eu", "--read"]).1.contains("matches only itself"));
+}
+
+#[test]
+fn names_and_patterns_that_never_match_are_refused_but_can_be_removed() {
+    let cluster = Cluster::start(1);
+    let access = |args: &[&str]| cluster.cli.run(&[&["access"], args].concat());
+    for (args, advice) in [
+        (&["block", "Shop"][..], "did you mean 'shop'?"),
+        (&["block", "shop.client.inkfast.inkfast"], "use only the first label: 'shop'"),
+        (&["block", "b1.bookie.inkfast.inkfast"], "do not apply to the role bookie"),
+        (&["grant", "shop*", "orders", "--read"], "inkfast certs create --name"),
+        (&["check", "", "orders"], "no certificate can have this name"),
+        (&["grant", "shop", "a:*", "--read"], "colon"),
+        (&["grant", "shop", "", "--read"], "empty"),
+        (&["grant", "shop", "a/b", "--namespace", "--read"], "slash"),
+        (&["check", "shop", "a:b"], "colon"),
+    ] {
+        let error = access(args).expect_failure(2);
+        assert!(error.contains(advice), "{error}");
+    }
+    let empty = access(&["list"]).expect_success();
+    let library = library(&cluster);
+    let catalog = Catalog::new(library.store());
+    let stored = catalog.change_access("Shop", |access| {
+        access.is_blocked = true;
+        access.grants = vec![Grant { pattern: "a:b".into(), read: true, ..Grant::default() }];
+    });
+    library.run(stored).unwrap();
+    assert_ne!(access(&["list"]).expect_success(), empty);
+    access(&["revoke", "Shop", "a:b"]).expect_success();
+    access(&["unblock", "Shop"]).expect_success();
+    assert_eq!(access(&["list"]).expect_success(), empty);
+}
+
+#[test]
+fn the_command_is_the_admin_only_where_the_client_is_restricted() {
+    let cluster = Cluster::start(3);
+    let (cli, shop) = (&cluster.cli, client(&cluster, "shop"));
+    let owner = || {
+        let shown = cli.run(&["ledger", "show", &cli.write(&[], lines(0..1)), "-o", "json"]);
+        serde_json::from_slice::<serde_json::Value>(&shown.expect_success()).unwrap()["owner"]
+            .clone()
+    };
+    assert_eq!(owner(), "client");
+    cli.run(&["access", "block", "client"]).expect_success();
+    assert!(cli.run(&["ledger", "list"]).expect_failure(1).contains("'client' is blocked"));
+
+    cli.run(&["access", "close", "--force"]).expect_success();
+    assert_eq!(owner(), "admin");
+    cli.run(&["access", "list"]).expect_success();
+    cli.run(&["access", "unblock", "client"]).expect_success();
+    let mut writer = write(cli, "payroll");
+    writer.end_input();
+    writer.wait().expect_success();
+    let read = ["log", "read", "payroll"];
+    assert_eq!(cli.run(&read).expect_success(), b"a record\n");
+    assert!(shop.run(&read).expect_failure(1).contains("'shop' may not read"));
+    std::fs::remove_file(cluster.home().join("certs/admin.pem")).unwrap();
+    assert!(cli.run(&read).expect_failure(1).contains("'client' may not read"));
+}
+
+#[test]
+fn an_undecodable_ledger_is_skipped_with_a_warning() {
+    let cluster = Cluster::start(3);
+    let [corrupt, intact] = [(); 2].map(|()| cluster.cli.write(&[], lines(0..1)));
+    let (library, key) = (library(&cluster), Key::Ledger(corrupt.parse().unwrap()).to_string());
+    library.run(library.store().commit(Transaction::new().put(key.clone(), "corrupt"))).unwrap();
+    for (args, expected) in [
+        (&["list"][..], format!(" {intact}  closed")),
+        (&["list", "--namespace", "default"], format!(" {intact}  closed")),
+        (&["recover", "--all"], "0 ledgers closed".to_owned()),
+    ] {
+        let outcome = cluster.cli.run(&[&["ledger"], args].concat());
+        assert!(
+            outcome.stderr.contains(&format!("skipping a ledger: metastore key {key}")),
+            "{outcome}"
+        );
+        let output = String::from_utf8(outcome.expect_success()).unwrap();
+        assert!(output.contains(&expected), "{output}");
     }
 }

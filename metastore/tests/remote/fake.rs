@@ -13,7 +13,7 @@ use inkfast_metastore::{
 };
 use inkfast_wire::{
     CertificateAuthority, Endpoint, Error as WireError, Identity, Net, Peer, Role, ServerConfig,
-    Service, Stream, serve,
+    Service, Stream, denied, serve,
 };
 use tempfile::TempDir;
 use tokio::sync::watch;
@@ -47,6 +47,8 @@ pub(crate) struct Member {
     done: Arc<Mutex<BTreeSet<Uuid>>>,
     removed: watch::Sender<BTreeSet<Uuid>>,
     behavior: watch::Sender<Behavior>,
+    /// Whether it closes the client's connections with a denial.
+    pub(crate) blocks: watch::Sender<bool>,
     statuses: watch::Sender<usize>,
     requests: watch::Sender<usize>,
     watches: watch::Sender<usize>,
@@ -68,6 +70,7 @@ pub(crate) enum Requests {
     Swallowed,
     Refused(Option<String>),
     Unanswered,
+    Denied,
 }
 
 impl Cluster {
@@ -117,6 +120,7 @@ impl Cluster {
             done: self.done.clone(),
             removed: self.removed.clone(),
             behavior: watch::Sender::new(Behavior { requests: Requests::Unanswered, status: None }),
+            blocks: watch::Sender::default(),
             statuses: watch::Sender::default(),
             requests: watch::Sender::default(),
             watches: watch::Sender::default(),
@@ -243,6 +247,7 @@ impl Member {
         let requests = self.behavior.borrow().requests.clone();
         match requests {
             Requests::Unanswered => pending().await,
+            Requests::Denied => return Err(Error::denied("no grant")),
             Requests::Refused(leader) if !stale => return Err(Error::NotLeader { leader }),
             Requests::Answered | Requests::Swallowed | Requests::Refused(_) => {}
         }
@@ -308,6 +313,7 @@ impl Member {
         add_one(&self.requests);
         let requests = self.behavior.borrow().requests.clone();
         let begun = match requests {
+            Requests::Denied => Err(Error::denied("no grant")),
             Requests::Answered => self.store.watch(prefix, after).await,
             Requests::Refused(leader) => Err(Error::NotLeader { leader }),
             Requests::Unanswered | Requests::Swallowed => pending().await,
@@ -367,6 +373,11 @@ impl Member {
 }
 
 impl Service for Member {
+    async fn accompany(&self, _: Arc<Peer>) -> String {
+        self.blocks.subscribe().wait_for(|blocks| *blocks).await.unwrap();
+        denied("blocked")
+    }
+
     async fn serve(&self, _: Arc<Peer>, mut stream: Stream) {
         // An error means that the client has closed its connection.
         let _ = self.serve_requests(&mut stream).await;

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod clusters;
+mod denials;
 mod fake;
 mod watches;
 

@@ -326,7 +326,8 @@ impl Endpoint {
         self.inner.net.resolve(host_port).await
     }
 
-    pub(crate) fn name(&self) -> &PeerName {
+    /// Returns the name in this process's certificate.
+    pub fn name(&self) -> &PeerName {
         self.inner.identity.name()
     }
 

@@ -1,11 +1,11 @@
 //! The driver, with a bookie whose answers the test decides.
 
 use std::future::pending;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use inkfast_protocol::messages::{Added, decode_number, kind};
 use inkfast_protocol::{Entry, Refusal};
-use inkfast_wire::{Frame, Peer, Service, Stream};
+use inkfast_wire::{Frame, Peer, Service, Stream, denied};
 use tokio::sync::watch;
 use tokio::time::{Duration, timeout};
 
@@ -53,6 +53,30 @@ async fn late_answers_of_a_replaced_session_confirm_nothing() {
     assert_eq!(driver.last_add_confirmed(), None);
     driver.on_add_event(0, current, BOOKIE, added());
     assert_eq!(driver.last_add_confirmed(), Some(EntryId::FIRST));
+}
+
+/// Closes the first connection as if the client were blocked, and then acknowledges each entry.
+#[derive(Clone, Default)]
+struct LaggingBookie(Arc<AtomicBool>);
+
+impl Service for LaggingBookie {
+    async fn admit(&self, _: &Peer) -> Result<(), String> {
+        if self.0.swap(true, Ordering::Relaxed) { Ok(()) } else { Err(denied("blocked")) }
+    }
+
+    async fn serve(&self, peer: Arc<Peer>, stream: Stream) {
+        let (sender, _confirmed) = mpsc::channel(16);
+        FollowedBookie(sender).serve(peer, stream).await;
+    }
+}
+
+#[tokio::test]
+async fn a_denial_that_the_metastore_does_not_confirm_ends_no_writer() {
+    let (deadlines, budgets) = Default::default();
+    let (bookies, catalog) = test_bookie::start(LaggingBookie::default(), deadlines, budgets).await;
+    let created = test_ledger::create_ledger(&catalog).await;
+    let writer = LedgerWriter::start(&bookies, catalog, created, Vec::new(), false);
+    writer.append("an entry").await.unwrap().await.unwrap();
 }
 
 /// Acknowledges each entry as followed by a tail, and passes on each last add confirmed that arrives by itself.
