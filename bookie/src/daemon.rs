@@ -195,10 +195,7 @@ impl Bookie {
         let endpoint = listen(&config, &bookie).await?;
         // Before the first stream is served.
         let (states, writers) = check_history(&remote, predecessor, process, &directories).await?;
-        // Before this bookie accepts a record. The enforcer tries again if the metastore is of an earlier release.
-        if let Err(error) = catalog.begin_close_times().await {
-            tracing::warn!(%error, "cannot begin to record the close times of segments, retrying later");
-        }
+        retention::begin(&catalog).await;
         unneeded_copies::remove(&catalog, bookie.id, &directories).await;
         let mut maintenance =
             start_maintenance(&directories, catalog.clone(), bookie.id, config.scrub_rate);
@@ -207,7 +204,6 @@ impl Bookie {
         let (access, max_clients) = (catalog.clone(), options.max_clients);
         let service =
             serve_clients(endpoint.clone(), directories.clone(), writers, access, max_clients);
-        let service = Task::new("service", tokio::spawn(service));
         let registrar = Registrar {
             metastore: remote,
             bookie: bookie.id,
@@ -236,7 +232,7 @@ impl Bookie {
             metastore,
             stores: stores.chain([Task::new("health monitor", monitor)]).collect(),
             maintenance,
-            service,
+            service: Task::new("service", tokio::spawn(service)),
             registrar: newer.end_task("registration", registrar.run(registered, stop)),
             stop_registrar,
             marks: newer.end_task("durable marks", marks),

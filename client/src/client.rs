@@ -21,7 +21,7 @@ use uuid::Uuid;
 
 use crate::bookies::Bookies;
 use crate::clock::unix_time_ms;
-use crate::log::DirectiveFeed;
+use crate::directives::{DirectiveFeed, DirectiveWatch};
 use crate::recover::forced_end;
 use crate::repair::Repairer;
 use crate::runtime::ClientRuntime;
@@ -412,8 +412,8 @@ impl Client {
         self.bookies.connections().runtime()
     }
 
-    pub(crate) fn directives(&self) -> &DirectiveFeed {
-        &self.directives
+    pub(crate) fn watch_directives(&self, log: LedgerId) -> DirectiveWatch {
+        self.directives.watch(&self.catalog, self.runtime(), log)
     }
 
     pub(crate) const fn bookies(&self) -> &Bookies {

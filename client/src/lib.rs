@@ -180,6 +180,7 @@ mod client;
 mod clock;
 #[doc(hidden)]
 pub mod config;
+mod directives;
 mod error;
 #[doc(hidden)]
 pub mod inventory;

@@ -18,7 +18,6 @@ use operations::run;
 
 pub use batches::{BatchWriter, CommandAppend, CommandPosition};
 pub use cursor::{Cursor, CursorVersion};
-pub(crate) use directives::DirectiveFeed;
 pub use enforcer::Enforcer;
 pub use info::LogInfo;
 pub use leader::Leader;
@@ -29,7 +28,6 @@ pub use writer::{Append, LogWriter, Reserved};
 
 mod batches;
 mod cursor;
-mod directives;
 mod enforcer;
 mod info;
 pub(crate) mod leader;

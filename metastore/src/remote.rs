@@ -300,7 +300,10 @@ impl Metastore for RemoteMetastore {
             match is_found {
                 Ok(true) => {}
                 Ok(false) => {
-                    return Err(self.leader.denial().unwrap_or(Error::Refused { why: why() }));
+                    return Err(self
+                        .leader
+                        .denial()
+                        .unwrap_or_else(|| Error::Refused { why: why() }));
                 }
                 Err(_) => return Err(Error::unavailable(why())),
             }

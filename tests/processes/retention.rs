@@ -55,7 +55,8 @@ fn a_cursor_that_holds_a_policy_back_can_be_found_moved_and_deleted() {
     wait_for_first(&cluster, "orders", 100);
     for args in [&["show", "orders"][..], &["list"], &["retain", "orders"]] {
         let printed = text(log(&cluster, args).expect_success());
-        assert!(printed.contains("billing") && printed.contains("1B"), "{printed}");
+        let has_limit = printed.contains(if args == ["list"] { "1B" } else { "about 1 bytes" });
+        assert!(printed.contains("billing") && has_limit, "{printed}");
     }
     let cursor = json!({"cursor": "billing", "position": 150, "lag": 250, "owner": "client", "holds_retention": true});
     assert_eq!(json(&cluster, &["cursors", "orders"]), json!([cursor]));

@@ -3,12 +3,21 @@
 use std::time::Duration;
 
 use inkfast::{Client, Enforcer};
+use inkfast_catalog::Catalog;
 use inkfast_protocol::BookieId;
 use metrics::gauge;
 use tokio::time::{Instant, sleep_until};
 
 /// How often a bookie checks whether it is the one.
 const INTERVAL: Duration = Duration::from_secs(5);
+
+/// Makes sure that the age of new segments counts by the bookies' clocks. Call it before the bookie accepts a record.
+pub(crate) async fn begin(catalog: &Catalog) {
+    // A metastore of an earlier release refuses. The enforcer then tries again.
+    if let Err(error) = catalog.begin_close_times().await {
+        tracing::warn!(%error, "cannot begin to record the close times of segments, retrying later");
+    }
+}
 
 /// Enforces the retention of all logs while this is the running bookie with the lowest id. Two bookies may briefly
 /// both do so, which is harmless.

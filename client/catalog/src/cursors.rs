@@ -10,9 +10,8 @@ use inkfast_metastore::{KeyValue, Version};
 use inkfast_protocol::LedgerId;
 use inkfast_protocol::log::VersionedLog;
 
-use crate::logs::unchanged;
 use crate::proto::CursorOwner;
-use crate::store::{at, provided};
+use crate::store::{at, provided, unchanged};
 use crate::value::{Value, encode_number};
 use crate::{Catalog, CatalogError, Key, Kind};
 

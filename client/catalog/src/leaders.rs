@@ -7,9 +7,8 @@ use inkfast_metastore::{Error as StoreError, LeaseId, Transaction, Version};
 use inkfast_protocol::LedgerId;
 use prost::Message;
 
-use crate::logs::unchanged;
 use crate::proto::AnnouncedLeader;
-use crate::store::provided;
+use crate::store::{provided, unchanged};
 use crate::subscription::Subscription;
 use crate::value::Value;
 use crate::{Catalog, CatalogError, Key};

@@ -159,11 +159,6 @@ impl Catalog {
     }
 }
 
-/// Returns the condition that a log is as it was read.
-pub(crate) fn unchanged(name: &str, log: &VersionedLog) -> Condition {
-    at(Key::Log(name.to_owned()), Some(store_version(log.version)))
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;

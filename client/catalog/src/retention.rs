@@ -12,10 +12,9 @@ use inkfast_protocol::log::{LogMetadata, VersionedLog};
 use inkfast_protocol::{LedgerId, LedgerMetadata};
 use prost::Message;
 
-use crate::logs::unchanged;
 use crate::proto::RollRequest;
 pub use crate::proto::{CloseTime, CloseTimes, LogRetention};
-use crate::store::{at, provided, unless_conflict};
+use crate::store::{at, provided, unchanged, unless_conflict};
 use crate::subscription::{Subscription, Update};
 use crate::value::{Value, encode_number};
 use crate::{Catalog, CatalogError, Key, Kind};

@@ -6,10 +6,9 @@ use inkfast_protocol::LedgerId;
 use inkfast_protocol::log::VersionedLog;
 use prost::Message;
 
-use crate::logs::unchanged;
 pub use crate::proto::RollRequest;
 use crate::retention::{LogRetention, SegmentLimits};
-use crate::store::{at, provided};
+use crate::store::{at, provided, unchanged};
 use crate::subscription::{Subscription, Update};
 use crate::value::Value;
 use crate::{Catalog, CatalogError, Key, Kind};

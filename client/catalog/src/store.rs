@@ -2,6 +2,7 @@
 
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use inkfast_metastore::{Condition, KeyValue, Page, Scan, Transaction, Version};
+use inkfast_protocol::log::VersionedLog;
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{BookieId, LedgerId, MetadataVersion};
 
@@ -108,6 +109,11 @@ pub(crate) fn at(key: Key, version: Option<Version>) -> Condition {
         Some(version) => Condition::At { key: key.into(), version },
         None => Condition::Absent { key: key.into() },
     }
+}
+
+/// Returns the condition that a log is as it was read.
+pub(crate) fn unchanged(name: &str, log: &VersionedLog) -> Condition {
+    at(Key::Log(name.to_owned()), Some(store_version(log.version)))
 }
 
 /// Returns a transaction with these conditions, and no writes yet.

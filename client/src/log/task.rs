@@ -16,11 +16,11 @@ use tokio::sync::{Notify, RwLock};
 use tokio::time::{Duration, Instant, sleep_until};
 
 use super::Log;
-use super::directives::DirectiveWatch;
 use super::leader::failed;
 use super::operations::{prepare_in_place, prepare_ledger, run, run_with};
 use crate::Error;
 use crate::client::PreparedLedger;
+use crate::directives::DirectiveWatch;
 use crate::read::metadata_watch::MetadataWatch;
 use crate::write::{LogTaskRequest, WriterDriver, continue_in};
 
@@ -60,7 +60,7 @@ impl LogTask {
         rolling: Arc<RwLock<()>>,
     ) -> Self {
         let wake = driver.lock().enable_rolling(log.options.segment_bytes);
-        let directives = DirectiveWatch::start(&log.client, known.value.id);
+        let directives = log.client.watch_directives(known.value.id);
         let mut task = Self {
             log,
             known,

@@ -21,9 +21,10 @@ impl Request {
 
 #[tokio::test]
 async fn the_audit_log_says_what_has_changed() {
+    type Row<'a> = (&'a [Step], Step, &'a [Role], &'a [&'a str]);
     const BOTH: &[Role] = &[Role::Client, Role::Admin];
     #[rustfmt::skip]
-    let rows: &[(&[Step], Step, &[Role], &[&str])] = &[
+    let rows: &[Row<'_>] = &[
         (&[], TakeOver, BOTH, &[]),
         (&[], Roll(3), BOTH, &[]),
         (&[], Roll(0), BOTH, &["delete ledger 3"]),

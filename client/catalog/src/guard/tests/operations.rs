@@ -125,7 +125,9 @@ impl Step {
             }
             Self::Repair => {
                 let last = cluster.last().await.value;
-                cluster.change_ledger(last.entry_count().map_or(id(2), |_| id(3)), repair).await;
+                cluster
+                    .change_ledger(last.entry_count().map_or_else(|| id(2), |_| id(3)), repair)
+                    .await;
             }
             Self::Trim => assert_eq!(cluster.run(Trim::new(6)).await, Ok(6)),
             Self::MarkDeleting => {

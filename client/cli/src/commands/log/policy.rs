@@ -46,7 +46,7 @@ impl PolicyView {
 impl fmt::Display for PolicyView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let age = self.age().map(|age| format!("for {}", duration(age)));
-        let bytes = self.bytes.map(|bytes| format!("up to about {}", size(bytes)));
+        let bytes = self.bytes.map(|bytes| format!("up to about {bytes} bytes"));
         f.write_str(&age.into_iter().chain(bytes).collect::<Vec<_>>().join(" and "))?;
         f.write_str(match self.ignores_cursors {
             true => ", whatever its cursors need",

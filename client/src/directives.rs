@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::future::pending;
 use std::sync::{Arc, OnceLock};
 
+use inkfast_catalog::Catalog;
 use inkfast_catalog::retention::SegmentLimits;
 use inkfast_catalog::rolls::{Directive, DirectiveUpdate};
 use inkfast_catalog::subscription::{Subscription, Update};
@@ -13,14 +14,14 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-use crate::Client;
+use crate::runtime::ClientRuntime;
 
 /// What is asked of the writer of one log.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Directives {
-    pub(super) limits: SegmentLimits,
+pub(crate) struct Directives {
+    pub(crate) limits: SegmentLimits,
     /// The ledger of the segment that is to end.
-    pub(super) roll: Option<LedgerId>,
+    pub(crate) roll: Option<LedgerId>,
 }
 
 /// The logs that have directives or a writer in this client, by their ids.
@@ -34,28 +35,36 @@ pub(crate) struct DirectiveFeed {
 }
 
 /// Follows the directives for one log.
-pub(super) struct DirectiveWatch {
+pub(crate) struct DirectiveWatch {
     logs: Arc<Logs>,
     log: LedgerId,
     receiver: watch::Receiver<Directives>,
 }
 
-impl DirectiveWatch {
-    pub(super) fn start(client: &Client, log: LedgerId) -> Self {
-        let DirectiveFeed { logs, task } = client.directives();
+impl DirectiveFeed {
+    /// Follows the directives for the log with this id.
+    pub(crate) fn watch(
+        &self,
+        catalog: &Catalog,
+        runtime: &ClientRuntime,
+        log: LedgerId,
+    ) -> DirectiveWatch {
+        let Self { logs, task } = self;
         task.get_or_init(|| {
-            let feed = feed(client.catalog().subscribe_to_directives(), Arc::clone(logs));
-            client.runtime().spawn(feed).abort_handle()
+            let feed = feed(catalog.subscribe_to_directives(), Arc::clone(logs));
+            runtime.spawn(feed).abort_handle()
         });
         let receiver = logs.lock().entry(log).or_default().subscribe();
-        Self { logs: Arc::clone(logs), log, receiver }
+        DirectiveWatch { logs: Arc::clone(logs), log, receiver }
     }
+}
 
-    pub(super) fn current(&self) -> Directives {
+impl DirectiveWatch {
+    pub(crate) fn current(&self) -> Directives {
         *self.receiver.borrow()
     }
 
-    pub(super) async fn changed(&mut self) {
+    pub(crate) async fn changed(&mut self) {
         if self.receiver.changed().await.is_err() {
             pending().await
         }
