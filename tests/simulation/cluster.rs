@@ -12,7 +12,9 @@ use std::time::Duration;
 use futures::FutureExt;
 use inkfast::{BookieId, Budgets};
 use inkfast_bookie::MinFree;
+use inkfast_catalog::CatalogGuard;
 use inkfast_disk::MemoryDisk;
+use inkfast_metastore::guard::Guard;
 use inkfast_metastore_server::LogLimits;
 use inkfast_wire::{CertificateAuthority, Identity, Role};
 use tokio::sync::{mpsc, oneshot};
@@ -61,6 +63,8 @@ pub(crate) struct Configs {
 pub(crate) struct Cluster {
     pub(crate) world: World,
     pub(crate) shape: Shape,
+    /// The guard of the metastore's members, from their next start on.
+    pub(crate) guard: &'static dyn Guard,
     /// Each with the index of its machine.
     nodes: Vec<Node>,
     client_program: ClientProgram,
@@ -111,6 +115,7 @@ impl Cluster {
         let mut cluster = Self {
             world: World::new(seed),
             shape,
+            guard: &CatalogGuard,
             nodes: Vec::new(),
             client_program,
             failures: Vec::new(),
@@ -229,7 +234,7 @@ impl Cluster {
         match self.nodes[index].role {
             Role::Metastore => {
                 let config = self.metastore_config(index);
-                self.world.machines[index].start(run_metastore(config, stopped));
+                self.world.machines[index].start(run_metastore(config, self.guard, stopped));
             }
             Role::Bookie => {
                 if self.is_serving(index) {

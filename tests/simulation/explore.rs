@@ -3,17 +3,24 @@
 use std::collections::BTreeMap;
 use std::env;
 use std::iter::once;
+use std::ops::Range;
 use std::sync::{Mutex, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::faults;
 use crate::process::{self, Outcome};
-use crate::run::{Report, run};
+use crate::run::Report;
+
+/// The tests that make the two runs of a seed.
+pub(crate) const GENERAL: &str = "random_faults_break_no_promise";
+pub(crate) const RETENTION: &str = "nothing_is_deleted_by_mistake";
 
 /// The seeds that `cargo test` runs. They are cheap, and differ much: the second is about the metastore and loses
 /// data, and in the third the operator drains a bookie and replaces disks.
 const QUICK_SEEDS: [u64; 3] = [54, 8, 9];
+/// The seeds of which `cargo test` makes only the run about retention, which is much cheaper.
+const RETENTION_SEEDS: Range<u64> = 0..6;
 /// After this many seeds, everything must have happened at least once.
 const ALL_EVENTS_SEEDS: usize = 64;
 /// Random seeds are lower, so that they are short.
@@ -50,20 +57,35 @@ const EXPECTED_EVENTS: [&str; 27] = [
     "takeovers by standbys",
 ];
 
+/// The same for the runs about retention.
+const RETENTION_EVENTS: [&str; 10] = [
+    "calls denied",
+    "deletions audited",
+    "deletions finished by bookies",
+    "forged transactions denied",
+    "logs rolled from outside",
+    "segments expired by age",
+    "segments expired by size",
+    "segments trimmed by clients",
+    "slow enforcer",
+    "wrong clock",
+];
+
 /// The seeds of an exploration that are left, and what the others have shown.
 struct Exploration {
     seeds: Box<dyn Iterator<Item = u64> + Send>,
     deadline: Option<Instant>,
     runs: usize,
     counts: BTreeMap<String, u64>,
-    failed: Vec<u64>,
+    failed: Vec<(&'static str, u64)>,
 }
 
 /// Runs the seeds that the environment asks for, and expects that none breaks a promise.
 ///
 /// `INKFAST_SEED` is a seed, or `random` for new ones each time. With `INKFAST_HOURS`, the seeds after it
 /// follow for this long.
-pub(crate) fn explore(test: &str) {
+pub(crate) fn explore(tests: &[&'static str]) {
+    let is_general = tests.contains(&GENERAL);
     let first = env::var("INKFAST_SEED").ok().map(|seed| match seed.as_str() {
         "random" => fastrand::u64(..RANDOM_SEEDS_END),
         seed => seed.parse().unwrap(),
@@ -77,7 +99,8 @@ pub(crate) fn explore(test: &str) {
             Box::new(first..)
         }
         (Some(seed), None) => Box::new(once(seed)),
-        (None, None) => Box::new(QUICK_SEEDS.into_iter()),
+        (None, None) if is_general => Box::new(QUICK_SEEDS.into_iter()),
+        (None, None) => Box::new(RETENTION_SEEDS),
     };
     let deadline = hours.map(|hours| started + Duration::from_secs_f64(hours * 3600.0));
     let (counts, failed) = (BTreeMap::new(), Vec::new());
@@ -85,19 +108,20 @@ pub(crate) fn explore(test: &str) {
     let workers = thread::available_parallelism().map_or(1, usize::from);
     thread::scope(|scope| {
         for _ in 0..workers {
-            scope.spawn(|| run_seeds(test, &exploration));
+            scope.spawn(|| run_seeds(tests, &exploration));
         }
     });
     let Exploration { runs, counts, failed, .. } = exploration.into_inner().unwrap();
     let seconds = started.elapsed().as_secs_f64();
     println!("{runs} seeds in {seconds:.0} s, with:");
     counts.iter().for_each(|(event, count)| println!("{count:>12} {event}"));
-    if let Some(seed) = failed.first() {
+    if let Some((test, seed)) = failed.first() {
         shorten(test, *seed);
     }
     assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
     if runs >= ALL_EVENTS_SEEDS {
-        let expected = faults::kinds().chain(EXPECTED_EVENTS);
+        let general = faults::kinds().chain(EXPECTED_EVENTS).filter(|_| is_general);
+        let expected = general.chain(RETENTION_EVENTS);
         let missing: Vec<_> = expected.filter(|event| !counts.contains_key(*event)).collect();
         assert!(missing.is_empty(), "these never happened: {missing:?}");
     }
@@ -128,7 +152,7 @@ fn run_seed(test: &str, seed: u64) -> Outcome {
     process::run(test, &[("INKFAST_SEED", seed.to_string())])
 }
 
-fn run_seeds(test: &str, exploration: &Mutex<Exploration>) {
+fn run_seeds(tests: &[&'static str], exploration: &Mutex<Exploration>) {
     loop {
         let seed = {
             let mut exploration = exploration.lock().unwrap();
@@ -139,21 +163,24 @@ fn run_seeds(test: &str, exploration: &Mutex<Exploration>) {
             exploration.runs += 1;
             seed
         };
-        let is_shared = seed == QUICK_SEEDS[0];
-        let outcome = if is_shared { first_run(test) } else { &run_seed(test, seed) };
-        let mut exploration = exploration.lock().unwrap();
-        for line in outcome.output.lines() {
-            if let Some((count, event)) =
-                line.strip_prefix("count ").and_then(|it| it.split_once(' '))
-            {
-                *exploration.counts.entry(event.to_owned()).or_default() +=
-                    count.parse::<u64>().unwrap();
-            }
+        tests.iter().for_each(|test| run_and_note(test, seed, exploration));
+    }
+}
+
+fn run_and_note(test: &'static str, seed: u64, exploration: &Mutex<Exploration>) {
+    let is_shared = test == GENERAL && seed == QUICK_SEEDS[0];
+    let outcome = if is_shared { first_run(test) } else { &run_seed(test, seed) };
+    let mut exploration = exploration.lock().unwrap();
+    for line in outcome.output.lines() {
+        if let Some((count, event)) = line.strip_prefix("count ").and_then(|it| it.split_once(' '))
+        {
+            *exploration.counts.entry(event.to_owned()).or_default() +=
+                count.parse::<u64>().unwrap();
         }
-        if !outcome.succeeded {
-            println!("seed {seed} has failed:\n{}", outcome.output);
-            exploration.failed.push(seed);
-        }
+    }
+    if !outcome.succeeded {
+        println!("seed {seed} has failed in {test}:\n{}", outcome.output);
+        exploration.failed.push((test, seed));
     }
 }
 
@@ -173,17 +200,18 @@ fn shorten(test: &str, seed: u64) {
     }
     let (outcome, list) = run(&faults);
     println!("seed {seed} also fails with fewer faults:\n{}", outcome.output);
-    println!("for its events: INKFAST_FAULTS={list} scripts/simulate {seed}");
+    let option = if test == RETENTION { " --retention" } else { "" };
+    println!("for its events: INKFAST_FAULTS={list} scripts/simulate {seed}{option}");
 }
 
 /// Runs the seed of this process.
-pub(crate) fn run_one() {
+pub(crate) fn run_one(run: fn(u64, Option<&[usize]>) -> Report) {
     let seed = env::var("INKFAST_SEED").unwrap().parse().unwrap();
     let faults = env::var("INKFAST_FAULTS").ok().map(|faults| {
         let faults = faults.split(',').filter(|fault| !fault.is_empty());
         faults.map(|fault| fault.parse().unwrap()).collect::<Vec<usize>>()
     });
-    let report: Report = run(seed, faults.as_deref());
+    let report = run(seed, faults.as_deref());
     println!("{report}");
     assert!(report.violations.is_empty());
 }

@@ -22,6 +22,7 @@ mod lost_time;
 mod partition;
 mod replaced_member;
 mod restart;
+pub(crate) mod retention;
 pub(crate) mod rollback;
 mod slow_disk;
 mod swapped_disks;

@@ -9,6 +9,7 @@
 //! | `faults` | what goes wrong, one a file |
 //! | `operator` | what the manuals tell operators to do, one procedure a file |
 //! | `oracle`, `invariants` | what clients were told, and the promises that this must not break, one a file |
+//! | `audit` | who has changed what in the metastore, and whether that was allowed |
 //! | `run`, `explore` | one seed, and many |
 //! | `scenario`, `bookkeeper` | what a test does step by step: bugs that Apache BookKeeper had |
 //! | `regressions` | the same for orders of events that random seeds rarely have |
@@ -17,6 +18,7 @@
 //! `scripts/simulate` runs more seeds than the tests do, or one with a trace of its events.
 #![expect(clippy::unwrap_used, clippy::print_stdout, reason = "a test")]
 
+mod audit;
 mod bookkeeper;
 mod cluster;
 mod explore;
@@ -33,15 +35,23 @@ mod trace;
 mod workloads;
 mod world;
 
+use explore::{GENERAL, RETENTION};
+
 #[test]
 fn random_faults_break_no_promise() {
-    let test = "random_faults_break_no_promise";
-    if !process::is_alone(test, explore::run_one) {
-        explore::explore(test);
+    if !process::is_alone(GENERAL, || explore::run_one(run::run)) {
+        explore::explore(&[GENERAL, RETENTION]);
+    }
+}
+
+#[test]
+fn nothing_is_deleted_by_mistake() {
+    if !process::is_alone(RETENTION, || explore::run_one(run::retention::run)) {
+        explore::explore(&[RETENTION]);
     }
 }
 
 #[test]
 fn same_seed_gives_the_same_datagrams() {
-    explore::repeat("random_faults_break_no_promise");
+    explore::repeat(GENERAL);
 }

@@ -18,6 +18,7 @@ use crate::workloads::{self, metastore::operate};
 use crate::world::{Machine, elapsed};
 
 mod final_check;
+pub(crate) mod retention;
 
 /// How long things go wrong.
 const FAULTS_DURATION: Duration = Duration::from_secs(60);
@@ -96,12 +97,7 @@ pub(crate) fn run(seed: u64, only: Option<&[usize]>) -> Report {
     // There are two copies. If one of them may be lost already, it is the one to be lost.
     let lost_bookie = if shape.may_lose_data { shape.unlucky_bookie() } else { any_bookie };
     run.stages(&mut faults, plan, lost_bookie);
-    run.oracle.add("simulated seconds", usize::try_from(elapsed().as_secs()).unwrap());
-    Report {
-        counts: run.oracle.counts().into_iter().chain(run.cluster.operations).collect(),
-        fingerprint: run.cluster.world.network.fingerprint(),
-        violations: run.oracle.violations(),
-    }
+    run.report()
 }
 
 struct Run {
@@ -112,6 +108,15 @@ struct Run {
 }
 
 impl Run {
+    fn report(self) -> Report {
+        self.oracle.add("simulated seconds", usize::try_from(elapsed().as_secs()).unwrap());
+        Report {
+            counts: self.oracle.counts().into_iter().chain(self.cluster.operations).collect(),
+            fingerprint: self.cluster.world.network.fingerprint(),
+            violations: self.oracle.violations(),
+        }
+    }
+
     /// Goes through all stages of a run, until a promise is broken.
     fn stages(&mut self, faults: &mut [PlannedFault], plan: Plan, unlucky_bookie: usize) {
         let operator = operator::start(&mut self.cluster, &self.oracle, plan);

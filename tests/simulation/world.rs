@@ -15,7 +15,7 @@ mod system;
 mod uncounted_disk;
 
 pub(crate) use machine::{
-    Machine, Pace, ProcessEnd, current_machine, processes_started, suspended,
+    Machine, Pace, ProcessEnd, current_machine, processes_started, stall, suspended,
 };
 pub(crate) use network::{LinkFaults, Network};
 pub(crate) use system::{elapsed, ticks};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use inkfast_bookie::Bookie;
-use inkfast_catalog::CatalogGuard;
+use inkfast_metastore::guard::Guard;
 use inkfast_metastore_server::{MetastoreServer, Options};
 use tokio::sync::oneshot;
 
@@ -13,9 +13,10 @@ use crate::world::ProcessEnd;
 /// Runs a metastore until it fails, or until it is asked to stop.
 pub(super) async fn run_metastore(
     config: inkfast_metastore_server::Config,
+    guard: &'static dyn Guard,
     mut stop: oneshot::Receiver<()>,
 ) -> ProcessEnd {
-    let options = Options::default().with_guard(&CatalogGuard);
+    let options = Options::default().with_guard(guard);
     let server = tokio::select! {
         started = MetastoreServer::start_with(config, options) => started.map_err(|error| error.to_string())?,
         Ok(()) = &mut stop => return Ok(()),

@@ -26,6 +26,12 @@ impl BadLinks {
         Self { machines: some(random, shape.all()), others: shape.all().collect(), faults }
     }
 
+    /// Returns a fault that only delays the datagrams of one machine.
+    pub(super) fn slow(machine: usize, shape: &Shape, distance_ms: u64) -> Self {
+        let faults = LinkFaults { distance_ms, ..LinkFaults::default() };
+        Self { machines: vec![machine], others: shape.all().collect(), faults }
+    }
+
     fn set(&self, cluster: &mut Cluster, faults: LinkFaults) {
         for machine in &self.machines {
             for other in &self.others {

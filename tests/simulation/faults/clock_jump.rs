@@ -5,7 +5,7 @@ use fastrand::Rng;
 use super::{Fault, some};
 use crate::cluster::{Cluster, Shape};
 
-const SECONDS_MAX: i64 = 24 * 60 * 60;
+pub(super) const SECONDS_MAX: i64 = 24 * 60 * 60;
 
 #[derive(Debug)]
 pub(super) struct ClockJump {
@@ -17,6 +17,10 @@ impl ClockJump {
     pub(super) fn new(random: &mut Rng, shape: &Shape) -> Self {
         let machines = some(random, shape.all());
         Self { machines, seconds: random.i64(-SECONDS_MAX..SECONDS_MAX) }
+    }
+
+    pub(super) fn of(machine: usize, seconds: i64) -> Self {
+        Self { machines: vec![machine], seconds }
     }
 
     fn turn(&self, cluster: &mut Cluster, seconds: i64) {

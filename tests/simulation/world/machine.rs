@@ -1,6 +1,7 @@
 //! A machine: its address, its disks, and the process that runs on it.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -26,6 +27,8 @@ thread_local! {
     /// How long the current machine was suspended so far.
     static SUSPENDED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     static NAME: RefCell<String> = const { RefCell::new(String::new()) };
+    /// Until when machines are stalled, by their names.
+    static STALLS: RefCell<BTreeMap<String, Duration>> = const { RefCell::new(BTreeMap::new()) };
     static PROCESSES_STARTED: Cell<u64> = const { Cell::new(0) };
 }
 
@@ -60,6 +63,11 @@ pub(crate) type ProcessEnd = Result<(), String>;
 /// Returns how long the machine of this process was suspended so far.
 pub(crate) fn suspended() -> Duration {
     SUSPENDED.get()
+}
+
+/// Suspends a machine from now until this time. The process of another machine may call this.
+pub(crate) fn stall(machine: &str, until: Duration) {
+    STALLS.with_borrow_mut(|stalls| stalls.insert(machine.to_owned(), until));
 }
 
 /// Returns the name of the machine whose process runs now, or ran last.
@@ -167,7 +175,7 @@ impl Machine {
             Pace::Tenth => now.as_millis() % SLOW_PERIOD_MS < SLOW_PERIOD_MS / 10,
             Pace::Suspended => false,
         };
-        if !runs {
+        if !runs || STALLS.with_borrow(|all| all.get(&self.name).is_some_and(|end| now < *end)) {
             self.suspended += TICK;
             return None;
         }

@@ -1,0 +1,189 @@
+//! The second run of a seed: retention and permissions, with an [auditor](crate::audit) of the metastore.
+//!
+//! It has a cluster of its own, because it denies by default, and because at most one clock may be wrong.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fastrand::Rng;
+use futures::FutureExt;
+use inkfast_catalog::access::{ALL_CLIENTS, Grant};
+use inkfast_catalog::logs::ChangeDetails;
+use inkfast_catalog::retention::LogRetention;
+use inkfast_catalog::{Catalog, CatalogError};
+use inkfast_protocol::log::{LogMetadata, LogTransaction};
+use tokio::time::sleep;
+
+use super::{FAULTS_DURATION, Report, Run};
+use crate::audit::guard::{AuditedGuard, stall_until};
+use crate::audit::{Audit, Rights};
+use crate::cluster::{Cluster, Shape};
+use crate::faults;
+use crate::oracle::Oracle;
+use crate::workloads::RETRY_PAUSE;
+use crate::workloads::retention::{self, NAMES, any_age};
+use crate::world::elapsed;
+
+/// How long an admin's step may take.
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long clients take to finish their calls after the last fault.
+const CALM_TIME: Duration = Duration::from_secs(5);
+/// How long expired records may stay. A bookie's clock may have been ahead, and a stall delays its next sweep.
+const EXPIRY_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// Runs a seed, with all of its faults or only those with these numbers. Prints them before.
+pub(crate) fn run(seed: u64, only: Option<&[usize]>) -> Report {
+    let mut random = Rng::with_seed(seed);
+    let shape = Shape {
+        metastores: [1, 1, 3][random.usize(..3)],
+        bookies: random.usize(3..=4),
+        clients: 3,
+        bookie_dirs: 1,
+        is_about_metastore: false,
+        may_lose_data: false,
+        is_maintained: false,
+    };
+    let (oracle, audit) = (Oracle::default(), Audit::default());
+    let (told, audited) = (oracle.clone(), audit.clone());
+    let program = move |configs, machine| {
+        retention::run(configs, told.clone(), audited.clone(), machine, shape).boxed()
+    };
+    let mut cluster = Cluster::new(seed, shape, Box::new(program));
+    crate::trace::start();
+    cluster.guard = &AuditedGuard;
+    shape.clients().for_each(|client| cluster.kill(client, None));
+    let mut run = Run { cluster, oracle, may_fail: BTreeSet::new() };
+    run.audit(&audit, &mut random, only);
+    run.report()
+}
+
+impl Run {
+    /// Returns none if a promise is broken.
+    fn audit(&mut self, audit: &Audit, random: &mut Rng, only: Option<&[usize]>) -> Option<()> {
+        let shape = self.cluster.shape;
+        self.wait("the start of the bookies", ADMIN_TIMEOUT, |cluster| {
+            shape.bookies().all(|bookie| cluster.is_serving(bookie))
+        });
+        let enforcer = self.find_enforcer()?;
+        self.grant_rights(audit, random)?;
+        let mut faults = faults::retention::plan(random, &shape, enforcer, FAULTS_DURATION);
+        faults.retain(|fault| only.is_none_or(|only| only.contains(&fault.number)));
+        println!("{shape:?}\n{:?}", audit.history().rights);
+        faults.iter().for_each(|fault| println!("fault {fault}"));
+        let (auditor, oracle) = (audit.clone(), self.oracle.clone());
+        drop(self.cluster.operate(|store| auditor.run(store, oracle).map(|()| true)));
+        shape.clients().for_each(|client| self.cluster.start(client));
+        stall_until(FAULTS_DURATION);
+        self.break_things(&mut faults);
+        self.oracle.end_work();
+        self.cluster.run_for(CALM_TIME);
+        shape.clients().filter(|_| random.u8(..3) == 0).for_each(|it| self.cluster.kill(it, None));
+        for name in NAMES {
+            let is_deleted = random.u8(..6) == 0;
+            self.administer(move |catalog| leave_work(catalog, name, is_deleted))?;
+        }
+        self.wait_for_expiry(audit);
+        self.is_sound().then_some(())
+    }
+
+    /// Returns the machine of the bookie with the lowest id.
+    fn find_enforcer(&mut self) -> Option<usize> {
+        let shape = self.cluster.shape;
+        let running = self.administer(move |catalog| async move {
+            let running = catalog.registrations().await?;
+            Ok(Some(running).filter(|running| running.len() == shape.bookies))
+        })?;
+        let (_, lowest) = running.into_iter().min_by_key(|(id, _)| *id)?;
+        shape.bookies().find(|bookie| lowest.addresses.contains(&self.cluster.address(*bookie)))
+    }
+
+    /// Denies by default, and gives each log at least a writer and another client that may delete it.
+    fn grant_rights(&mut self, audit: &Audit, random: &mut Rng) -> Option<()> {
+        let mut clients: Vec<_> = self.cluster.shape.clients().collect();
+        for log in NAMES {
+            random.shuffle(&mut clients);
+            for (index, client) in clients.iter().enumerate() {
+                let [write, delete] = [0, 1].map(|owner| index == owner || random.u8(..6) == 0);
+                let read = random.u8(..4) < [1, 1, 3][index];
+                let client = self.cluster.machine(*client).name.clone();
+                audit
+                    .history()
+                    .rights
+                    .insert((client, log.to_owned()), Rights { read, write, delete });
+            }
+        }
+        for client in clients {
+            let client = self.cluster.machine(client).name.clone();
+            let grants = NAMES.map(|log| {
+                let Rights { read, write, delete } = audit.history().rights(&client, log);
+                Grant { pattern: log.to_owned(), is_namespace: false, read, write, delete }
+            });
+            self.administer(move |catalog| {
+                let (client, grants) = (client.clone(), grants.clone());
+                async move {
+                    catalog.change_access(&client, |it| it.grants = grants.to_vec()).await.map(Some)
+                }
+            })?;
+        }
+        let closed = self.administer(|catalog| async move {
+            catalog.change_access(ALL_CLIENTS, |all| all.needs_grants = true).await.map(Some)
+        });
+        closed.map(drop)
+    }
+
+    fn wait_for_expiry(&mut self, audit: &Audit) {
+        let deadline = elapsed() + EXPIRY_TIMEOUT;
+        while self.is_sound() {
+            self.cluster.run_for(Duration::from_secs(1));
+            let Some(overdue) = audit.history().overdue() else { return };
+            if elapsed() > deadline {
+                self.oracle.violation(format!("no bookie has deleted {overdue}"));
+            }
+        }
+    }
+
+    /// Repeats a step of an admin until it returns something.
+    fn administer<T: Send + 'static, F>(
+        &mut self,
+        step: impl Fn(Catalog) -> F + Send + 'static,
+    ) -> Option<T>
+    where
+        F: Future<Output = Result<Option<T>, CatalogError>> + Send,
+    {
+        let (output, mut received) = tokio::sync::oneshot::channel();
+        self.operate("a step of an admin", |store| async move {
+            let catalog = Catalog::new(Arc::new(store));
+            loop {
+                if let Ok(Some(done)) = step(catalog.clone()).await {
+                    return output.send(done).is_ok();
+                }
+                sleep(RETRY_PAUSE).await;
+            }
+        });
+        received.try_recv().ok()
+    }
+}
+
+/// Leaves a log to the bookies: as an interrupted deletion does, or with an age that all of its records reach.
+async fn leave_work(
+    catalog: Catalog,
+    name: &str,
+    is_deleted: bool,
+) -> Result<Option<()>, CatalogError> {
+    let Some(log) = catalog.log(name).await?.filter(|log| !log.value.deleting) else {
+        return Ok(Some(()));
+    };
+    if is_deleted {
+        let marked = Some(LogMetadata { deleting: true, ..log.value });
+        let change =
+            LogTransaction { version: Some(log.version), log: marked, ledgers: Vec::new() };
+        // The next attempt sees whether it was committed.
+        return catalog.commit_log(name, &change, &ChangeDetails::default()).await.map(|_| None);
+    }
+    let (age_ms, bytes) = (any_age().as_millis().try_into().ok(), fastrand::u64(1..400));
+    let (age_ms, bytes) = if fastrand::u8(..4) == 0 { (None, Some(bytes)) } else { (age_ms, None) };
+    let policy =
+        LogRetention { log: name.to_owned(), age_ms, bytes, ignores_cursors: fastrand::bool() };
+    catalog.set_retention(&log, &policy).await.map(Some)
+}
