@@ -13,6 +13,9 @@ use super::{History, Keys, Revision};
 use crate::oracle::Oracle;
 use crate::world::elapsed;
 
+/// More records than a writer appends in a run.
+const RECORDS_MAX: u64 = 10_000;
+
 /// A call of `trim` or `delete`.
 #[derive(Debug)]
 pub(crate) struct Removal {
@@ -74,14 +77,18 @@ impl History {
         Ok(())
     }
 
-    /// Describes something that the bookies have yet to delete, however old it is now.
-    pub(crate) fn overdue(&self) -> Option<String> {
+    /// Describes something that the bookies have yet to delete, however old it is now. A segment that was
+    /// closed by `ahead_until` may have got its close time from a clock that was ahead, and then stays longer.
+    pub(crate) fn overdue(&self, ahead_until: Duration) -> Option<String> {
         self.keys.names().find_map(|name| {
             let Some(log) = self.keys.live_log(name) else {
                 return Some(format!("the rest of the deleted log {name}"));
             };
             let expires = |segment: &&Segment| {
-                self.end_of(&self.keys, segment, Duration::MAX).is_some()
+                let is_timed_right = self.keys.size(segment.ledger).is_none()
+                    || self.closed_at.get(&segment.ledger).is_some_and(|at| *at > ahead_until);
+                is_timed_right
+                    && self.end_of(&self.keys, segment, Duration::MAX).is_some()
                     && self.expiry(&self.keys, &log, segment, Duration::MAX).is_ok()
             };
             let segment = log.segments.iter().find(expires)?;
@@ -138,8 +145,7 @@ impl History {
     ) -> Result<&'static str, String> {
         let policy = keys.policy(log.id).ok_or("the log has no policy")?;
         let LogRetention { age_ms, bytes, ignores_cursors, .. } = policy;
-        // An open segment may get any number of records.
-        let end = keys.size(segment.ledger).map_or(u64::MAX, |(count, _)| segment.first + count);
+        let end = segment.first + keys.size(segment.ledger).map_or(RECORDS_MAX, |(count, _)| count);
         if let Some(cursor) = keys.slowest_cursor(log.id).filter(|at| *at < end && !ignores_cursors)
         {
             return Err(format!("a cursor is at {cursor}"));

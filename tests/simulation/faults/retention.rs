@@ -22,15 +22,14 @@ const ORDINARY: [&str; 8] = [
     "suspension",
 ];
 const ORDINARY_MAX: usize = 5;
-/// How far a bookie's clock may be ahead. The records that it has timed are kept that much longer.
-const BOOKIE_AHEAD_SECONDS_MAX: i64 = 30;
 
+/// Returns the faults, and the last time at which a bookie's clock is ahead.
 pub(crate) fn plan(
     random: &mut Rng,
     shape: &Shape,
     enforcer: usize,
     duration: Duration,
-) -> Vec<PlannedFault> {
+) -> (Vec<PlannedFault>, Duration) {
     let mut faults = super::plan(random, shape, duration);
     faults.retain(|fault| ORDINARY.contains(&fault.kind));
     faults.truncate(random.usize(..=ORDINARY_MAX));
@@ -43,18 +42,18 @@ pub(crate) fn plan(
     }
     // Always the same one: a slow reading of all clocks could otherwise find two wrong ones.
     let bookie = if random.bool() { enforcer } else { random.usize(shape.bookies()) };
-    let mut begin = Duration::ZERO;
+    let (mut begin, mut ahead_until) = (Duration::ZERO, Duration::ZERO);
     while begin < duration {
-        let end = duration.min(begin + Duration::from_millis(random.u64(4000..20_000)));
-        let (machine, ahead_max) = match random.u8(..3) == 0 {
-            true => (bookie, BOOKIE_AHEAD_SECONDS_MAX),
-            false => (random.usize(shape.clients()), SECONDS_MAX),
-        };
-        let seconds =
-            if random.bool() { random.i64(1..ahead_max) } else { -random.i64(1..SECONDS_MAX) };
+        let end = duration.min(begin + Duration::from_millis(random.u64(2000..12_000)));
+        let machine = if random.bool() { bookie } else { random.usize(shape.clients()) };
+        let seconds_max = [10, SECONDS_MAX, SECONDS_MAX][random.usize(..3)];
+        let seconds = random.i64(-seconds_max..seconds_max);
+        if machine == bookie && seconds > 0 {
+            ahead_until = end;
+        }
         add("wrong clock", (begin, end), Box::new(ClockJump::of(machine, seconds)));
         begin = end + Duration::from_millis(1);
     }
     faults.iter_mut().enumerate().for_each(|(number, fault)| fault.number = number);
-    faults
+    (faults, ahead_until)
 }

@@ -17,20 +17,20 @@ use tokio::time::sleep;
 
 use super::{FAULTS_DURATION, Report, Run};
 use crate::audit::guard::{AuditedGuard, stall_until};
-use crate::audit::{Audit, Rights};
+use crate::audit::{Audit, Removal, Rights};
 use crate::cluster::{Cluster, Shape};
 use crate::faults;
 use crate::oracle::Oracle;
 use crate::workloads::RETRY_PAUSE;
-use crate::workloads::retention::{self, NAMES, any_age};
+use crate::workloads::retention::{self, NAMES, any_age, check};
 use crate::world::elapsed;
 
 /// How long an admin's step may take.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long clients take to finish their calls after the last fault.
 const CALM_TIME: Duration = Duration::from_secs(5);
-/// How long expired records may stay. A bookie's clock may have been ahead, and a stall delays its next sweep.
-const EXPIRY_TIMEOUT: Duration = Duration::from_secs(180);
+/// How long expired records may stay. A stall of the enforcing bookie delays its next sweep by up to a minute.
+const EXPIRY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs a seed, with all of its faults or only those with these numbers. Prints them before.
 pub(crate) fn run(seed: u64, only: Option<&[usize]>) -> Report {
@@ -67,7 +67,8 @@ impl Run {
         });
         let enforcer = self.find_enforcer()?;
         self.grant_rights(audit, random)?;
-        let mut faults = faults::retention::plan(random, &shape, enforcer, FAULTS_DURATION);
+        let (mut faults, ahead_until) =
+            faults::retention::plan(random, &shape, enforcer, FAULTS_DURATION);
         faults.retain(|fault| only.is_none_or(|only| only.contains(&fault.number)));
         println!("{shape:?}\n{:?}", audit.history().rights);
         faults.iter().for_each(|fault| println!("fault {fault}"));
@@ -83,8 +84,9 @@ impl Run {
             let is_deleted = random.u8(..6) == 0;
             self.administer(move |catalog| leave_work(catalog, name, is_deleted))?;
         }
-        self.wait_for_expiry(audit);
-        self.is_sound().then_some(())
+        self.wait_for_expiry(audit, ahead_until);
+        shape.clients().for_each(|client| self.cluster.kill(client, None));
+        NAMES.into_iter().try_for_each(|name| self.delete_open_log(audit, name))
     }
 
     /// Returns the machine of the bookie with the lowest id.
@@ -132,15 +134,44 @@ impl Run {
         closed.map(drop)
     }
 
-    fn wait_for_expiry(&mut self, audit: &Audit) {
+    fn wait_for_expiry(&mut self, audit: &Audit, ahead_until: Duration) {
         let deadline = elapsed() + EXPIRY_TIMEOUT;
         while self.is_sound() {
             self.cluster.run_for(Duration::from_secs(1));
-            let Some(overdue) = audit.history().overdue() else { return };
+            let Some(overdue) = audit.history().overdue(ahead_until) else { return };
             if elapsed() > deadline {
                 self.oracle.violation(format!("no bookie has deleted {overdue}"));
             }
         }
+    }
+
+    /// Has the client with the fewest permissions for that delete a log, from the operator's machine.
+    fn delete_open_log(&mut self, audit: &Audit, name: &'static str) -> Option<()> {
+        let (shape, history) = (self.cluster.shape, audit.history());
+        let rights =
+            |client: &usize| history.rights(&self.cluster.world.machines[*client].name, name);
+        let writer = shape.clients().find(|it| rights(it).write)?;
+        let deleters = shape.clients().filter(|it| rights(it).delete);
+        let deleter = deleters.min_by_key(|it| (rights(it).write, rights(it).read))?;
+        drop(history);
+        let client = &self.cluster.world.machines[deleter].name;
+        let calls = [Some(u64::MAX), None].map(|before| Removal::new(client, name, before));
+        audit.history().removals.extend(calls);
+        let [writer, deleter] = [writer, deleter].map(|client| {
+            let mut config = self.cluster.client_config(shape.operator());
+            config.identity = self.cluster.client_config(client).identity;
+            config
+        });
+        let deletion = self
+            .cluster
+            .machine(shape.operator())
+            .spawn(check::delete_open_log(writer, deleter, name));
+        self.wait("the deletion of an open log", ADMIN_TIMEOUT, |_| deletion.is_finished());
+        if let Err(error) = deletion.now_or_never()?.ok()? {
+            self.oracle
+                .violation(format!("a permitted operation on log {name} has failed: {error}"));
+        }
+        self.is_sound().then_some(())
     }
 
     /// Repeats a step of an admin until it returns something.
@@ -183,7 +214,11 @@ async fn leave_work(
     }
     let (age_ms, bytes) = (any_age().as_millis().try_into().ok(), fastrand::u64(1..400));
     let (age_ms, bytes) = if fastrand::u8(..4) == 0 { (None, Some(bytes)) } else { (age_ms, None) };
-    let policy =
-        LogRetention { log: name.to_owned(), age_ms, bytes, ignores_cursors: fastrand::bool() };
+    let policy = LogRetention {
+        log: name.to_owned(),
+        age_ms,
+        bytes,
+        ignores_cursors: fastrand::u8(..3) > 0,
+    };
     catalog.set_retention(&log, &policy).await.map(Some)
 }

@@ -13,6 +13,7 @@ use crate::cluster::{Configs, Shape};
 use crate::oracle::Oracle;
 use crate::world::{current_machine, elapsed};
 
+pub(crate) mod check;
 mod forgeries;
 mod requests;
 

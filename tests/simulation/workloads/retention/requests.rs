@@ -113,7 +113,8 @@ fn any_policy() -> Retention {
     let policy = Retention::default().with_ignored_cursors(fastrand::u8(..3) == 0);
     let bytes = fastrand::u64(1..400);
     match fastrand::u8(..8) {
-        0..4 => policy.with_age(any_age()),
+        0..3 => policy.with_age(any_age()),
+        3 => policy.with_age(any_age() * 10),
         4 => policy.with_bytes(bytes),
         5 => policy.with_age(any_age()).with_bytes(bytes),
         6 => policy.with_age(Duration::from_secs(3600)).with_bytes(bytes * 10),
