@@ -1,7 +1,8 @@
 //! Wraps the guard of the metastore. It signs each transaction for the auditor, and stalls processes in the middle
-//! of a trim or a deletion, where a fault at a random time would rarely hit them.
+//! of a trim, where a fault at a random time would rarely hit them.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::ops::Range;
 use std::time::Duration;
 
 use inkfast_catalog::{CatalogGuard, Key};
@@ -15,12 +16,14 @@ use inkfast_wire::{PeerName, Role};
 use crate::world::{elapsed, stall};
 
 const SENDER_KEY: &str = "sender";
-/// Longer than the lease of a bookie, so that sometimes two of them enforce retention.
-const STALL_MS_MAX: u64 = 8000;
+/// Often longer than the lease of a bookie, so that two of them enforce retention.
+const STALL_MS: Range<u64> = 1000..8000;
 
 thread_local! {
     /// Until when processes are stalled.
     static STALLS_UNTIL: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    /// The log in whose trim a process was last stalled, and when.
+    static LAST_STALL: RefCell<(String, Duration)> = const { RefCell::new((String::new(), Duration::ZERO)) };
 }
 
 /// Decides as [`CatalogGuard`] does.
@@ -38,6 +41,11 @@ pub(super) struct Sender {
 /// Lets the guard stall processes until this time.
 pub(crate) fn stall_until(end: Duration) {
     STALLS_UNTIL.set(end);
+}
+
+/// Returns whether a process has stalled in a trim of a log since this time.
+pub(crate) fn has_stalled(log: &str, since: Duration) -> bool {
+    LAST_STALL.with_borrow(|(name, at)| name == log && *at >= since)
 }
 
 impl Sender {
@@ -71,13 +79,11 @@ impl Guard for AuditedGuard {
         if transaction.writes.is_empty() {
             return Ok(added);
         }
-        let deletes_ledger = |write: &Write| matches!(write, Write::Delete { key } if matches!(Key::parse(key), Some(Key::Ledger(_))));
-        let count = transaction.writes.iter().filter(|write| deletes_ledger(write)).count();
-        // A takeover also deletes a ledger, but creates another one with a condition that it was not deleted.
-        let creates = transaction.conditions.iter().any(|it| it.key().starts_with("deleted/"));
-        if caller.role == Role::Client && count > 0 && !creates {
-            // The client reads the log again to see whether it is done.
-            maybe_stall(caller);
+        // The client reads the log again after this, to see whether it is done.
+        if caller.role == Role::Client
+            && let Some(log) = transaction.writes.iter().find_map(|write| trimmed_log(write, read))
+        {
+            maybe_stall(caller, log);
         }
         Ok(added.put(SENDER_KEY, format!("{} {}", caller.name, elapsed().as_millis())))
     }
@@ -89,8 +95,10 @@ impl Guard for AuditedGuard {
         read: &ReadKey<'_>,
     ) -> Result<Verdict, StateError> {
         // This is the last read before the transaction of a trim.
-        if caller.role == Role::Bookie && is_oldest_segment(found, read) == Some(true) {
-            maybe_stall(caller);
+        if caller.role == Role::Bookie
+            && let Some(log) = log_of_oldest_segment(found, read)
+        {
+            maybe_stall(caller, log);
         }
         CatalogGuard.judge_read(caller, found, read)
     }
@@ -104,20 +112,33 @@ impl Guard for AuditedGuard {
     }
 }
 
-/// Returns whether an entry is the ledger of the first of several segments.
-fn is_oldest_segment(found: &KeyValue, read: &ReadKey<'_>) -> Option<bool> {
-    let Key::Ledger(id) = Key::parse(&found.key)? else { return None };
-    let name = LedgerMetadata::decode(&found.value).ok()?.log?;
-    let log = LogMetadata::decode(&read(&Key::Log(name).to_string()).ok()??.value).ok()?;
-    Some(log.segments.len() > 1 && log.segments[0].ledger == id)
+fn stored_log(name: &str, read: &ReadKey<'_>) -> Option<LogMetadata> {
+    LogMetadata::decode(&read(&Key::Log(name.to_owned()).to_string()).ok()??.value).ok()
 }
 
-fn maybe_stall(caller: &PeerName) {
-    let end = elapsed() + Duration::from_millis(fastrand::u64(..STALL_MS_MAX));
-    if end < STALLS_UNTIL.get()
-        && fastrand::u8(..if caller.role == Role::Client { 2 } else { 5 }) == 0
-    {
-        tracing::info!(target: "fault", machine = caller.name, ?end, "stall");
+/// Returns the name of the log whose first position a write changes.
+fn trimmed_log(write: &Write, read: &ReadKey<'_>) -> Option<String> {
+    let (Key::Log(name), Write::Put { value, .. }) = (Key::parse(write.key())?, write) else {
+        return None;
+    };
+    (LogMetadata::decode(value).ok()?.first() > stored_log(&name, read)?.first()).then_some(name)
+}
+
+/// Returns the name of a ledger's log, if the ledger is the first of several segments.
+fn log_of_oldest_segment(found: &KeyValue, read: &ReadKey<'_>) -> Option<String> {
+    let Key::Ledger(id) = Key::parse(&found.key)? else { return None };
+    let name = LedgerMetadata::decode(&found.value).ok()?.log?;
+    let log = stored_log(&name, read)?;
+    (log.segments.len() > 1 && log.segments[0].ledger == id).then_some(name)
+}
+
+fn maybe_stall(caller: &PeerName, log: String) {
+    let end = elapsed() + Duration::from_millis(fastrand::u64(STALL_MS));
+    // Bookies trim more often.
+    let odds = if caller.role == Role::Client { 2 } else { 5 };
+    if end < STALLS_UNTIL.get() && fastrand::u8(..odds) == 0 {
+        tracing::info!(target: "fault", machine = caller.name, log, ?end, "stall");
         stall(&caller.name, end);
+        LAST_STALL.set((log, elapsed()));
     }
 }

@@ -107,6 +107,8 @@ impl Run {
             random.shuffle(&mut clients);
             for (index, client) in clients.iter().enumerate() {
                 let [write, delete] = [0, 1].map(|owner| index == owner || random.u8(..6) == 0);
+                // A second one can delete the short-lived log during a trim.
+                let delete = delete || (log == NAMES[0] && index == 2);
                 let read = random.u8(..4) < [1, 1, 3][index];
                 let client = self.cluster.machine(*client).name.clone();
                 audit

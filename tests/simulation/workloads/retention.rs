@@ -7,7 +7,8 @@ use inkfast::{Error, Log, LogOptions, LogWriter};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::{Session, connect};
+use super::{RETRY_PAUSE, Session, connect};
+use crate::audit::guard::has_stalled;
 use crate::audit::{Audit, Rights};
 use crate::cluster::{Configs, Shape};
 use crate::oracle::Oracle;
@@ -19,7 +20,7 @@ mod requests;
 
 pub(crate) use requests::any_age;
 
-/// One name is a prefix of another, and one looks like the key of another.
+/// One name is a prefix of another, and one looks like the key of another. The first log is often trimmed and deleted.
 pub(crate) const NAMES: [&str; 3] = ["app", "app-2", "logs/app"];
 
 /// A client and one of the logs.
@@ -74,6 +75,16 @@ impl User {
         !self.session.oracle.is_over()
     }
 
+    /// Like [`goes_on`](Self::goes_on), but may end when a trim of the log stalls, so that the client races with it.
+    async fn goes_on_or_races(&self, pause_ms_max: u64) -> bool {
+        let (since, races) = (elapsed(), fastrand::bool());
+        let until = since + Duration::from_millis(fastrand::u64(..pause_ms_max));
+        while elapsed() < until && !(races && has_stalled(self.log, since)) {
+            sleep(RETRY_PAUSE).await;
+        }
+        !self.session.oracle.is_over()
+    }
+
     /// Checks that a permission covers every step of its operation.
     fn check<T>(&self, what: &str, is_permitted: bool, outcome: &Result<T, Error>) {
         let Self { session: Session { oracle, .. }, name, log, rights, .. } = self;
@@ -90,7 +101,7 @@ impl User {
     async fn write(self) {
         while self.goes_on(1000).await {
             let options = LogOptions::default()
-                .with_segment_bytes(fastrand::u64(20..200))
+                .with_segment_bytes(fastrand::u64(1..if self.log == NAMES[0] { 40 } else { 200 }))
                 .with_segment_age(Duration::from_secs([2, 3600][fastrand::usize(..2)]));
             let taken = self.log().with_options(options).take_over().await;
             self.check("take over", true, &taken);

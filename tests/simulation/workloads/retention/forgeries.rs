@@ -8,7 +8,7 @@ use inkfast_metastore::{Metastore, Transaction};
 use inkfast_protocol::log::{
     LedgerChange, LogMetadata, LogTransaction, Segment, VersionedLedger, VersionedLog,
 };
-use inkfast_protocol::{LedgerMetadata, LedgerState};
+use inkfast_protocol::{EntryId, LedgerMetadata, LedgerState};
 use prost::Message;
 
 use super::requests::{FAR, SHARED_CURSOR};
@@ -67,34 +67,36 @@ impl User {
         let VersionedLog { version, value: mut log } = known;
         let ends = keys.ledger(log.segments[0].ledger).zip(keys.ledger(log.last().ledger));
         let Some((oldest, last)) = ends else { return Ok(()) };
-        let mut ledgers = Vec::new();
-        let end = log.last().first + last.value.entry_count().unwrap_or_default();
-        let mut append =
-            |ledger, first| log.segments.push(Segment { ledger, first, ..*log.last() });
+        let (mut ledgers, last_segment) = (Vec::new(), *log.last());
+        // An open ledger is closed with one record.
+        let count = last.value.entry_count().unwrap_or(1);
+        let end = last_segment.first + count;
         // With the permission to delete, the others would be a trim or a deletion.
         match fastrand::u8(..if self.rights.delete { 1 } else { 5 }) {
             0 => {
-                let other = keys.live_log(fastrand::choice(NAMES).unwrap());
-                let ledger =
-                    other.map(|other| other.last().ledger).filter(|it| *it > last.value.ledger);
-                let Some(ledger) = ledger else { return Ok(()) };
-                append(ledger, end);
+                let others = NAMES.iter().filter_map(|name| keys.live_log(name));
+                let newest = others.map(|other| other.last().ledger).max();
+                let Some(ledger) = newest.filter(|it| *it > last_segment.ledger) else {
+                    return Ok(());
+                };
+                ledgers.extend(close(&last));
+                log.segments.push(Segment { ledger, first: end, ..last_segment });
             }
-            kind @ (1 | 2)
-                if end > 0 && last.value.entry_count().is_some_and(|count| count > 0) =>
-            {
-                let next = catalog.next_ledger_id().await?;
+            kind @ (1 | 2) if count > 0 && log.segments.len() > 1 => {
+                let ledger = catalog.next_ledger_id().await?;
+                ledgers.extend(close(&last));
                 ledgers.push(LedgerChange::Create(LedgerMetadata {
-                    ledger: next,
+                    ledger,
                     state: LedgerState::Closed { last: None, length: 0 },
                     fragments: last.value.fragments[..1].to_vec(),
                     ..last.value
                 }));
                 // The new segment hides the last record, or the oldest segment goes.
-                append(next, end - u64::from(kind == 1));
+                let first = end - u64::from(kind == 1);
+                log.segments.push(Segment { ledger, first, ..last_segment });
                 ledgers.extend((kind == 2).then(|| drop_oldest(&mut log, oldest)).flatten());
             }
-            1..4 if log.segments.len() > 1 => ledgers.extend(drop_oldest(&mut log, oldest)),
+            3 if log.segments.len() > 1 => ledgers.extend(drop_oldest(&mut log, oldest)),
             _ => log.deleting = true,
         }
         let change = LogTransaction { version: Some(version), log: Some(log), ledgers };
@@ -106,4 +108,13 @@ impl User {
 fn drop_oldest(log: &mut LogMetadata, ledger: VersionedLedger) -> Option<LedgerChange> {
     log.segments.remove(0);
     fastrand::bool().then_some(LedgerChange::Delete(ledger.version, ledger.value))
+}
+
+/// Closes a ledger after its first entry, if it is open and has a single ensemble.
+fn close(ledger: &VersionedLedger) -> Option<LedgerChange> {
+    let state = LedgerState::Closed { last: Some(EntryId::new(0)), length: 1 };
+    let is_open = ledger.value.state == LedgerState::Open && ledger.value.fragments.len() == 1;
+    is_open.then(|| {
+        LedgerChange::Close(ledger.version, LedgerMetadata { state, ..ledger.value.clone() })
+    })
 }

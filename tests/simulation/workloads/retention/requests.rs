@@ -6,7 +6,9 @@ use inkfast::{Error, Retention};
 use tokio::time::timeout;
 
 use super::{NAMES, User};
+use crate::audit::guard::has_stalled;
 use crate::audit::{Removal, Rights};
+use crate::workloads::RETRY_PAUSE;
 use crate::world::elapsed;
 
 /// The cursor that all clients change. Each client also has one with its own name.
@@ -26,10 +28,12 @@ impl User {
         let Rights { write, delete, .. } = self.rights;
         // In the other logs, records mostly stay until they expire.
         let is_short_lived = self.log == NAMES[0];
-        while self.goes_on(3000).await {
+        while self.goes_on_or_races(3000).await {
             let log = self.log();
             let may_remove = is_short_lived || !delete || fastrand::u8(..10) == 0;
-            match fastrand::u8(..12) {
+            let is_stalled = has_stalled(self.log, elapsed().saturating_sub(RETRY_PAUSE * 2));
+            match fastrand::u8(..10) {
+                _ if is_short_lived && is_stalled && delete => self.replace_during_trim().await,
                 0..3 => {
                     self.check("set the policy of", delete, &log.set_retention(any_policy()).await)
                 }
@@ -41,33 +45,40 @@ impl User {
                 }
                 4 if !write => self.check("take over", false, &log.take_over().await),
                 5..9 if may_remove => {
-                    let before = [self.any_position(), FAR][fastrand::usize(..2)];
+                    let before = [self.any_position(), FAR, FAR][fastrand::usize(..3)];
                     self.check("trim", delete, &self.remove(Some(before), log.trim(before)).await);
                 }
-                9.. if may_remove => {
-                    // Half of the deletions are interrupted.
-                    let limit = [Duration::from_millis(fastrand::u64(..100)), Duration::MAX];
-                    let deletion =
-                        timeout(limit[fastrand::usize(..2)], self.remove(None, log.delete()));
-                    if let Ok(deleted) = deletion.await {
-                        self.check("delete", delete, &deleted);
-                    }
-                }
+                9 if may_remove => self.delete().await,
                 _ => {}
             }
         }
     }
 
+    /// Deletes the log while another client's trim is stalled, and leaves its successor to grow.
+    async fn replace_during_trim(&self) {
+        self.delete().await;
+        self.goes_on(15_000).await;
+    }
+
+    /// Deletes the log. Half of the deletions are interrupted.
+    async fn delete(&self) {
+        let (log, limit) = (self.log(), Duration::from_millis(fastrand::u64(..100)));
+        let limit = if fastrand::bool() { limit } else { Duration::MAX };
+        if let Ok(deleted) = timeout(limit, self.remove(None, log.delete())).await {
+            self.check("delete", self.rights.delete, &deleted);
+        }
+    }
+
     /// Creates or rewinds a cursor, and releases the records a little later.
     pub(super) async fn move_cursors(self) {
-        while self.goes_on(16_000).await {
+        while self.goes_on_or_races(20_000).await {
             let (name, is_permitted) = match fastrand::bool() {
                 true => (self.name.as_str(), self.rights.any()),
                 false => (SHARED_CURSOR, self.rights.delete),
             };
             let held = self.change_cursor(name, Some(self.any_position())).await;
             self.check("move a cursor of", is_permitted, &held);
-            if self.goes_on(6000).await {
+            if self.goes_on(8000).await {
                 let released = self.change_cursor(name, fastrand::bool().then_some(FAR)).await;
                 self.check("release a cursor of", is_permitted, &released);
             }
