@@ -9,6 +9,7 @@ use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use inkfast_catalog::access::{Right, Subject};
 use inkfast_protocol::Replication;
 use inkfast_protocol::log::{Deletion, LogError, Trim, VersionedLog, check_name};
 
@@ -220,7 +221,9 @@ impl Log {
     /// may be lower than `before`. Cursors do not hold a trim back. To delete the current segment too,
     /// [roll](Self::roll) the log first.
     pub async fn trim(&self, before: u64) -> Result<u64, Error> {
-        run(self, Trim::new(before)).await?.map_err(|error| self.error(error))
+        self.needing(&[Right::Delete], run(self, Trim::new(before)))
+            .await?
+            .map_err(|error| self.error(error))
     }
 
     /// Deletes the segments whose records all have a [time](Record::time) before `time`, like [`trim`](Self::trim).
@@ -237,8 +240,9 @@ impl Log {
             };
             Ok(Trim::of(known.value.id, before))
         };
-        let trim = self.client.runtime().run(repeat_if_trimmed(trim)).await?;
-        run(self, trim).await?.map_err(|error| self.error(error))
+        let trim =
+            async { run(self, self.client.runtime().run(repeat_if_trimmed(trim)).await?).await };
+        self.needing(&[Right::Delete], trim).await?.map_err(|error| self.error(error))
     }
 
     /// Deletes the log with all its records and cursors, and fences its writer. A log created later with the
@@ -248,7 +252,9 @@ impl Log {
     /// The writer's unconfirmed appends fail with [`Error::Unknown`], because readers may already have seen
     /// those records. Later appends fail with [`Error::Fenced`].
     pub async fn delete(&self) -> Result<(), Error> {
-        run(self, Deletion::new()).await?.map_err(|error| self.error(error))
+        self.needing(&[Right::Delete], run(self, Deletion::new()))
+            .await?
+            .map_err(|error| self.error(error))
     }
 
     /// Returns the size and the writer of the log.
@@ -267,6 +273,25 @@ impl Log {
         let cursors =
             async { Ok(self.client.catalog().cursors(self.metadata().await?.value.id).await?) };
         self.client.runtime().run(cursors).await
+    }
+
+    /// Runs a call that needs one of these permissions. If it is denied, the error advises the first of them, even
+    /// if the call has failed at an earlier read.
+    #[doc(hidden)]
+    pub async fn needing<T>(
+        &self,
+        rights: &[Right],
+        call: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let outcome = Box::pin(call).await;
+        if outcome.as_ref().is_err_and(Error::is_permission_denied) {
+            let subject = Subject::Log(self.name.to_string());
+            self.client
+                .runtime()
+                .run(self.client.bookies().connections().confirm_denial(rights, &subject))
+                .await?;
+        }
+        outcome
     }
 
     /// Reads the log's metadata.

@@ -193,7 +193,10 @@ async fn new_calls_fail_and_succeed_again_with_the_permission() {
 
         let advice = fixture.restrict(is_blocked, None).await;
         assert_denied("writer", advice, async { Err::<(), _>(writer.closed().await) }).await;
-        assert_denied("takeover", advice, log.take_over()).await;
+        let needing = |option| if is_blocked { advice } else { option };
+        assert_denied("takeover", needing("'orders' --write`"), log.take_over()).await;
+        assert_denied("trim", needing("'orders' --delete`"), log.trim(0)).await;
+        assert_denied("log deletion", needing("'orders' --delete`"), log.delete()).await;
         assert_denied("read", advice, log.read(..).try_next()).await;
         assert_denied("tail", advice, log.tail_new().try_next()).await;
         assert_denied("ledger read", advice, reader.read(..).try_next()).await;

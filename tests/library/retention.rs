@@ -1,6 +1,8 @@
 //! Retention policies, and the ending of segments from outside their writer.
 
-use inkfast::{Log, LogOptions, LogWriter, Retention};
+use std::time::SystemTime;
+
+use inkfast::{LedgerId, Log, LogOptions, LogWriter, Replication, Retention};
 
 use super::*;
 
@@ -126,5 +128,58 @@ async fn a_roll_makes_the_current_segment_trimmable_and_fences_no_writer() {
     assert_eq!(log.roll().await.unwrap(), 5, "the segment is empty and closed");
     assert_eq!(log.trim(5).await.unwrap(), 5);
     assert!(log.read(..).next().await.is_none());
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_segment_that_ends_while_it_is_unreadable_keeps_the_times_of_its_records() {
+    let (mut cluster, client) = start(2).await;
+    let options = LogOptions::default().with_replication(Replication::new(1, 1, 1).unwrap());
+    let log = client.log("orders").with_options(options);
+    let writer = log.take_over().await.unwrap();
+    append(&writer, 1, 10).await;
+    let created_at = log.info().await.unwrap().segment_created_at;
+    let between = created_at + Duration::from_millis(1);
+    while SystemTime::now() < between + Duration::from_millis(1) {
+        append(&writer, 1, 10).await;
+    }
+    append(&writer, 1, 10).await;
+    let end = writer.close().await.unwrap();
+    let ledger = client.ledger_metadata(LedgerId::new(writer.epoch()).unwrap()).await.unwrap();
+    let holder = cluster.bookies().position(|(id, _)| ledger.bookies().contains(&id)).unwrap();
+
+    cluster.stop_bookie(holder).await;
+    assert_eq!(log.roll().await.unwrap(), end);
+    cluster.start_bookie(holder).await.unwrap();
+    assert_eq!(log.trim_older(between).await.unwrap(), 0);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_roll_does_not_fence_a_writer_whose_bookies_an_operator_has_made_read_only() {
+    let (cluster, client) = start(3).await;
+    let writer = client.log("orders").take_over().await.unwrap();
+    append(&writer, 1, 10).await;
+    let mut config = cluster.admin_config();
+    // Longer than bookies wait before they recover the segment of a writer that is gone.
+    config.deadlines.recovery = Duration::from_secs(28);
+    let admin = Client::connect(config).await.unwrap();
+    for (bookie, _) in cluster.bookies() {
+        admin.catalog().set_read_only(bookie, true).await.unwrap();
+    }
+    let mut updates = admin.catalog().subscribe_to_registrations();
+    while admin
+        .catalog()
+        .registrations()
+        .await
+        .unwrap()
+        .iter()
+        .any(|(_, it)| it.read_only.is_none())
+    {
+        updates.next().await.unwrap();
+    }
+    let rolled = admin.log("orders").roll().await;
+    assert!(matches!(rolled, Err(inkfast::Error::TimedOut { .. })), "{rolled:?}");
+    assert_eq!(writer.ensure_linearizable().await.unwrap(), 1);
     cluster.stop().await;
 }

@@ -159,6 +159,20 @@ fn a_bookie_with_little_free_space_gets_no_new_ledgers() {
 }
 
 #[test]
+fn a_ledger_is_recovered_on_a_full_disk_that_has_its_entries() {
+    let mut cluster = Cluster::start(0);
+    let bookie = add_bookie(&mut cluster, &["--dir", "a", "--min-free", "0"]);
+    let mut writer = cluster.cli.writer(SINGLE_COPY);
+    let ledger = writer.ledger.clone();
+    writer.send(lines(0..100));
+    writer.wait_confirmed(99);
+    writer.kill();
+    // The bookie forgets that the last entry was confirmed, so the recovery writes it back.
+    restart(&mut cluster, bookie, &["--dir", "a", "--min-free", "1000TiB"]);
+    assert_eq!(cluster.cli.recover(&ledger), 99);
+}
+
+#[test]
 fn a_bookie_whose_directory_was_removed_rejects_writes() {
     let mut cluster = Cluster::start(0);
     let removed = add_bookie(&mut cluster, &["--dir", "a"]);

@@ -91,6 +91,7 @@ impl SpaceGauge {
                 last.admitted_bytes += bytes as u64;
                 Ok(())
             }
+            (SpaceLevel::Full, AddSource::Recovery) if bytes == 0 => Ok(()),
             (SpaceLevel::Low, AddSource::Writer { .. }) | (SpaceLevel::Full, _) => {
                 let dir = self.directory.path.display();
                 let why = format!(
@@ -244,6 +245,7 @@ mod tests {
         assert!(gauge.admit(&writer, 1).is_err());
         assert!(gauge.admit(&AddSource::Recovery, 300).is_ok());
         assert!(gauge.admit(&AddSource::Recovery, 1).is_err());
+        assert!(gauge.admit(&AddSource::Recovery, 0).is_ok());
         measure(&[&gauge], Executor::Inline).await;
         assert!(gauge.admit(&writer, 1).is_ok());
     }

@@ -28,10 +28,10 @@ use super::access::LedgerAccess;
 use super::outcomes::send_outcomes;
 use super::writers::Writers;
 use super::{BookieService, Served, bad_request, refuse};
-use crate::directories::{BY_OPERATOR, LedgerDirectories, LedgerStore};
+use crate::directories::{BY_OPERATOR, LedgerDirectories};
 use crate::store::{AddRequest, Outcome, Outcomes};
 
-use session::AddSession;
+use session::{AddSession, Destination};
 
 mod session;
 
@@ -91,7 +91,7 @@ pub(super) struct AddStream {
     /// another store as long as no record of it was submitted.
     ended: Vec<AddSession>,
     /// Finds the stores of sessions that were just opened.
-    opening: FuturesUnordered<BoxFuture<'static, (u32, Result<LedgerStore, Refusal>)>>,
+    opening: FuturesUnordered<BoxFuture<'static, (u32, Result<Destination, Refusal>)>>,
     /// The bytes of entries whose store is not found yet.
     waiting_bytes: usize,
     /// When each store that has no free memory budget is given up.
@@ -254,11 +254,12 @@ impl AddStream {
         let find = async move {
             access.check_change(ledger, &[Right::Write], directories.knows(ledger)).await?;
             let store = directories.assign(ledger).await?;
-            if let Some(writers) = writers {
-                let is_in_limbo = store.is_in_limbo(ledger);
-                writers.admit(Applicant { ledger, resumes_at, is_in_limbo }).await?;
-            }
-            Ok(store)
+            let Some(writers) = writers else {
+                return Ok(Destination::of_recovery(store, ledger).await);
+            };
+            let is_in_limbo = store.is_in_limbo(ledger);
+            writers.admit(Applicant { ledger, resumes_at, is_in_limbo }).await?;
+            Ok(Destination::of_writer(store))
         };
         let mut find = async move { (number, find.await) }.boxed();
         match (&mut find).now_or_never() {
@@ -297,7 +298,7 @@ impl AddStream {
     async fn on_store_found(
         &mut self,
         number: u32,
-        store: Result<LedgerStore, Refusal>,
+        store: Result<Destination, Refusal>,
     ) -> Result<(), Refusal> {
         // Entries that are in no request yet must stay behind the waiting ones.
         self.gather();
@@ -362,7 +363,15 @@ impl AddStream {
             };
             let of_kind = requests.iter().filter(|request| is_of_kind(request));
             let Some(first) = of_kind.clone().next() else { continue };
-            let bytes = of_kind.map(AddRequest::entry_bytes).sum();
+            let new_bytes = |request: &AddRequest| match self
+                .sessions
+                .get(&request.session)
+                .filter(|_| is_recovery)
+            {
+                Some(session) => session.new_bytes(request),
+                None => request.entry_bytes(),
+            };
+            let bytes = of_kind.map(new_bytes).sum();
             if let Err(refusal) = self.directories.store(store).admit(&first.source, bytes) {
                 let refused = requests.extract_if(.., |request| is_of_kind(request)).collect();
                 self.refuse_all(refused, &refusal)?;

@@ -110,7 +110,7 @@ impl AddRequest {
     }
 
     /// Returns how many bytes each entry has.
-    pub(super) fn entry_lengths(&self) -> impl Iterator<Item = usize> {
+    pub(crate) fn entry_lengths(&self) -> impl Iterator<Item = usize> {
         self.entries.iter().flat_map(EntryBatch::entries).map(|entry| entry.bytes().len())
     }
 }

@@ -288,7 +288,9 @@ impl Visit {
     /// Ends a closed segment if that is requested, and removes the request once nothing is left to do.
     async fn serve_roll_request(&self) -> Result<(), Error> {
         let Self { log, segments: Segments { log: known, last, .. }, roll, .. } = self;
-        let Some((version, request)) = roll else { return Ok(()) };
+        // A request for a later ledger was made after the log was read.
+        let is_known = |(_, it): &&(_, RollRequest)| it.ledger <= known.value.last().ledger.get();
+        let Some((version, request)) = roll.as_ref().filter(is_known) else { return Ok(()) };
         match last.as_ref().filter(|last| last.value.ledger.get() == request.ledger) {
             Some(last) if last.value.entry_count().is_none() => Ok(()),
             Some(last) if last.value.entry_count() != Some(0) => {
@@ -331,13 +333,16 @@ impl Cleanup {
     }
 }
 
-/// Returns whether a ledger may have entries; none unless all its running bookies report that it has no writer.
+/// Returns whether a ledger may have entries; none unless all its bookies that can tell report that it has no writer.
 async fn without_writer(client: &Client, ledger: &LedgerMetadata) -> Option<bool> {
     if ledger.state == LedgerState::InRecovery {
         return Some(true);
     }
-    let connections = client.bookies().connections();
-    let ensemble = ledger.last_fragment().ensemble.iter();
+    let (connections, catalog) = (client.bookies().connections(), client.catalog());
+    // These end the sessions of live writers too.
+    let mut withdrawn = catalog.read_only_bookies().await.ok()?;
+    withdrawn.extend(catalog.drained_bookies().await.ok()?);
+    let ensemble = ledger.last_fragment().ensemble.iter().filter(|it| !withdrawn.contains(it));
     let running = ensemble.filter(|bookie| connections.registry().registration(**bookie).is_some());
     let deadline = connections.deadlines().add;
     let asked = running.map(|bookie| connections.status(*bookie, ledger.ledger, false, deadline));

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast_catalog::CatalogError;
+use inkfast_catalog::access::Right;
 use inkfast_catalog::retention::expiry::{Clocks, ClosedSegments, Expiry};
 use inkfast_catalog::retention::{CloseTime, LogRetention};
 use inkfast_metastore::Version;
@@ -129,7 +130,7 @@ impl Log {
             }
             Err(Error::LogDeleted(self.name.to_string()))
         };
-        self.client.runtime().run(store).await
+        self.needing(&[Right::Delete], self.client.runtime().run(store)).await
     }
 
     /// Returns the log's retention policy.

@@ -1,6 +1,7 @@
 //! Ends the current segment of a log from outside its writer.
 
 use inkfast_catalog::CatalogError;
+use inkfast_catalog::access::Right;
 use inkfast_catalog::logs::{ChangeDetails, ROLLED_SEGMENTS_MAX};
 use inkfast_protocol::log::{VersionedLedger, VersionedLog, end_last_segment};
 
@@ -13,7 +14,7 @@ impl Log {
     /// the next segment starts. Requires the permission to write or to delete the log.
     ///
     /// A live writer continues in a new segment, and is not fenced. If no bookie has seen the writer for 10 s, a
-    /// bookie recovers the segment. Neither needs free disk space.
+    /// bookie recovers the segment. Neither needs writable bookies.
     ///
     /// Fails with [`Error::TimedOut`] after [`Deadlines::recovery`](crate::Deadlines::recovery), for example
     /// because the writer is older than release 0.1.3. The request then remains in effect.
@@ -23,14 +24,14 @@ impl Log {
         let roll = async {
             connections.clock().timeout(deadline, self.request_roll()).await.unwrap_or_else(|| {
                 let what = format!(
-                    "waiting for the segment of log {} to end ({deadline:?}); check that its bookies are up, \
+                    "waiting for the segment of log {} to end ({deadline:?}); check `inkfast status`, \
                      and restart its writer if that is older than 0.1.3",
                     self.name
                 );
                 Err(Error::TimedOut { what })
             })
         };
-        self.client.runtime().run(roll).await
+        self.needing(&[Right::Delete, Right::Write], self.client.runtime().run(roll)).await
     }
 
     async fn request_roll(&self) -> Result<u64, Error> {

@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
+use inkfast_catalog::access::Right;
 use inkfast_catalog::leaders::Announcement;
 use inkfast_catalog::logs::ChangeDetails;
 use inkfast_protocol::{LedgerId, log};
@@ -136,7 +137,7 @@ async fn run(log: Log, request: Request) -> Result<LogWriter, Error> {
     };
     let mut details =
         ChangeDetails { announcement: announcement.clone(), ..ChangeDetails::default() };
-    let taken = run_with(&log, operation, &mut details).await?;
+    let taken = log.needing(&[Right::Write], run_with(&log, operation, &mut details)).await?;
     let segment = taken.map_err(|error| log.error(error))?;
     Ok(LogWriter::start(log, segment, details.away, announcement))
 }

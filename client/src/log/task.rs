@@ -28,6 +28,8 @@ use crate::write::{LogTaskRequest, WriterDriver, continue_in};
 const AGE_MIN: Duration = Duration::from_secs(1);
 /// The highest age of a segment that a timer can measure.
 const AGE_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+/// How often the writer of a log with too many segments checks whether the log was trimmed.
+const TRIM_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// After how many further segments the warning about their number is repeated.
 const WARNING_STEP: usize = 100;
 /// The backoff between attempts to roll the log. Appends may be waiting for the roll.
@@ -80,8 +82,11 @@ impl LogTask {
     /// Runs until the writer has failed or is dropped.
     pub(super) async fn run(mut self) {
         loop {
-            let by_policy = self.directives.current().limits.age.unwrap_or(AGE_MAX);
-            let age = self.log.options.segment_age.min(by_policy).clamp(AGE_MIN, AGE_MAX);
+            let age = match self.known.value.segments.len() < ROLLED_SEGMENTS_MAX {
+                true => self.directives.current().limits.age.unwrap_or(AGE_MAX),
+                false => TRIM_CHECK_INTERVAL,
+            };
+            let age = self.log.options.segment_age.min(age).clamp(AGE_MIN, AGE_MAX);
             tokio::select! {
                 () = self.wake.notified() => {}
                 () = self.directives.changed() => {

@@ -11,6 +11,7 @@ use inkfast_protocol::{EntryId, LedgerState};
 
 use super::Log;
 use super::records::open_segment;
+use crate::clock::unix_time_ms;
 use crate::{Error, LedgerReader};
 
 /// The last segment of a log that is taken over.
@@ -30,7 +31,8 @@ impl LastSegment {
         self.ledger = ledger.cloned();
     }
 
-    /// Returns the time of the last record, in milliseconds of Unix time.
+    /// Returns the time of the last record, in milliseconds of Unix time. If the record is unreadable, the current
+    /// time takes its place.
     pub(super) async fn written_at_ms(&self, log: &Log) -> u64 {
         let Some(ledger) = &self.ledger else { return self.created_at_ms };
         let LedgerState::Closed { last: Some(last), .. } = ledger.value.state else {
@@ -42,7 +44,7 @@ impl LastSegment {
             Ok(time_ms) => time_ms.unwrap_or_default().max(self.created_at_ms),
             Err(error) => {
                 tracing::warn!(log = %log.name, %error, "failed to read the time of the last record");
-                self.created_at_ms
+                self.created_at_ms.max(unix_time_ms())
             }
         }
     }

@@ -1,5 +1,6 @@
 //! One add session of a stream: verifies its entries, and makes requests of them.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,6 +15,28 @@ use crate::service::bad_request;
 use crate::service::writers::{Session, Writers};
 use crate::store::AddRequest;
 
+/// The store that a session adds to.
+pub(super) struct Destination {
+    store: LedgerStore,
+    unconfirmed: Range<EntryId>,
+}
+
+impl Destination {
+    pub(super) const fn of_writer(store: LedgerStore) -> Self {
+        Self { store, unconfirmed: EntryId::FIRST..EntryId::FIRST }
+    }
+
+    pub(super) async fn of_recovery(store: LedgerStore, ledger: LedgerId) -> Self {
+        match store.status(ledger).await {
+            Ok(it) => Self {
+                store,
+                unconfirmed: EntryId::after(it.last_add_confirmed)..EntryId::after(it.last),
+            },
+            Err(_) => Self::of_writer(store),
+        }
+    }
+}
+
 /// Adds to one ledger, by its writer or a recovery.
 pub(super) struct AddSession {
     pub(super) ledger: LedgerId,
@@ -24,6 +47,8 @@ pub(super) struct AddSession {
     _writer: Option<Session>,
     /// None until the store of the ledger is found.
     pub(super) store: Option<LedgerStore>,
+    /// For a recovery, the entries after the last add confirmed, up to the last one that the store has.
+    unconfirmed: Range<EntryId>,
     /// The requests that wait for the store.
     pub(super) waiting: Vec<AddRequest>,
     /// Whether the client has closed the session before the store was found.
@@ -58,6 +83,7 @@ impl AddSession {
             resumes_at: open.resumes_at.map(|entry| EntryId::new(entry).min(EntryId::MAX)),
             _writer: None,
             store: None,
+            unconfirmed: EntryId::FIRST..EntryId::FIRST,
             waiting: Vec::new(),
             closed: false,
             last: None,
@@ -71,9 +97,22 @@ impl AddSession {
     }
 
     /// Lets the session add to a store. Returns the store's number.
-    pub(super) fn accept(&mut self, store: LedgerStore, writers: &Writers) -> usize {
+    pub(super) fn accept(
+        &mut self,
+        Destination { store, unconfirmed }: Destination,
+        writers: &Writers,
+    ) -> usize {
+        self.unconfirmed = unconfirmed;
         self._writer = self.is_writer().then(|| writers.connect(self.ledger, self.resumes_at));
         self.store.insert(store).number()
+    }
+
+    /// Returns the disk space that a request needs. A recovery writes back a whole window of unconfirmed entries,
+    /// which the store has already. If these counted, the ledger that has filled a disk could not be recovered.
+    pub(super) fn new_bytes(&self, request: &AddRequest) -> usize {
+        let ids = request.entries.iter().flat_map(EntryBatch::entries).map(Entry::id);
+        let new = ids.zip(request.entry_lengths()).filter(|(id, _)| !self.unconfirmed.contains(id));
+        new.map(|(_, bytes)| bytes).sum()
     }
 
     /// Decodes and verifies an entry.

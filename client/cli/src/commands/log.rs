@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use inkfast::config::parse_duration;
 use inkfast::{Client, Error, Log, Record};
+use inkfast_catalog::access::Right;
 use tokio::time::timeout;
 
 use crate::error::CommandError;
@@ -233,7 +234,9 @@ async fn delete(client: &Client, name: &str, yes: bool) -> Result<(), CommandErr
     let log = client.log(name);
     let read = async || Ok::<_, Error>(client.catalog().log(name).await?.map(|log| log.value));
     // Without a log, the deletion returns the error.
-    if let Some(known) = read().await?.filter(|known| !known.deleting) {
+    if let Some(known) =
+        log.needing(&[Right::Delete], read()).await?.filter(|known| !known.deleting)
+    {
         let first = known.first();
         // The log can be deleted although its end cannot be determined.
         let size = match timeout(END_TIMEOUT, log.end()).await {

@@ -62,6 +62,12 @@ impl CursorsArgs {
                 }
                 None => note(format_args!("cursor {name:?} created at {position}")),
             }
+            let first = client.catalog().log(&self.name).await?.map_or(0, |log| log.value.first());
+            if position < first {
+                note(format_args!(
+                    "warning: the log begins at {first}, and earlier records are deleted"
+                ));
+            }
             if let Some(end) = end.filter(|end| position > *end) {
                 note(format_args!(
                     "warning: the log ends at {end}, so the consumer will skip future records"

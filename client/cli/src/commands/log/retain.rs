@@ -5,14 +5,19 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use inkfast::config::parse_duration;
-use inkfast::{Client, Retention, RetentionStatus};
+use inkfast::{Client, Log, Retention, RetentionStatus};
+use inkfast_catalog::access::Right;
 use inkfast_disk::parse_bytes;
 use serde::Serialize;
+use tokio::time::timeout;
 
 use super::policy::{PolicyView, duration, size};
 use crate::error::CommandError;
 use crate::input::confirm;
 use crate::output::{Output, note};
+
+/// How long to wait for the size of the log, whose bookies may be down.
+const SIZE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args)]
 pub(crate) struct RetainArgs {
@@ -60,8 +65,11 @@ impl RetainArgs {
     pub(super) async fn run(&self, client: &Client) -> Result<(), CommandError> {
         let log = client.log(&self.name);
         let new = self.policy()?;
-        let old = log.retention().await?;
-        let view = RetainView::new(&self.name, &log.retention_status(new.unwrap_or(old)).await?);
+        let right = if new.is_some() { Right::Delete } else { Right::Read };
+        let old = log.needing(&[right], log.retention()).await?;
+        let status = log.retention_status(new.unwrap_or(old)).await?;
+        let view = RetainView::new(&self.name, &status);
+        warn_of_large_segments(&log, &status).await;
         if let Some(new) = new {
             self.warnings(old, new).for_each(|warning| note(format_args!("warning: {warning}")));
             if !self.forever && !self.yes && io::stdin().is_terminal() {
@@ -102,6 +110,19 @@ impl RetainArgs {
                 .map(|it| removed("--bytes", size(it))),
         ];
         warnings.into_iter().flatten()
+    }
+}
+
+/// Warns if segments from before the policy keep a log far above its size limit.
+async fn warn_of_large_segments(log: &Log, status: &RetentionStatus) {
+    let Some(limit) = status.retention.bytes.filter(|_| status.held_by.is_none()) else { return };
+    let Ok(Ok(info)) = timeout(SIZE_TIMEOUT, log.info()).await else { return };
+    let kept = info.bytes.saturating_sub(status.bytes);
+    if kept / 2 > limit.max(1 << 20) {
+        note(format_args!(
+            "warning: {kept} bytes remain for now, because segments are not split; to free them at once, run \
+             `inkfast log roll` and `inkfast log trim`"
+        ));
     }
 }
 

@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use inkfast::Log;
 use inkfast::config::parse_duration;
+use inkfast_catalog::access::Right;
 
 use crate::error::CommandError;
 use crate::output::{note, print_line};
@@ -29,7 +30,7 @@ pub(super) fn parse_before(text: &str) -> Result<Before, String> {
 impl Before {
     /// Trims the log, and says what is left.
     pub(super) async fn trim(self, log: &Log) -> Result<(), CommandError> {
-        let cursors = log.cursors().await?;
+        let cursors = log.needing(&[Right::Delete], log.cursors()).await?;
         let first = match self {
             Self::Position(position) => log.trim(position).await?,
             Self::Age(age) => {
