@@ -316,6 +316,11 @@ impl LedgerStore {
         self.number
     }
 
+    /// Returns whether writers are refused because the disk is nearly full.
+    pub(crate) fn is_low_on_space(&self) -> bool {
+        self.directories.open[self.number].is_low_on_space()
+    }
+
     /// Refuses to add this many bytes of entries if the disk is nearly full, or if an operator wants that.
     pub(crate) fn admit(&self, source: &AddSource, bytes: usize) -> Result<(), Refusal> {
         if *self.directories.by_operator.borrow() {

@@ -1,7 +1,8 @@
 //! Names of logs: which ones a new log can have, and that old logs keep theirs.
 
 use futures::TryStreamExt;
-use inkfast::{Error, Record};
+use inkfast::{Error, LedgerId, LedgerMetadata, Record};
+use inkfast_catalog::Key;
 use inkfast_metastore::{Metastore, Transaction};
 
 use crate::{metastore, start};
@@ -32,6 +33,10 @@ async fn only_a_new_log_is_refused_a_name_that_looks_like_another() {
     let store = metastore(&cluster);
     let stored = store.get("logs/orders:").await.unwrap().unwrap();
     let renamed = Transaction::new().put(format!("logs/{NAME}:"), stored.value);
+    let id = LedgerId::new(writer.epoch()).unwrap();
+    let segment =
+        LedgerMetadata { log: Some(NAME.to_owned()), ..client.ledger_metadata(id).await.unwrap() };
+    let renamed = renamed.put(Key::Ledger(id), segment.encode().unwrap());
     store.commit(renamed.delete("logs/orders:")).await.unwrap();
 
     assert_eq!(client.list_logs().await.unwrap(), [NAME]);

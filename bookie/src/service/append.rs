@@ -259,7 +259,7 @@ impl AddStream {
             };
             let is_in_limbo = store.is_in_limbo(ledger);
             writers.admit(Applicant { ledger, resumes_at, is_in_limbo }).await?;
-            Ok(Destination::of_writer(store))
+            Ok(Destination::new(store))
         };
         let mut find = async move { (number, find.await) }.boxed();
         match (&mut find).now_or_never() {

@@ -22,17 +22,20 @@ pub(super) struct Destination {
 }
 
 impl Destination {
-    pub(super) const fn of_writer(store: LedgerStore) -> Self {
+    pub(super) const fn new(store: LedgerStore) -> Self {
         Self { store, unconfirmed: EntryId::FIRST..EntryId::FIRST }
     }
 
     pub(super) async fn of_recovery(store: LedgerStore, ledger: LedgerId) -> Self {
+        if !store.is_low_on_space() {
+            return Self::new(store);
+        }
         match store.status(ledger).await {
             Ok(it) => Self {
                 store,
                 unconfirmed: EntryId::after(it.last_add_confirmed)..EntryId::after(it.last),
             },
-            Err(_) => Self::of_writer(store),
+            Err(_) => Self::new(store),
         }
     }
 }
@@ -47,7 +50,7 @@ pub(super) struct AddSession {
     _writer: Option<Session>,
     /// None until the store of the ledger is found.
     pub(super) store: Option<LedgerStore>,
-    /// For a recovery, the entries after the last add confirmed, up to the last one that the store has.
+    /// For a recovery on a nearly full disk, the entries after the last add confirmed, up to the last one that the store has.
     unconfirmed: Range<EntryId>,
     /// The requests that wait for the store.
     pub(super) waiting: Vec<AddRequest>,
