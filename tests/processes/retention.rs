@@ -1,10 +1,8 @@
 //! `inkfast log retain`, `cursors`, `roll`, `trim` and `list`.
 
-use std::time::{Duration, Instant};
-
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, Outcome, lines};
+use crate::harness::{Cluster, Outcome, lines, wait_until};
 
 fn log(cluster: &Cluster, args: &[&str]) -> Outcome {
     cluster.cli.run(&[&["log"], args].concat())
@@ -38,11 +36,8 @@ fn write(cluster: &Cluster, name: &str, segments: u64) {
 }
 
 fn wait_for_first(cluster: &Cluster, name: &str, first: u64) {
-    let since = Instant::now();
-    while json(cluster, &["show", name])["first"] != first {
-        assert!(since.elapsed() < Duration::from_secs(60), "{}", json(cluster, &["show", name]));
-        std::thread::sleep(Duration::from_millis(200));
-    }
+    let is_trimmed = || json(cluster, &["show", name])["first"] == first;
+    wait_until(&format!("log {name} begins at {first}"), is_trimmed);
 }
 
 #[test]
