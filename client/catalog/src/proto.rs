@@ -5,7 +5,7 @@ pub struct Cookie {
     /// The certificate name of the bookie.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Milliseconds since 1970.
+    /// Unix time in milliseconds.
     #[prost(uint64, tag = "2")]
     pub formatted_at_ms: u64,
 }
@@ -18,7 +18,7 @@ pub struct DirectoryState {
     /// The sequence number of a batch in the directory's log that is on disk.
     #[prost(uint64, tag = "2")]
     pub durable_batch: u64,
-    /// Ledgers with lower ids may lack entries and fences, because the directory was rolled back.
+    /// Ledgers with lower ids may be missing entries and fences, because the directory was rolled back.
     #[prost(uint64, optional, tag = "3")]
     pub incomplete_below: ::core::option::Option<u64>,
 }
@@ -31,8 +31,8 @@ pub struct AnnouncedLeader {
     #[prost(bytes = "bytes", tag = "2")]
     pub announcement: ::prost::bytes::Bytes,
 }
-/// The value of the key that lists a ledger of a bookie, while the bookie lacks entries of it. An empty value
-/// says that the copy is whole.
+/// The value of the key that lists a ledger of a bookie, while the bookie is missing entries of it. An empty
+/// value means that none are known to be missing.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MissingEntries {
     /// How many payload bytes are missing at most. Always present.
@@ -42,7 +42,7 @@ pub struct MissingEntries {
 /// The settings of repairs.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RepairSettings {
-    /// How long a bookie may be away before its ledgers are repaired. 60 s by default.
+    /// How long a bookie may be down before its ledgers are repaired. 60 s by default.
     #[prost(uint64, optional, tag = "1")]
     pub delay_ms: ::core::option::Option<u64>,
     /// How many bytes of entries each bookie copies a second at most. 32 MiB by default.
@@ -73,10 +73,10 @@ pub struct Registration {
     /// The id of the bookie's process, new at each start. Bookies of earlier releases have none.
     #[prost(string, tag = "7")]
     pub process: ::prost::alloc::string::String,
-    /// When the bookie's certificate ends, in milliseconds since 1970. Bookies of earlier releases do not say it.
+    /// When the bookie's certificate expires, as Unix time in milliseconds. Bookies of earlier releases omit it.
     #[prost(uint64, optional, tag = "8")]
     pub certificate_ends_at_ms: ::core::option::Option<u64>,
-    /// What the operator should mend, in sentences: disks that are full, damaged or missing.
+    /// What the operator should fix, in sentences: disks that are full, corrupt or missing.
     #[prost(string, repeated, tag = "9")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The name in the bookie's certificate. Others refuse a process with another one. Bookies of earlier releases
@@ -87,7 +87,7 @@ pub struct Registration {
     #[prost(string, optional, tag = "11")]
     pub release: ::core::option::Option<::prost::alloc::string::String>,
 }
-/// How long a log keeps its records. Without a limit it keeps them for ever.
+/// How long a log keeps its records. Without a limit it keeps them forever.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogRetention {
     /// The name of the log.

@@ -69,7 +69,7 @@ impl User {
         self.session.client.log(self.log)
     }
 
-    /// Waits for up to this long. Returns whether the work goes on.
+    /// Waits for up to this long. Returns whether the workload continues.
     async fn goes_on(&self, pause_ms_max: u64) -> bool {
         sleep(Duration::from_millis(fastrand::u64(..pause_ms_max))).await;
         !self.session.oracle.is_over()

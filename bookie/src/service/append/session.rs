@@ -50,7 +50,7 @@ pub(super) struct AddSession {
     _writer: Option<Session>,
     /// None until the store of the ledger is found.
     pub(super) store: Option<LedgerStore>,
-    /// For a recovery on a nearly full disk, the entries after the last add confirmed, up to the last one that the store has.
+    /// For a recovery on a nearly full disk, the entries from the last add confirmed to the last stored one.
     unconfirmed: Range<EntryId>,
     /// The requests that wait for the store.
     pub(super) waiting: Vec<AddRequest>,

@@ -1,4 +1,4 @@
-//! Each kind of key by itself: who may read it, and write it outside an operation of the catalog.
+//! Each kind of key in isolation: who may read it, and write it outside an operation of the catalog.
 
 use inkfast_metastore::{LeaseId, Write};
 use inkfast_protocol::BookieId;
