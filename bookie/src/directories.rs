@@ -32,6 +32,7 @@ use open_directory::OpenDirectory;
 use ownership::Directory;
 
 mod assignment;
+mod disk_probe;
 pub(crate) mod free_space;
 mod health;
 pub(crate) mod identity;
@@ -241,14 +242,26 @@ impl LedgerDirectories {
 
     /// Returns warnings for the operator about directories that are full, corrupt or missing.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let mut warnings = self.0.unavailable.clone();
-        warnings.extend(self.0.open.iter().filter_map(OpenDirectory::warning));
+        let mut warnings = self.faults();
+        warnings.extend(self.0.open.iter().filter_map(OpenDirectory::space_warning));
+        warnings
+    }
+
+    /// Tests all disks with a write, and returns why replicas may be unavailable.
+    pub(crate) async fn probe(&self) -> Vec<String> {
+        let probed = join_all(self.0.open.iter().map(OpenDirectory::probe)).await;
+        self.faults().into_iter().chain(probed.into_iter().flatten()).collect()
+    }
+
+    fn faults(&self) -> Vec<String> {
+        let mut faults = self.0.unavailable.clone();
+        faults.extend(self.0.open.iter().filter_map(OpenDirectory::fault));
         if self.0.has_lost_copies.load(Ordering::Relaxed) {
             let why = "corrupt entries could not be repaired from other replicas yet; the \
                        bookie's log lists them";
-            warnings.push(why.to_owned());
+            faults.push(why.to_owned());
         }
-        warnings
+        faults
     }
 
     /// Records whether some corrupt entries could not be repaired from other replicas.

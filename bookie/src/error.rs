@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use inkfast_catalog::CatalogError;
+use inkfast_catalog::repair::decommissioned;
 use inkfast_protocol::BookieId;
 
 /// An error that prevents a bookie from starting, or shuts it down.
@@ -45,6 +46,15 @@ impl From<CatalogError> for Error {
 }
 
 impl Error {
+    /// Returns whether the bookie cannot start because it was decommissioned. A restart does not help.
+    pub fn is_decommissioned(&self) -> bool {
+        matches!(self, Self::Directory { why, .. } if why.contains(" was decommissioned: "))
+    }
+
+    pub(crate) fn decommissioned(dir: &Path, bookie: BookieId) -> Self {
+        Self::directory(dir, decommissioned(bookie))
+    }
+
     pub(crate) fn directory(dir: &Path, why: impl Into<String>) -> Self {
         Self::Directory { dir: dir.to_owned(), why: why.into() }
     }

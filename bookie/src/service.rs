@@ -25,6 +25,7 @@ mod connected;
 mod holdings;
 mod load;
 mod outcomes;
+mod probe;
 mod read;
 mod replicas;
 mod tail;
@@ -65,6 +66,7 @@ impl Service for BookieService {
                 kind::LIST_HOLDINGS => bookie.serve_holdings(&frame, stream).await,
                 kind::CHECK_REPLICAS => bookie.serve_replicas(&frame, stream).await,
                 kind::GET_LOAD => bookie.serve_load(stream).await,
+                kind::PROBE => bookie.serve_probe(stream).await,
                 other => {
                     let refusal =
                         bad_request(format!("a stream cannot begin with a frame of kind {other}"));

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
-use inkfast_catalog::replication_status::ReplicationStatus;
+use inkfast_catalog::replication_status::{BookieCopies, ReplicationStatus};
 use inkfast_protocol::messages::{CheckReplicas, ReplicaProgress, ReplicaSpans};
 use inkfast_protocol::replica::Progress;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, Refusal};
@@ -71,12 +71,14 @@ impl Client {
 
     async fn audit_all(&self) -> Result<ReplicationStatus, Error> {
         let mut status = self.catalog().replication_status().await?;
+        let connections = self.bookies().connections();
+        join_all(status.bookies.iter_mut().map(|(id, copies)| probe(connections, *id, copies))).await;
         let unverified = self.catalog().unverified_ledgers(&status).await?;
-        let running = status.bookies.iter().filter(|(_, copies)| copies.registration.is_some());
+        let running = status.bookies.iter().filter(|(_, copies)| copies.has_responded());
         let running = running.map(|(bookie, _)| *bookie).collect();
         let replicas =
             unverified.iter().map(|(ledger, bookies)| (ledger, bookies.clone())).collect();
-        let audit = Audit::run(self.bookies().connections(), &running, replicas).await;
+        let audit = Audit::run(connections, &running, replicas).await;
         for AuditedLedger { metadata, pending, .. } in audit.ledgers.into_values() {
             pending.into_iter().for_each(|bookie| status.note_incomplete(bookie, metadata));
         }
@@ -89,6 +91,19 @@ impl Client {
             }
         }
         Ok(status)
+    }
+}
+
+/// Probes a registered bookie. A bookie that is just restarting gets a moment.
+async fn probe(connections: &Connections, bookie: BookieId, copies: &mut BookieCopies) {
+    let Some(registration) = &copies.registration else { return };
+    let (began, mut backoff) = (Instant::now(), RECHECK_BACKOFF);
+    loop {
+        match connections.probe(bookie, registration).await {
+            Ok(faults) => return copies.faults = faults,
+            Err(_) if began.elapsed() < LAG_MAX => backoff.wait().await,
+            Err(refusal) => return copies.unresponsive = Some(refusal),
+        }
     }
 }
 
@@ -166,7 +181,13 @@ impl<'a> Audit<'a> {
                 Err(Refusal::BadRequest(_)) => {
                     return (Response::Unsupported, self.ask_older(bookie).await);
                 }
-                Err(refusal) => return (Response::Failed(refusal), progress),
+                Err(refusal) => {
+                    let registration = self.connections.registry().registration(bookie);
+                    return match registration.is_some_and(|it| self.connections.is_refused_by(&it)) {
+                        true => (Response::Unsupported, progress),
+                        false => (Response::Failed(refusal), progress),
+                    };
+                }
             }
         }
     }

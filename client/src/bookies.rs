@@ -35,6 +35,7 @@ mod backlog;
 mod connections;
 mod denials;
 mod in_flight;
+mod probe;
 pub(crate) mod push_stream;
 pub(crate) mod read_stream;
 mod ready_list;

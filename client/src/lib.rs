@@ -183,6 +183,8 @@ pub mod config;
 mod directives;
 mod error;
 #[doc(hidden)]
+pub mod health;
+#[doc(hidden)]
 pub mod inventory;
 mod items;
 mod log;

@@ -127,12 +127,15 @@ impl Registrar {
         lease: LeaseId,
     ) -> Result<(), Error> {
         let Space { capacity_bytes, free_bytes, .. } = *self.space.borrow();
+        // The monitor publishes an operator's setting a moment later.
+        let is_read_only =
+            *self.read_only.borrow_and_update() || *self.directories.read_only_by_operator().borrow();
         let registration = Registration {
             addresses: self.addresses.clone(),
             rack: self.rack.clone(),
             capacity_bytes,
             free_bytes,
-            read_only: self.read_only.borrow_and_update().then(|| {
+            read_only: is_read_only.then(|| {
                 // It may have ended just now. Then the next registration follows at once.
                 self.directories.why_read_only().unwrap_or("temporarily").to_owned()
             }),

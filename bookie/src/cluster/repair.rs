@@ -61,6 +61,17 @@ struct Recoveries {
     has_progress: AtomicBool,
 }
 
+/// Makes the bookie read-only if an operator drains it or has made it read-only, and otherwise writable.
+pub(crate) async fn follow_operator(
+    catalog: &Catalog,
+    bookie: BookieId,
+    directories: &LedgerDirectories,
+) -> Result<(), Error> {
+    let (drained, read_only) = (catalog.drained_bookies().await?, catalog.read_only_bookies().await?);
+    directories.set_read_only(drained.contains(&bookie) || read_only.contains(&bookie));
+    Ok(())
+}
+
 impl Repairs {
     /// Repairs ledgers for as long as the bookie runs.
     pub(crate) async fn run(self) {
@@ -75,12 +86,8 @@ impl Repairs {
     /// Follows the settings also during a round, which may take hours.
     async fn follow_settings(&self) {
         loop {
-            let drained = self.catalog.drained_bookies().await;
-            if let (Ok(drained), Ok(read_only)) = (drained, self.catalog.read_only_bookies().await)
-            {
-                let is_listed = drained.union(&read_only).any(|bookie| *bookie == self.bookie);
-                self.directories.set_read_only(is_listed);
-            }
+            // After an error, the last known state stays.
+            let _ = follow_operator(&self.catalog, self.bookie, &self.directories).await;
             if let Ok(settings) = self.catalog.repair_settings().await {
                 self.repairer.set_rate(settings.rate());
             }

@@ -12,15 +12,17 @@ use inkfast_protocol::admission::Admission;
 use inkfast_wire::Endpoint;
 use uuid::Uuid;
 
-use super::{Config, Options};
+use super::config::{Config, Options};
+use super::rejoin;
 use crate::Error;
 use crate::cluster::places::NewPlace;
 use crate::cluster::predecessor::Predecessor;
 use crate::cluster::registration::fence_writers;
+use crate::cluster::repair::follow_operator;
 use crate::cluster::stale_directories::{self, Start};
 use crate::directories::LedgerDirectories;
 use crate::directories::open_directory::OpenDirectory;
-use crate::directories::ownership::{self, ClaimedDirectories};
+use crate::directories::ownership::{self, CheckedDirectories, ClaimedDirectories};
 use crate::service::writers::Writers;
 
 /// Determines which bookie the directories belong to, or formats them for a new one. Waits for the
@@ -39,31 +41,24 @@ pub(super) async fn claim_directories(
     // Before the metastore is available, so that errors in the configuration are reported at once.
     let rejoined = config.rejoin_empty;
     let check = move || {
-        let checked = ownership::check(ownership::open(&disks, &dirs)?, rejoined)?;
+        let given = ownership::open(&disks, &dirs)?;
+        let in_place = || options.rejoins_in_place.then(|| ownership::partly_lost(&given))?;
+        let rejoined = rejoined.or_else(in_place);
+        let checked = ownership::check(given, rejoined)?;
         Ok::<_, Error>((checked.generation(), checked))
     };
-    let (generation, checked) = executor.run(check).await?;
+    let (generation, mut checked) = executor.run(check).await?;
     find_metastore(config, endpoint, metastore, checked.cluster(), generation).await?;
-    let cluster = metastore.cluster().await.map_err(inkfast::Error::from)?;
-    if let Some(bookie) = checked.renamed(&name)
-        && catalog.cookie(bookie).await?.is_none_or(|cookie| cookie.name != name)
-    {
-        return Err(checked.other_name(&name));
-    }
-    if let Some(bookie) = rejoined {
-        check_absent(catalog, bookie, &name).await?;
-        catalog
-            .replace_lost_directories(bookie, &checked.journals(), &checked.new_journals())
-            .await?;
-    }
-    if rejoined.is_none() && checked.journals().is_empty() {
-        let addresses = own_addresses(config);
-        let place = NewPlace { catalog, endpoint, dir: &config.dirs[0], name: &name, addresses };
-        while let Err(error) = place.check(options.checks_place).await {
-            match error {
-                Error::Catalog(error) => wait_if_unavailable(metastore, error).await?,
-                error => return Err(error),
-            }
+    let cluster = loop {
+        match metastore.cluster().await {
+            Ok(cluster) => break cluster,
+            Err(error) => wait_if_unavailable(metastore, error.into()).await?,
+        }
+    };
+    while let Err(error) = admit(config, options, endpoint, catalog, &mut checked).await {
+        match error {
+            Error::Catalog(error) => wait_if_unavailable(metastore, error).await?,
+            error => return Err(error),
         }
     }
     let own_name = name.clone();
@@ -81,6 +76,39 @@ pub(super) async fn claim_directories(
     };
     wait_until_ended(&mut predecessor, metastore).await?;
     Ok((claimed, predecessor))
+}
+
+/// Fails unless the metastore lets these directories start, as a known bookie or as a new one. Records which lost
+/// directories they replace. Can be repeated.
+async fn admit(
+    config: &Config,
+    options: Options,
+    endpoint: &Endpoint,
+    catalog: &Catalog,
+    checked: &mut CheckedDirectories,
+) -> Result<(), Error> {
+    let (name, addresses) = (&config.identity.name().name, own_addresses(config));
+    if options.rejoins_in_place && checked.bookie().is_none() {
+        checked.rejoined = rejoin::last_at(catalog, &addresses).await?;
+    }
+    let Some(bookie) = checked.bookie() else {
+        let place = NewPlace { catalog, endpoint, dir: &config.dirs[0], name, addresses };
+        return place.check(options.checks_place).await;
+    };
+    if catalog.is_decommissioned(bookie).await? {
+        return Err(Error::decommissioned(&config.dirs[0], bookie));
+    }
+    if checked.renamed(name).is_some()
+        && catalog.cookie(bookie).await?.is_none_or(|cookie| cookie.name != *name)
+    {
+        return Err(checked.other_name(name));
+    }
+    if checked.rejoined.is_some() {
+        rejoin::wait_until_absent(catalog, endpoint, bookie, name).await?;
+        let (kept, new) = (checked.journals(), checked.new_journals());
+        catalog.replace_lost_directories(bookie, &kept, &new).await?;
+    }
+    Ok(())
 }
 
 /// Waits for the metastore of a cluster, that of the directories if they have one. Members of other clusters,
@@ -120,32 +148,6 @@ fn own_addresses(config: &Config) -> Vec<String> {
     listen.filter(|address| address.port() != 0).iter().map(ToString::to_string).collect()
 }
 
-/// Fails unless a bookie with this id and name is known, and does not run.
-async fn check_absent(catalog: &Catalog, bookie: BookieId, name: &str) -> Result<(), Error> {
-    let refused = |why| Err(Error::NotRejoined { bookie, why });
-    match catalog.cookie(bookie).await? {
-        None => {
-            return refused("no bookie has this id; `inkfast status` lists the ids".to_owned());
-        }
-        Some(cookie) if cookie.name != name => {
-            let why = format!(
-                "the bookie is named '{}', but the certificate is for '{name}'",
-                cookie.name
-            );
-            return refused(why);
-        }
-        Some(_) => {}
-    }
-    match catalog.registration(bookie).await? {
-        Some(found) => refused(format!(
-            "the bookie is still registered at {}; stop it, or if it was killed, wait for its \
-             lease to expire (10 s by default)",
-            found.addresses.join(", ")
-        )),
-        None => Ok(()),
-    }
-}
-
 /// Waits until no other process of the bookie is registered, and for the metastore. Returns the version of
 /// the registration that an ended process has left.
 async fn wait_until_ended(
@@ -171,6 +173,10 @@ pub(super) async fn check_history(
 ) -> Result<(Vec<DirectoryState>, Writers), Error> {
     let catalog = predecessor.catalog.clone();
     while let Err(error) = fence_writers(&catalog, directories).await {
+        wait_if_unavailable(metastore, error).await?;
+    }
+    // A drained bookie must not register as writable, not even for a moment.
+    while let Err(error) = follow_operator(&catalog, predecessor.bookie, directories).await {
         wait_if_unavailable(metastore, error).await?;
     }
     loop {

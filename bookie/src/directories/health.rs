@@ -72,7 +72,7 @@ impl HealthMonitor {
                     // Nothing else would ask: clients avoid a bookie that is read-only.
                     join_all(self.directories.iter().map(OpenDirectory::ask_again)).await;
                     for directory in self.directories.iter() {
-                        directory.fail_if_removed(self.executor).await;
+                        directory.fail_if_removed().await;
                     }
                     self.measure_space().await;
                 }

@@ -11,10 +11,11 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use uuid::Uuid;
 
+use super::disk_probe::DiskProbe;
 use super::free_space::{SpaceGauge, measure};
 use super::numbers::{GENERATION, LIMBO_END};
 use super::ownership::Directory;
-use super::{ANSWER_TIMEOUT, identity, incarnation};
+use super::{ANSWER_TIMEOUT, incarnation};
 use crate::Error;
 use crate::journal::ReplayReport;
 use crate::memory_budget::MemoryBudget;
@@ -28,8 +29,7 @@ pub(crate) struct OpenDirectory {
     directory: Directory,
     journal: Uuid,
     executor: Executor,
-    /// Identifies the directory's identity file as it was when the store was opened.
-    identity_file: Option<u64>,
+    probe: DiskProbe,
     /// A ledger whose lookup failed or timed out.
     unanswered: Mutex<Option<LedgerId>>,
     /// How many new ledgers this process has assigned to the directory.
@@ -50,8 +50,7 @@ impl OpenDirectory {
         let gauge = SpaceGauge::new(directory.clone(), min_free);
         // This frees spare files on a full disk: opening the store takes space too.
         measure(&[&gauge], executor).await;
-        let disk = directory.disk.clone();
-        let identity_file = executor.run(move || disk.file_id(identity::FILE)).await.ok();
+        let probe = DiskProbe::new(directory.disk.clone(), executor).await;
         let disk = directory.disk.clone();
         let metrics = DirectoryMetrics::new(&directory.path);
         let (store, report, task) =
@@ -65,7 +64,7 @@ impl OpenDirectory {
             directory,
             journal,
             executor,
-            identity_file,
+            probe,
             unanswered: Mutex::default(),
             metrics,
             new_ledgers: AtomicU64::new(0),
@@ -177,8 +176,14 @@ impl OpenDirectory {
         self.gauge.level() != SpaceLevel::Plenty
     }
 
-    /// Returns a warning for the operator, or `None` if the directory is healthy.
-    pub(super) fn warning(&self) -> Option<String> {
+    /// Tests the disk with a write. Returns a fault, unless [`fault`](Self::fault) has one already.
+    pub(super) async fn probe(&self) -> Option<String> {
+        let why = self.probe.run().await.err().filter(|_| self.fault().is_none())?;
+        Some(format!("the data directory {} {why}", self.path().display()))
+    }
+
+    /// Returns why replicas in the directory may be unavailable, or `None` if no fault is known.
+    pub(super) fn fault(&self) -> Option<String> {
         let gap = *self.store.gap().borrow();
         let has_failed =
             *self.store.read_only().borrow() && !gap.is_some_and(|gap| gap.concerns_all());
@@ -193,11 +198,15 @@ impl OpenDirectory {
                 "the journal in {dir} is corrupt: replace the disk as if it were lost, and start \
                  the bookie with --rejoin-empty"
             ))
-        } else if self.is_low_on_space() {
-            Some(format!("the disk of {dir} is nearly full: trim or delete logs"))
         } else {
             None
         }
+    }
+
+    pub(super) fn space_warning(&self) -> Option<String> {
+        let dir = self.path().display();
+        let is_low = self.is_low_on_space() && self.fault().is_none();
+        is_low.then(|| format!("the disk of {dir} is nearly full: trim or delete logs"))
     }
 
     pub(super) fn publish_metrics(&self) {
@@ -206,23 +215,18 @@ impl OpenDirectory {
             waiting_bytes: self.store.waiting_bytes(),
             damaged_entries: damaged.entries.len() as u64 + damaged.unnamed,
             space: self.gauge.space(),
-            is_writable: !self.is_read_only(),
+            is_writable: !self.is_read_only() && !self.probe.has_failed(),
         });
     }
 
     /// Makes the store fail if its directory was removed or replaced: everything that is written
     /// from then on would be lost.
-    pub(super) async fn fail_if_removed(&self, executor: Executor) {
-        let disk = self.directory.disk.clone();
+    pub(super) async fn fail_if_removed(&self) {
         let path = self.directory.path.display();
-        let is_removed = match executor.run(move || disk.file_id(identity::FILE)).await {
-            Ok(id) => self.identity_file.is_some_and(|expected| expected != id),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => self.identity_file.is_some(),
-            Err(error) => {
-                tracing::warn!(dir = %path, %error, "cannot check the data directory");
-                false
-            }
-        };
+        let is_removed = self.probe.is_removed().await.unwrap_or_else(|error| {
+            tracing::warn!(dir = %path, %error, "cannot check the data directory");
+            false
+        });
         if is_removed {
             self.store.fail(format!(
                 "the data directory {path} was removed or replaced while in use; stop the bookie, \

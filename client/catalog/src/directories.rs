@@ -67,15 +67,17 @@ impl Catalog {
         kept: &BTreeSet<Uuid>,
         new: &[Uuid],
     ) -> Result<(), CatalogError> {
+        let mut unrecorded: BTreeSet<_> = new.iter().copied().collect();
         for (log, version, mut state) in self.directories_of(bookie).await? {
-            if !kept.contains(&log) {
+            // An earlier attempt may have recorded a new one.
+            if !kept.contains(&log) && !unrecorded.remove(&log) {
                 state.incarnation += 1;
                 self.replace_directory(bookie, log, Some(version), &state).await?;
             }
         }
         let state = DirectoryState { incarnation: 1, ..DirectoryState::default() };
-        for log in new {
-            self.replace_directory(bookie, *log, None, &state).await?;
+        for log in unrecorded {
+            self.replace_directory(bookie, log, None, &state).await?;
         }
         Ok(())
     }

@@ -22,6 +22,7 @@ pub use crate::access::blocked;
 use crate::access::{AccessRules, Right, Subject};
 use crate::key::{Access, Readers};
 use crate::ledgers::LEDGER_IDS;
+use crate::repair::decommissioned;
 use crate::value::Value;
 use crate::{Cookie, Key, Registration};
 use ledgers::LedgerChanges;
@@ -212,6 +213,9 @@ impl<'a> Change<'a> {
     /// Fails unless a key of a bookie belongs to the caller. Bookies may share the name of a certificate.
     fn check_own(&self, key: &Key, write: &Write) -> Result<bool, Objection> {
         let Some(id) = key.bookie() else { return Ok(false) };
+        if self.entry(&Key::Decommissioned(id))?.is_some() {
+            return Err(Objection::Refused(decommissioned(id)));
+        }
         let own = &self.caller.name;
         let cookie = self.stored::<Cookie>(&Key::Cookie(id))?;
         if let Some(Cookie { name, .. }) = cookie.filter(|cookie| cookie.name != *own) {

@@ -140,6 +140,8 @@ keys! {
     Drain(bookie: BookieId) = "drains/" => (), All, No, No;
     /// lists a bookie that an operator has made read-only.
     ReadOnly(bookie: BookieId) = "read-only/" => (), All, No, No;
+    /// lists a bookie that was decommissioned, and may not start again.
+    Decommissioned(bookie: BookieId) = "decommissioned/" => (), All, No, No;
     /// the [ACL](crate::access) of the clients with a name.
     Access(client: String) = "access/" => ClientAccess, All, No, No;
     /// the settings of re-replication.
@@ -248,7 +250,8 @@ impl Key {
             | Self::Directory(bookie, _)
             | Self::Collected(bookie)
             | Self::Drain(bookie)
-            | Self::ReadOnly(bookie) => Some(*bookie),
+            | Self::ReadOnly(bookie)
+            | Self::Decommissioned(bookie) => Some(*bookie),
             _ => None,
         }
     }
@@ -346,6 +349,7 @@ mod tests {
             (Key::Collected(bookie), "collected/UUID"),
             (Key::Drain(bookie), "drains/UUID"),
             (Key::ReadOnly(bookie), "read-only/UUID"),
+            (Key::Decommissioned(bookie), "decommissioned/UUID"),
             (Key::Access("*".into()), "access/*"),
             (Key::RepairSettings, "settings/repair"),
             (Key::FirstLedger, "restored/first-ledger"),

@@ -86,6 +86,12 @@ pub struct Registration {
     /// The bookie's release, such as 0.1.3. Releases before that one omit it.
     #[prost(string, optional, tag = "11")]
     pub release: ::core::option::Option<::prost::alloc::string::String>,
+    /// When the certificate is due for renewal, as Unix time in milliseconds. Bookies of earlier releases omit it.
+    #[prost(uint64, optional, tag = "12")]
+    pub certificate_renew_at_ms: ::core::option::Option<u64>,
+    /// Why the bookie has rejected the certificate files on its disk, and keeps an earlier certificate.
+    #[prost(string, optional, tag = "13")]
+    pub certificate_rejected: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// How long a log keeps its records. Without a limit it keeps them forever.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

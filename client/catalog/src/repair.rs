@@ -19,6 +19,14 @@ pub const DEFAULT_RATE: u64 = 32 << 20;
 /// How long a bookie may be down before its ledgers are repaired, unless that is set.
 const DELAY: Duration = Duration::from_secs(60);
 
+/// Explains why a decommissioned bookie cannot start.
+pub fn decommissioned(bookie: BookieId) -> String {
+    format!(
+        "bookie {bookie} was decommissioned: disable its service, or empty its data directories to \
+         start a new bookie"
+    )
+}
+
 impl RepairSettings {
     /// Returns how long a bookie may be down before its ledgers are repaired: 60 s unless it is set.
     pub fn delay(&self) -> Duration {
@@ -86,9 +94,16 @@ impl Catalog {
         Ok(())
     }
 
-    /// Forgets a bookie permanently. The caller has made sure that no ledger names it.
+    /// Returns whether a bookie was decommissioned.
+    pub async fn is_decommissioned(&self, bookie: BookieId) -> Result<bool, CatalogError> {
+        Ok(self.get::<()>(Key::Decommissioned(bookie)).await?.is_some())
+    }
+
+    /// Removes a bookie permanently, so that it cannot start again. The caller has made sure that no ledger
+    /// names it.
     pub async fn remove_bookie(&self, bookie: BookieId) -> Result<(), CatalogError> {
         let mut transaction = Transaction::new()
+            .put(Key::Decommissioned(bookie), Vec::new())
             .delete(Key::Cookie(bookie))
             .delete(Key::Registration(bookie))
             .delete(Key::Place(bookie))

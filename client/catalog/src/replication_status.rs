@@ -33,6 +33,8 @@ pub struct BookieCopies {
     pub incomplete: IncompleteCopies,
     /// Why a registered bookie did not respond, if it was asked.
     pub unresponsive: Option<Refusal>,
+    /// The faults of its data directories that the bookie has reported, if it was asked.
+    pub faults: Vec<String>,
     /// Whether the bookie has responded that it still refills a data directory.
     pub is_refilling: bool,
     holdings: BTreeMap<LedgerId, Holding>,
@@ -86,11 +88,6 @@ impl Catalog {
 }
 
 impl ReplicationStatus {
-    /// Returns whether every replica is complete and available.
-    pub fn is_healthy(&self) -> bool {
-        self.bookies.values().all(|it| !it.is_refilling) && self.under_replicated().is_empty()
-    }
-
     /// Notes that a bookie has not shown that its replica of a ledger is complete.
     pub fn note_incomplete(&mut self, bookie: BookieId, metadata: &LedgerMetadata) {
         let copies = self.bookies.entry(bookie).or_default();
@@ -98,18 +95,18 @@ impl ReplicationStatus {
             copies.ledgers.insert(index, metadata.ledger);
         }
         // All replicas of a bookie that is down count as unavailable anyway.
-        if copies.registration.is_some() {
+        if copies.has_responded() {
             let missing = MissingEntries { bytes_max: copy_bytes(metadata, bookie) };
             copies.incomplete.entry(metadata.ledger).or_insert(missing);
         }
     }
 
-    /// Returns the under-replicated ledgers, each with the bookies that are down, do not respond, or are missing
-    /// entries of it.
+    /// Returns the under-replicated ledgers, each with the bookies that are not available, or are missing entries of
+    /// it.
     pub fn under_replicated(&self) -> BTreeMap<LedgerId, BTreeSet<BookieId>> {
         let mut lacking = BTreeMap::<_, BTreeSet<_>>::new();
         for (bookie, copies) in &self.bookies {
-            let is_down = copies.registration.is_none() || copies.unresponsive.is_some();
+            let is_down = !copies.is_available();
             let is_lacking =
                 |ledger: &&LedgerId| is_down || copies.incomplete.contains_key(*ledger);
             for ledger in copies.ledgers.iter().filter(is_lacking) {
@@ -135,6 +132,16 @@ impl ReplicationStatus {
 }
 
 impl BookieCopies {
+    /// Returns whether the bookie is registered and, if it was asked, has responded.
+    pub const fn has_responded(&self) -> bool {
+        self.registration.is_some() && self.unresponsive.is_none()
+    }
+
+    /// Returns whether the bookie [has responded](Self::has_responded) without a fault.
+    pub const fn is_available(&self) -> bool {
+        self.has_responded() && self.faults.is_empty()
+    }
+
     /// Returns how many payload bytes are missing at most.
     pub fn missing_bytes(&self) -> u64 {
         self.incomplete.values().map(|missing| missing.bytes_max).sum()

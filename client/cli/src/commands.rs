@@ -15,7 +15,9 @@ pub(crate) use bench::stage_layer;
 mod access;
 mod bench;
 mod bookie;
+mod can_stop;
 mod certs;
+mod checkup;
 mod demo;
 mod doctor;
 pub(crate) mod ledger;
@@ -66,8 +68,14 @@ enum Command {
     Access(access::AccessCommand),
     /// Checks cluster health: metastore members, bookies and under-replicated ledgers
     ///
-    /// Exits with 1 if the cluster is unhealthy, and prints one line per problem on standard error.
+    /// Sends each daemon a request. Exits with 1 if the cluster is unhealthy, and prints one line per problem on
+    /// standard error.
     Status(status::StatusArgs),
+    /// Checks whether bookies, metastore members or whole machines can be stopped now
+    ///
+    /// Exits with 0 if no confirmed record would be lost and all logs would stay available, even if their disks
+    /// were lost too. Otherwise exits with 1, and prints one line per reason on standard error.
+    CanStop(can_stop::CanStopArgs),
     /// Lists, drains and decommissions bookies, and configures re-replication
     #[command(subcommand)]
     Bookie(bookie::BookieCommand),
@@ -125,6 +133,7 @@ impl Arguments {
             }
             Command::Access(access) => ignore_closed_output(Box::pin(access.run(config)).await),
             Command::Status(status) => ignore_closed_output(Box::pin(status.run(config)).await),
+            Command::CanStop(args) => ignore_closed_output(Box::pin(args.run(config)).await),
             Command::Bookie(bookie) => ignore_closed_output(Box::pin(bookie.run(config)).await),
             Command::Log(log) => {
                 log.check()?;

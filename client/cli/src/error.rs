@@ -50,9 +50,10 @@ pub(crate) fn ignore_closed_output(result: Result<(), CommandError>) -> Result<(
 }
 
 impl CommandError {
-    /// Returns the exit status: 2 if the command was rejected before any server was asked, else 1.
-    pub(crate) const fn status(&self) -> u8 {
+    /// Returns the exit status: 2 if the command cannot succeed with these arguments and this configuration, else 1.
+    pub(crate) fn status(&self) -> u8 {
         match self {
+            Self::Bookie(error) if error.is_decommissioned() => 2,
             Self::Usage(_)
             | Self::Identity(IdentityError::Name { .. })
             | Self::Cluster(ClusterError::Bookies(_) | ClusterError::Metastores(_)) => 2,

@@ -8,6 +8,7 @@ use serde::Serialize;
 use time::OffsetDateTime;
 use tokio::time::{Duration, sleep};
 
+pub(crate) use inkfast::health::counted;
 pub(crate) use progress::{Progress, Stderr};
 
 mod progress;
@@ -67,11 +68,6 @@ pub(crate) fn table<const N: usize>(
     };
     let rows = rows.iter().map(|row| row.each_ref().map(String::as_str));
     [heads].into_iter().chain(rows).map(line).collect::<Vec<_>>().join("\n")
-}
-
-/// Formats a count with a noun that has a regular plural, such as `1 ledger` or `2 ledgers`.
-pub(crate) fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Formats a Unix time in milliseconds as a UTC date and time.

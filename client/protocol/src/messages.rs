@@ -26,6 +26,8 @@
 //! | 18 | load | bookie | [`Load`] |
 //! | 19 | check replicas | client | [`CheckReplicas`]; the bookie responds with 20, or with 5 if its release is too old |
 //! | 20 | replicas progress | bookie | [`ReplicasProgress`] |
+//! | 21 | probe | client | [`Probe`]; the bookie responds with 22, or with 5 if its release is too old |
+//! | 22 | probe result | bookie | [`ProbeResult`] |
 //!
 //! # Add streams
 //! An add stream multiplexes all adds from one client to one bookie. With many ledgers that each have few
@@ -64,11 +66,13 @@
 //! while it has credit left, so the last one may overdraw it. The bookie closes the stream after the last
 //! entry.
 
+use std::time::Duration;
+
 use crate::{LedgerId, Refusal};
 
 pub use crate::proto::{
     CheckReplicas, Fence, FenceStatus, FragmentDescriptor, GetLoad, Holding, Holdings,
-    ListHoldings, Load, Missing, OpenSession, OpenTail, Read, Refused, ReplicaProgress,
+    ListHoldings, Load, Missing, OpenSession, OpenTail, Probe, ProbeResult, Read, Refused, ReplicaProgress,
     ReplicaSpan, ReplicaSpans, ReplicasProgress, SessionRefused,
 };
 pub use append::{Added, SESSIONS_MAX, decode_session, encode_session};
@@ -81,6 +85,8 @@ mod tail;
 
 /// The maximum number of entry ids in [`Holding::sample`].
 pub const SAMPLE_MAX: usize = 64;
+/// How long a bookie waits for its disks before it responds to a [`Probe`].
+pub const DISK_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The kinds of frames, as listed in the table of [`messages`](self).
 pub mod kind {
@@ -124,6 +130,10 @@ pub mod kind {
     pub const CHECK_REPLICAS: u8 = 19;
     /// Reports how complete these replicas are.
     pub const REPLICAS_PROGRESS: u8 = 20;
+    /// Asks the bookie to test its data directories.
+    pub const PROBE: u8 = 21;
+    /// Reports the outcome of that test.
+    pub const PROBE_RESULT: u8 = 22;
 }
 
 /// Encodes the body of a [`kind::CONFIRMED`] or [`kind::CREDIT`] frame.

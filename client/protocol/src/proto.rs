@@ -316,6 +316,16 @@ pub struct ReplicaProgress {
     #[prost(uint64, optional, tag = "4")]
     pub last: ::core::option::Option<u64>,
 }
+/// Asks the bookie to test its data directories. The bookie responds with ProbeResult.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Probe {}
+/// The outcome of a health probe.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProbeResult {
+    /// Why replicas on the bookie may be unavailable, in sentences: disks that hang, have failed or are missing.
+    #[prost(string, repeated, tag = "1")]
+    pub faults: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LedgerMetadata {
     /// The minimum format version that a program must support to read this metadata. The current version is 1.

@@ -122,6 +122,11 @@ impl Replication {
         self.write_sets().all(|entry| self.count(entry, live) > 0)
     }
 
+    /// Returns the fewest bookies in `live` that any write set has.
+    pub fn replicas_on(&self, live: Places) -> usize {
+        self.write_sets().map(|entry| self.count(entry, live)).min().unwrap_or(0)
+    }
+
     /// Returns one entry for each distinct write set. The write sets repeat after E entries.
     fn write_sets(&self) -> impl Iterator<Item = u64> + use<> {
         0..self.ensemble as u64

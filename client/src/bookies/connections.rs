@@ -42,7 +42,7 @@ struct Shared {
 
 /// A bookie as it was registered.
 #[derive(Clone)]
-struct RegisteredBookie {
+pub(super) struct RegisteredBookie {
     remote: Remote,
     /// The name in its certificate. Bookies of earlier releases do not say it.
     certificate: Option<String>,
@@ -99,6 +99,11 @@ impl Connections {
     /// Returns the name in the client's certificate.
     pub(super) fn name(&self) -> &str {
         &self.0.endpoint.name().name
+    }
+
+    /// Returns the role in the client's certificate.
+    pub(super) fn role(&self) -> Role {
+        self.0.endpoint.name().role
     }
 
     /// Opens a stream to a bookie.
@@ -258,7 +263,7 @@ impl Connections {
                 connection = known.connection() => return connection,
                 moved = self.moved(bookie, &known) => moved,
             },
-            None => self.registered(bookie).await?,
+            None => self.remote(bookie, self.registration(bookie).await?),
         };
         self.share(bookie, traffic, found).connection().await
     }
@@ -292,14 +297,14 @@ impl Connections {
         }
     }
 
-    /// Returns a bookie at the addresses where it is registered.
-    async fn registered(&self, bookie: BookieId) -> Result<RegisteredBookie, Refusal> {
+    /// Returns the registration of a bookie.
+    pub(super) async fn registration(&self, bookie: BookieId) -> Result<Registration, Refusal> {
         if let Some(found) = self.registry().registration(bookie) {
-            return Ok(self.remote(bookie, found));
+            return Ok(found);
         }
         // A bookie that has just started may not be in the registry yet.
         match self.0.catalog.registration(bookie).await {
-            Ok(Some(found)) => Ok(self.remote(bookie, found)),
+            Ok(Some(found)) => Ok(found),
             Ok(None) => Err(Refusal::Unknown("the bookie is down (not registered)".to_owned())),
             Err(CatalogError::PermissionDenied(why)) => Err(Refusal::BadRequest(denied(&why))),
             Err(error) => {
@@ -308,7 +313,7 @@ impl Connections {
         }
     }
 
-    fn remote(&self, bookie: BookieId, found: Registration) -> RegisteredBookie {
+    pub(super) fn remote(&self, bookie: BookieId, found: Registration) -> RegisteredBookie {
         let Registration { addresses, certificate, .. } = found;
         let target = Target { role: Role::Bookie, instance: Some(bookie.0), addresses };
         RegisteredBookie { remote: Remote::new(&self.0.endpoint, target), certificate }
@@ -329,7 +334,7 @@ impl Connections {
 impl RegisteredBookie {
     /// Connects to the bookie. Any process with a bookie's certificate can answer with the id of another one, so
     /// the name of the certificate must be the registered one.
-    async fn connection(&self) -> Result<Connection, Refusal> {
+    pub(super) async fn connection(&self) -> Result<Connection, Refusal> {
         let connection = self.remote.connection().await.map_err(unreachable)?;
         let name = &connection.peer().name.name;
         match &self.certificate {

@@ -1,45 +1,41 @@
 //! `inkfast bookie`: lists, drains and decommissions bookies, and configures re-replication.
 
 use std::collections::BTreeSet;
-use std::io::{self, IsTerminal};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use inkfast::config::parse_duration;
-use inkfast::repair::Repaired;
-use inkfast::{BookieId, LedgerId, Replication};
+use inkfast::health::Bookies;
+use inkfast::BookieId;
 use inkfast_catalog::{Catalog, Registration};
-use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use crate::config::{self, User};
 use crate::error::CommandError;
-use crate::output::{Output, Progress, counted, note, print_line};
+use crate::output::{Output, print_line};
 use details::BookieDetails;
+use drain::{Force, check_dispensable, decommission, drain};
 use impact::ImpactView;
 use view::BookiesView;
 
 mod details;
+mod drain;
 mod impact;
 pub(crate) mod view;
-
-/// How often the progress of a drain is checked.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
-/// A registered bookie that takes longer to respond counts as down.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(clap::Subcommand)]
 pub(crate) enum BookieCommand {
     /// Lists the bookies that are running or have ledgers
     ///
-    /// The state `away` means that a bookie is down.
+    /// The state `away` means that a bookie is down. The list is what the metastore knows: `inkfast status` also
+    /// asks the bookies.
     List(Output),
     /// Prints a bookie's state, free space and data directories
     Show(ShowArgs),
     /// Lists the ledgers that could not be read or recovered if these bookies were down
     ///
-    /// Run it before you stop machines. Exits with 1 if there are such ledgers.
+    /// Exits with 1 if there are such ledgers. Before you stop a machine, use `inkfast can-stop`.
     CheckImpact {
         /// The bookies' ids, addresses or names
         #[arg(value_name = "ID-OR-ADDR", required = true)]
@@ -67,7 +63,8 @@ pub(crate) enum BookieCommand {
     StopDrain(BookieArgs),
     /// Drains a bookie, and then removes it from the cluster
     ///
-    /// If the bookie is running, stop it once it is drained, and repeat the command.
+    /// If the bookie is running, stop it once it is drained, and repeat the command. It cannot start again with
+    /// its data directories.
     Decommission(LeavingArgs),
     /// Binds a bookie to a certificate with a different name
     Accept {
@@ -104,14 +101,6 @@ pub(crate) struct LeavingArgs {
     force: Force,
 }
 
-#[derive(Clone, Copy, clap::Args)]
-pub(crate) struct Force {
-    /// Proceeds even if too few writable bookies would remain for new logs. If standard input is
-    /// not a terminal, the command proceeds anyway, with a warning
-    #[arg(long)]
-    force: bool,
-}
-
 #[derive(clap::Args)]
 pub(crate) struct ShowArgs {
     #[command(flatten)]
@@ -143,7 +132,7 @@ impl BookieCommand {
         match self {
             Self::List(output) => {
                 let status = catalog.replication_status().await?;
-                Ok(output.print(&BookiesView::read(&catalog, &status).await?)?)
+                Ok(output.print(&BookiesView::new(&Bookies::read(&catalog, status).await?))?)
             }
             Self::Show(ShowArgs { bookie, output }) => {
                 let bookie = resolve(&catalog, &bookie.bookie).await?;
@@ -186,15 +175,7 @@ impl BookieCommand {
             }
             Self::Decommission(LeavingArgs { bookie, force }) => {
                 let bookie = resolve(&catalog, &bookie.bookie).await?;
-                drain(&catalog, bookie, force, config).await?;
-                if catalog.registration(bookie).await?.is_some() {
-                    return Err(CommandError::Failed(format!(
-                        "bookie {bookie} is drained but still running: stop it, and repeat the \
-                         command; if it was killed, wait for its lease to expire (10 s by \
-                         default)"
-                    )));
-                }
-                catalog.remove_bookie(bookie).await?;
+                decommission(&catalog, bookie, force, config).await?;
                 Ok(print_line(format_args!("bookie {bookie} removed"))?)
             }
             Self::Accept { bookie, name } => {
@@ -231,7 +212,7 @@ fn milliseconds(duration: Duration) -> u64 {
 }
 
 /// Returns the id of the bookie with this id, address or name, even if it is down.
-async fn resolve(catalog: &Catalog, bookie: &str) -> Result<BookieId, CommandError> {
+pub(super) async fn resolve(catalog: &Catalog, bookie: &str) -> Result<BookieId, CommandError> {
     let unknown =
         || CommandError::Failed(format!("bookie {bookie} not found; see `inkfast status`"));
     if let Ok(id) = Uuid::parse_str(bookie) {
@@ -262,144 +243,5 @@ async fn resolve(catalog: &Catalog, bookie: &str) -> Result<BookieId, CommandErr
             "several bookies have or had the name or address {bookie}; use an id: {}",
             found.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
         ))),
-    }
-}
-
-/// Moves the ledgers of a bookie to others, and returns when it has none.
-async fn drain(
-    catalog: &Catalog,
-    bookie: BookieId,
-    force: Force,
-    config: Option<&Path>,
-) -> Result<(), CommandError> {
-    check_others(catalog, bookie).await?;
-    check_dispensable(catalog, bookie, force, config).await?;
-    catalog.set_drained(bookie, true).await?;
-    watch_drain(bookie, config).await
-}
-
-/// Fails if no other bookie could take the ledgers.
-async fn check_others(catalog: &Catalog, bookie: BookieId) -> Result<(), CommandError> {
-    if writable_without(catalog, bookie).await? > 0 {
-        return Ok(());
-    }
-    let why = "no other bookie is writable: start one first";
-    Err(CommandError::Failed(why.to_owned()))
-}
-
-/// Checks that enough writable bookies remain for new logs without this one.
-///
-/// If not, fails at a terminal, and warns otherwise: scripts for release 0.1.1 cannot pass `--force`.
-/// A bookie that is down only gets the warning. Nothing is reported if an operator has already taken
-/// the bookie out of service, or if the cluster is too small for the default ensemble anyway.
-async fn check_dispensable(
-    catalog: &Catalog,
-    bookie: BookieId,
-    Force { force }: Force,
-    config: Option<&Path>,
-) -> Result<(), CommandError> {
-    let needed = Replication::DEFAULT.ensemble();
-    let left = writable_without(catalog, bookie).await?;
-    if force
-        || left >= needed
-        || catalog.drained_bookies().await?.contains(&bookie)
-        || catalog.read_only_bookies().await?.contains(&bookie)
-        || BookiesView::read(catalog, &catalog.replication_status().await?).await?.writable().1
-            < needed
-    {
-        return Ok(());
-    }
-    let shortage = format!(
-        "new logs need {needed} writable bookies by default, and only {left} would be left without \
-         bookie {bookie}"
-    );
-    if io::stdin().is_terminal() && is_up(catalog, bookie, config).await? {
-        let why = format!("{shortage}: start another bookie first, or pass --force");
-        return Err(CommandError::Failed(why));
-    }
-    note(format_args!("warning: {shortage}: start another bookie"));
-    Ok(())
-}
-
-/// Returns whether a bookie is registered and responds. A killed bookie stays registered until its
-/// lease expires.
-async fn is_up(
-    catalog: &Catalog,
-    bookie: BookieId,
-    config: Option<&Path>,
-) -> Result<bool, CommandError> {
-    if catalog.registration(bookie).await?.is_none() {
-        return Ok(false);
-    }
-    let client = config::connect(User::Admin, config).await?;
-    Ok(matches!(timeout(RESPONSE_TIMEOUT, client.bookie_load(bookie)).await, Ok(Ok(_))))
-}
-
-/// Returns how many other bookies are writable.
-async fn writable_without(catalog: &Catalog, bookie: BookieId) -> Result<usize, CommandError> {
-    // These may take some seconds to register as read-only.
-    let mut others_taken = catalog.drained_bookies().await?;
-    others_taken.extend(catalog.read_only_bookies().await?);
-    let running = catalog.registrations().await?;
-    let is_writable = |(other, found): &&(BookieId, Registration)| {
-        *other != bookie && found.read_only.is_none() && !others_taken.contains(other)
-    };
-    Ok(running.iter().filter(is_writable).count())
-}
-
-/// Shows the progress of a drain until the bookie has no ledgers and their new replicas are
-/// complete. If the drain stalls, prints why one ledger has not moved.
-async fn watch_drain(bookie: BookieId, config: Option<&Path>) -> Result<(), CommandError> {
-    let client = config::connect(User::Client, config).await?;
-    let progress = Progress::bar("moving ledgers");
-    let mut before = None;
-    let mut moved = BTreeSet::new();
-    let mut reported = String::new();
-    loop {
-        let status = client.replication_status().await?;
-        let ledgers = status.bookies.get(&bookie).map(|copies| &copies.ledgers[..]);
-        let ledgers = ledgers.unwrap_or_default();
-        moved.extend(ledgers);
-        let count = ledgers.len();
-        let incomplete = status.incomplete();
-        let is_unfinished = |ledger: &&LedgerId| {
-            ledgers.binary_search(ledger).is_ok() || incomplete.contains_key(ledger)
-        };
-        let unfinished = moved.iter().filter(is_unfinished).count();
-        progress.set(moved.len() - unfinished, moved.len());
-        let Some(&first) = ledgers.first() else {
-            if unfinished == 0 {
-                return Ok(print_line(format_args!("bookie {bookie} has no ledgers left"))?);
-            }
-            if !progress.replaces_lines() {
-                let ledgers = counted(unfinished, "ledger");
-                print_line(format_args!("other bookies are still missing entries of {ledgers}"))?;
-            }
-            sleep(PROGRESS_INTERVAL).await;
-            continue;
-        };
-        if !progress.replaces_lines() {
-            print_line(format_args!("{count} ledgers are left"))?;
-        }
-        if before.replace(count) == Some(count) {
-            let drained = BTreeSet::from([bookie]);
-            let obstacle = match client.repairer().repair(first, &BTreeSet::new(), &drained).await {
-                Ok(Repaired::Complete) => continue,
-                Ok(Repaired::AwaitsRecovery) => format!(
-                    "ledger {first} is open: waiting for its writer to replace the bookie, or for \
-                     recovery if the writer has crashed; if this persists, restart the writer or \
-                     run `inkfast ledger recover {first}`"
-                ),
-                Err(inkfast::Error::NotEnoughBookies(why)) => {
-                    format!("{why}; the drain continues when you start another bookie")
-                }
-                Err(error) => error.to_string(),
-            };
-            if obstacle != reported {
-                print_line(&obstacle)?;
-                reported = obstacle;
-            }
-        }
-        sleep(PROGRESS_INTERVAL).await;
     }
 }

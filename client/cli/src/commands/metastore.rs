@@ -1,8 +1,8 @@
 //! `inkfast metastore`: Raft membership, backup and restore.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use inkfast::health::Members;
 use inkfast_metastore::validation::check_address;
 use inkfast_metastore::{Error, Metastore as _, RemoteMetastore};
 use uuid::Uuid;
@@ -149,37 +149,14 @@ async fn print_status(store: &RemoteMetastore, output: &Output) -> Result<(), Co
     let status = status(store).await?;
     output.print(&status)?;
     if !status.has_leader() {
-        let message = "no metastore leader is reachable: a majority of the voters must be running \
-                       and able to reach each other";
-        return Err(CommandError::Failed(message.into()));
+        return Err(CommandError::Failed(Members::NO_LEADER.to_owned()));
     }
     Ok(())
 }
 
 /// Asks all members for their status. Fails if none is reachable.
-pub(super) async fn status(store: &RemoteMetastore) -> Result<StatusView, CommandError> {
-    let answers = store.status().await;
-    if answers.iter().all(|(_, answer)| answer.is_err()) {
-        let errors = answers
-            .iter()
-            .filter_map(|(address, answer)| Some(format!("{address}: {}", answer.as_ref().err()?)));
-        let errors = errors.collect::<Vec<_>>().join("; ");
-        return Err(request_error(Error::unavailable(errors)));
-    }
-    let mut errors = BTreeMap::new();
-    let mut reached = Vec::new();
-    let mut releases = BTreeMap::new();
-    for (address, answer) in answers {
-        match answer {
-            Ok(status) => {
-                releases.extend(store.release(&address).await.map(|release| (status.id, release)));
-                reached.push(status);
-            }
-            Err(error) => drop(errors.insert(address, error.to_string())),
-        }
-    }
-    let cluster = store.cluster().await.map_err(request_error)?;
-    Ok(StatusView::new(cluster, reached, &errors, &releases))
+async fn status(store: &RemoteMetastore) -> Result<StatusView, CommandError> {
+    Ok(StatusView::new(&Members::read(store).await?))
 }
 
 /// Returns the id of the member with this id or address.

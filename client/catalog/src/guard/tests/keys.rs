@@ -78,6 +78,7 @@ fn row(kind: Kind, name: &str, keys: &Keys) -> Row {
         Kind::Collected => (Key::Collected(BOOKIE), number, ALL, unleased(BOOKIES)),
         Kind::Drain => (Key::Drain(BOOKIE), empty, ALL, ADMIN),
         Kind::ReadOnly => (Key::ReadOnly(BOOKIE), empty, ALL, ADMIN),
+        Kind::Decommissioned => (Key::Decommissioned(BOOKIE), empty, ALL, ADMIN),
         Kind::Access => (Key::Access("other".into()), empty, ALL, ADMIN),
         Kind::RepairSettings => (Key::RepairSettings, empty, ALL, ADMIN),
         Kind::FirstLedger => (Key::FirstLedger, number, ALL, ADMIN),

@@ -2,11 +2,11 @@
 
 use std::fmt;
 
+use inkfast::health::megabytes;
 use inkfast::{BookieId, Error};
 use inkfast_catalog::Catalog;
 use serde::Serialize;
 
-use super::view::megabytes;
 use crate::output::counted;
 
 /// A bookie. The field names are part of the JSON output.

@@ -1,8 +1,9 @@
-//! What `inkfast status` warns of. A warning does not make the cluster unhealthy.
+//! Warnings about logs and clocks.
 
-use inkfast::{Client, Error};
 use inkfast_catalog::Catalog;
 use inkfast_catalog::logs::{ROLLED_SEGMENTS_MAX, WARNING_SEGMENTS};
+
+use crate::{Client, Error};
 
 /// How far the clocks of bookies may differ. They are read up to a second apart.
 const SKEW_MS_MAX: u64 = 10_000;

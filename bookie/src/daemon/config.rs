@@ -1,0 +1,102 @@
+//! The settings of a bookie.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use inkfast_disk::{Disks, MinFree};
+use inkfast_protocol::BookieId;
+use inkfast_wire::{DEFAULT_MAX_CLIENTS, Identity, Net};
+
+use crate::cluster::registration::DEFAULT_LEASE;
+
+/// The configuration of a bookie.
+#[derive(Clone)]
+pub struct Config {
+    /// The data directories, in any order. Missing directories are created. Empty ones are added to
+    /// the bookie that owns the others, or formatted as a new bookie if all are empty.
+    pub dirs: Vec<PathBuf>,
+    /// The bookie whose lost directories the empty ones in `dirs` replace. The lost entries are
+    /// re-replicated from other bookies. Without this, empty directories never reuse the id of a
+    /// lost bookie. The start waits until the lease of a killed process of the bookie has expired.
+    pub rejoin_empty: Option<BookieId>,
+    /// The free space below which a directory refuses writers. The default is 5 % of its file
+    /// system, up to 16 GiB.
+    pub min_free: Option<MinFree>,
+    /// The memory budget in bytes. Up to about two thirds hold entries in flight, recent entries
+    /// and index caches, and the rest is headroom. It is not a hard limit: connections and the
+    /// locations of entries that are not checkpointed yet are not counted. The default is 256 MiB,
+    /// and the minimum 32 MiB.
+    pub memory_bytes: Option<u64>,
+    /// The rate at which the journal of each directory is verified in the background, in bytes per
+    /// second. The default is 8 MiB; 0 disables scrubbing.
+    pub scrub_rate: Option<u64>,
+    /// The listen address, as `host:port`. With port 0, the system chooses a port.
+    pub listen: String,
+    /// The addresses that clients connect to. The default is the listen address.
+    pub advertise: Vec<String>,
+    /// The addresses of the metastore's members.
+    pub metastore: Vec<String>,
+    /// The TLS certificate and key of the process.
+    pub identity: Identity,
+    /// The machine's rack, for rack-aware ledger placement.
+    pub rack: Option<String>,
+    /// The network implementation: real or simulated sockets.
+    pub net: Net,
+    /// The disk implementation: real or simulated directories.
+    pub disks: Disks,
+}
+
+/// Advanced settings of a bookie. Later releases may add fields.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// How long the bookie stays registered after its last lease renewal. The default is 10 s, and
+    /// the useful range 1 s to 24 h. With a shorter lease, new ledgers avoid a failed bookie
+    /// sooner, but a bookie that only stalls also loses its registration sooner.
+    pub lease: Duration,
+    /// Whether to refuse empty directories while a bookie with the same name or address is down and
+    /// stores ledgers. This guards against a disk that is not mounted. Disabled by default.
+    pub checks_place: bool,
+    /// The maximum number of concurrent clients, 1024 by default. Bookies and admins do not count
+    /// towards this limit.
+    pub max_clients: usize,
+    /// Whether empty directories replace lost ones without [`Config::rejoin_empty`]: those of the bookie that owns
+    /// the other directories, or else of the bookie that last registered the same address. Disabled by default.
+    pub rejoins_in_place: bool,
+}
+
+impl Options {
+    /// Sets [`lease`](Self::lease).
+    #[must_use]
+    pub const fn with_lease(mut self, lease: Duration) -> Self {
+        self.lease = lease;
+        self
+    }
+
+    /// Sets [`checks_place`](Self::checks_place).
+    #[must_use]
+    pub const fn with_checks_place(mut self, checks_place: bool) -> Self {
+        self.checks_place = checks_place;
+        self
+    }
+
+    /// Sets [`max_clients`](Self::max_clients).
+    #[must_use]
+    pub const fn with_max_clients(mut self, max_clients: usize) -> Self {
+        self.max_clients = max_clients;
+        self
+    }
+
+    /// Sets [`rejoins_in_place`](Self::rejoins_in_place).
+    #[must_use]
+    pub const fn with_rejoins_in_place(mut self, rejoins_in_place: bool) -> Self {
+        self.rejoins_in_place = rejoins_in_place;
+        self
+    }
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self { lease: DEFAULT_LEASE, checks_place: false, max_clients: DEFAULT_MAX_CLIENTS, rejoins_in_place: false }
+    }
+}

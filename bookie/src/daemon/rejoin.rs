@@ -1,0 +1,68 @@
+//! Lets empty directories replace the lost ones of a bookie.
+
+use std::time::Duration;
+
+use inkfast_catalog::Catalog;
+use inkfast_protocol::BookieId;
+use inkfast_wire::Endpoint;
+use tokio::time::sleep;
+
+use crate::Error;
+use crate::cluster::places::is_running_at;
+
+/// How often the registration of a killed process is read until its lease expires.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Returns the bookie that last registered one of these addresses, or `None` if no bookie has.
+///
+/// Of several, only those that store ledgers count. Fails if that does not leave one.
+pub(super) async fn last_at(
+    catalog: &Catalog,
+    addresses: &[String],
+) -> Result<Option<BookieId>, Error> {
+    let mut places = catalog.last_registrations().await?;
+    places.retain(|_, place| place.addresses.iter().any(|it| addresses.contains(it)));
+    let mut found = Vec::new();
+    for bookie in places.keys() {
+        if places.len() == 1 || !catalog.ledgers_of(*bookie, None).await?.is_empty() {
+            found.push(*bookie);
+        }
+    }
+    match found[..] {
+        [bookie, other, ..] => {
+            let why = format!("bookie {other} had the same address; pass the id of the lost one");
+            Err(Error::NotRejoined { bookie, why })
+        }
+        _ => Ok(found.pop()),
+    }
+}
+
+/// Waits until the lease of the bookie's last process has expired. Fails if that process responds, or unless a
+/// bookie with this id and name exists.
+pub(super) async fn wait_until_absent(
+    catalog: &Catalog,
+    endpoint: &Endpoint,
+    bookie: BookieId,
+    name: &str,
+) -> Result<(), Error> {
+    let refused = |why| Err(Error::NotRejoined { bookie, why });
+    let Some(cookie) = catalog.cookie(bookie).await? else {
+        return refused("no bookie has this id; `inkfast status` lists the ids".to_owned());
+    };
+    if cookie.name != name {
+        let named = cookie.name;
+        return refused(format!(
+            "the bookie is named '{named}', but the certificate is for '{name}'"
+        ));
+    }
+    let Some(found) = catalog.registration(bookie).await? else { return Ok(()) };
+    let addresses = found.addresses.join(", ");
+    tracing::warn!(%bookie, addresses, "waiting for the lease of the previous process to expire");
+    if is_running_at(endpoint, bookie, found.addresses).await {
+        return refused(format!("the bookie is still registered at {addresses}, and responds; stop it"));
+    }
+    while catalog.registration(bookie).await?.is_some() {
+        sleep(INTERVAL).await;
+    }
+    Ok(())
+}

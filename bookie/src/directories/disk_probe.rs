@@ -1,0 +1,102 @@
+//! Tests whether a data directory accepts writes. Without a write, an idle bookie would not notice that its
+//! disk hangs.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{BoxFuture, FutureExt, Shared};
+use inkfast_disk::{Disk, Executor, is_shortage};
+use inkfast_protocol::messages::DISK_PROBE_TIMEOUT;
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout_at};
+
+use super::identity;
+
+/// The file that is written. Earlier releases ignore hidden files.
+pub(super) const FILE: &str = ".probe";
+/// How long an outcome is reused. Any client may ask for a probe.
+const REUSE_TIME: Duration = Duration::from_secs(1);
+
+/// The test writes to one directory. At most one is in flight, so a disk that hangs blocks one thread.
+pub(super) struct DiskProbe {
+    disk: Arc<dyn Disk>,
+    executor: Executor,
+    /// Identifies the directory's identity file as it was when the store was opened.
+    identity_file: Option<u64>,
+    last: Mutex<Option<TestWrite>>,
+}
+
+#[derive(Clone)]
+struct TestWrite {
+    began: Instant,
+    outcome: Shared<BoxFuture<'static, Result<(), String>>>,
+}
+
+impl DiskProbe {
+    pub(super) async fn new(disk: Arc<dyn Disk>, executor: Executor) -> Self {
+        let own = Arc::clone(&disk);
+        let identity_file = executor.run(move || own.file_id(identity::FILE)).await.ok();
+        Self { disk, executor, identity_file, last: Mutex::default() }
+    }
+
+    /// Writes and syncs a byte. The error is a predicate about the directory. A full disk is no error.
+    pub(super) async fn run(&self) -> Result<(), String> {
+        let TestWrite { began, outcome } = self.current();
+        timeout_at(began + DISK_PROBE_TIMEOUT, outcome).await.unwrap_or_else(|_| {
+            let seconds = began.elapsed().as_secs();
+            Err(format!("has not completed a write for {seconds} s: check its disk and mount"))
+        })
+    }
+
+    /// Returns whether the last test write has failed or is overdue.
+    pub(super) fn has_failed(&self) -> bool {
+        self.last.lock().clone().is_some_and(|TestWrite { began, outcome }| {
+            outcome.now_or_never().map_or(began.elapsed() >= DISK_PROBE_TIMEOUT, |it| it.is_err())
+        })
+    }
+
+    /// Returns whether the directory was removed or replaced since the store was opened.
+    pub(super) async fn is_removed(&self) -> io::Result<bool> {
+        let (disk, expected) = (Arc::clone(&self.disk), self.identity_file);
+        self.executor.run(move || is_removed(&*disk, expected)).await
+    }
+
+    fn current(&self) -> TestWrite {
+        let mut last = self.last.lock();
+        let is_current = |it: &TestWrite| {
+            it.began.elapsed() < REUSE_TIME || it.outcome.clone().now_or_never().is_none()
+        };
+        let current = last.take().filter(is_current).unwrap_or_else(|| {
+            let (disk, expected) = (Arc::clone(&self.disk), self.identity_file);
+            let write = self.executor.run(move || match test_write(&*disk, expected) {
+                Err(error) if !is_shortage(&error) => {
+                    Err(format!("has failed a test write ({error}): check its disk and mount"))
+                }
+                _ => Ok(()),
+            });
+            TestWrite { began: Instant::now(), outcome: write.boxed().shared() }
+        });
+        last.insert(current).clone()
+    }
+}
+
+fn test_write(disk: &dyn Disk, identity_file: Option<u64>) -> io::Result<()> {
+    if is_removed(disk, identity_file)? {
+        return Err(io::Error::other("it was removed or replaced"));
+    }
+    let file = match disk.open(FILE) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => disk.create(FILE)?,
+        opened => opened?,
+    };
+    file.write_at(0, b"\n")?;
+    file.sync_data()
+}
+
+fn is_removed(disk: &dyn Disk, identity_file: Option<u64>) -> io::Result<bool> {
+    match disk.file_id(identity::FILE) {
+        Ok(id) => Ok(identity_file.is_some_and(|expected| expected != id)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(identity_file.is_some()),
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,163 @@
+//! `inkfast can-stop`: whether daemons may be stopped now.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use futures::future::join_all;
+use inkfast::Client;
+use inkfast::health::{Daemons, Health};
+use serde::Serialize;
+use tokio::net::lookup_host;
+use tokio::time::timeout;
+
+use super::checkup::{Checkup, Wait, fail_with};
+use crate::error::CommandError;
+use crate::output::Output;
+
+/// How long the lookup of a host name may take. After that, the name matches only itself.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(6);
+
+#[derive(clap::Args)]
+pub(crate) struct CanStopArgs {
+    /// A daemon's advertised address, id or certificate name, or a host without a port for all its daemons
+    #[arg(value_name = "ADDR", required = true, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    daemons: Vec<String>,
+    /// Repeats the check until the answer is yes, for at most this long, such as 10m
+    #[arg(long, value_name = "DURATION", value_parser = inkfast::config::parse_duration)]
+    wait: Option<Duration>,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// The printed answer. The field names are part of the JSON output.
+#[derive(Default, Serialize)]
+struct Answer {
+    can_stop: bool,
+    /// The addresses of the daemons that the answer is about.
+    bookies: Vec<String>,
+    members: Vec<String>,
+    /// Why they must not be stopped.
+    reasons: Vec<String>,
+}
+
+/// An address or a host, with what its name resolves to.
+struct Address<'a> {
+    host: &'a str,
+    port: Option<&'a str>,
+    ips: BTreeSet<IpAddr>,
+}
+
+impl CanStopArgs {
+    pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
+        let (mut checkup, mut wait) = (Checkup::new(config)?, Wait::new(self.wait));
+        loop {
+            let answer = match checkup.read().await {
+                Ok((health, client)) => self.answer(&health, client).await?,
+                Err(reasons) => Answer { reasons, ..Answer::default() },
+            };
+            if answer.can_stop || !wait.pause(&answer.reasons).await {
+                // A closed pipe must not turn a no into a success.
+                let printed = self.output.print(&answer);
+                return fail_with(answer.reasons).and(printed.map_err(Into::into));
+            }
+        }
+    }
+
+    /// Fails if an argument matches no daemon.
+    async fn answer(&self, health: &Health, client: &Client) -> Result<Answer, CommandError> {
+        let stopped = self.find(health).await?;
+        let objections = health.objections(client.catalog(), &stopped).await;
+        let reasons = objections.unwrap_or_else(|error| vec![error.to_string()]);
+        let bookies = health.bookies.0.iter().filter(|it| stopped.bookies.contains(&it.id));
+        let members = health.members.all.iter().filter(|it| stopped.members.contains(&it.id));
+        Ok(Answer {
+            can_stop: reasons.is_empty(),
+            bookies: bookies.map(|bookie| bookie.name()).collect(),
+            members: members.map(|member| member.address.clone()).collect(),
+            reasons,
+        })
+    }
+
+    /// Returns the daemons that the arguments name. Daemons of one machine may advertise different names for it.
+    async fn find(&self, health: &Health) -> Result<Daemons, CommandError> {
+        let (bookies, members) = (&health.bookies.0, &health.members.all);
+        let known = bookies.iter().flat_map(|bookie| &bookie.place.addresses);
+        let known: BTreeSet<_> = known.chain(members.iter().map(|it| &it.address)).collect();
+        let texts = self.daemons.iter().chain(known.iter().copied());
+        let resolved = join_all(texts.map(|text| Address::resolve(text))).await;
+        let (wanted, resolved) = resolved.split_at(self.daemons.len());
+        let mut found = Daemons::default();
+        for (text, wanted) in self.daemons.iter().zip(wanted) {
+            let matching = known.iter().zip(resolved).filter(|(_, it)| wanted.includes(it));
+            let matching: BTreeSet<_> = matching.map(|(address, _)| *address).collect();
+            let bookies = bookies.iter().filter(|it| {
+                it.id.to_string() == *text
+                    || it.place.certificate.as_ref() == Some(text)
+                    || it.place.addresses.iter().any(|address| matching.contains(address))
+            });
+            let members = members.iter();
+            let members = members.filter(|it| it.id.to_string() == *text || matching.contains(&it.address));
+            if bookies.clone().count() + members.clone().count() == 0 {
+                let known: Vec<_> = known.iter().map(|address| address.as_str()).collect();
+                return Err(CommandError::Failed(format!(
+                    "{text} is not a bookie, a metastore member or their host; the cluster has {}",
+                    known.join(", ")
+                )));
+            }
+            found.bookies.extend(bookies.map(|bookie| bookie.id));
+            found.members.extend(members.map(|member| member.id));
+        }
+        Ok(found)
+    }
+}
+
+impl<'a> Address<'a> {
+    async fn resolve(text: &'a str) -> Self {
+        let is_host = text.parse::<IpAddr>().is_ok() || text.ends_with(']');
+        let parts = text.rsplit_once(':').filter(|_| !is_host);
+        let (host, port) = parts.map_or((text, None), |(host, port)| (host, Some(port)));
+        let host = host.trim_matches(['[', ']']);
+        let found = timeout(LOOKUP_TIMEOUT, lookup_host((host, 0))).await;
+        Self { host, port, ips: found.into_iter().flatten().flatten().map(|it| it.ip()).collect() }
+    }
+
+    fn includes(&self, other: &Self) -> bool {
+        (self.port.is_none() || self.port == other.port)
+            && (self.host.eq_ignore_ascii_case(other.host) || !self.ips.is_disjoint(&other.ips))
+    }
+}
+
+impl fmt::Display for Answer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let bookies = self.bookies.iter().map(|address| format!("bookie {address}"));
+        let members = self.members.iter().map(|address| format!("metastore member {address}"));
+        match (self.can_stop, bookies.chain(members).collect::<Vec<_>>().join(", ")) {
+            (true, daemons) => write!(f, "yes: you can stop {daemons}"),
+            (false, daemons) if daemons.is_empty() => f.write_str("no: the cluster is unavailable"),
+            (false, daemons) => write!(f, "no: do not stop {daemons}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_host_includes_all_its_ports_and_names() {
+        for (wanted, address, is_included) in [
+            ("127.0.0.1", "127.0.0.1:7001", true),
+            ("localhost:7001", "127.0.0.1:7001", true),
+            ("::1", "[::1]:7001", true),
+            ("[::1]", "[::1]:7001", true),
+            ("127.0.0.1:700", "127.0.0.1:7001", false),
+            ("127.0.0.1", "127.0.0.11:7001", false),
+        ] {
+            let includes = Address::resolve(wanted).await.includes(&Address::resolve(address).await);
+            assert_eq!(includes, is_included, "{wanted} {address}");
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! What `status` and `can-stop` share: evaluating the cluster's health, repeatedly with `--wait`.
+
+use std::path::Path;
+use std::time::Duration;
+
+use inkfast::Client;
+use inkfast::health::{Health, Members, Severity};
+use inkfast_metastore::RemoteMetastore;
+use inkfast_wire::Backoff;
+use tokio::time::Instant;
+
+use crate::config::{self, User};
+use crate::error::CommandError;
+use crate::output::note;
+
+/// The connections to a cluster that may be unavailable at first.
+pub(super) struct Checkup<'a> {
+    config: Option<&'a Path>,
+    pub(super) store: RemoteMetastore,
+    client: Option<Client>,
+}
+
+/// The repetitions of a check.
+pub(super) struct Wait {
+    began: Instant,
+    limit: Duration,
+    backoff: Backoff,
+    /// When the reason for waiting is printed next, counted from the beginning.
+    note_after: Duration,
+}
+
+/// How often a wait prints its reason.
+const NOTE_INTERVAL: Duration = Duration::from_secs(10);
+
+impl<'a> Checkup<'a> {
+    /// Reads the configuration. Sends nothing yet.
+    pub(super) fn new(config: Option<&'a Path>) -> Result<Self, CommandError> {
+        Ok(Self { config, store: config::metastore(User::Client, config)?, client: None })
+    }
+
+    /// Evaluates the health. If the metastore is unavailable, returns one message for each cause.
+    pub(super) async fn read(&mut self) -> Result<(Health, &Client), Vec<String>> {
+        let client = match self.client.take() {
+            Some(client) => Ok(client),
+            None => config::connect(User::Client, self.config).await,
+        };
+        let error = match client {
+            Ok(client) => {
+                let client = self.client.insert(client);
+                match Health::read(client, &self.store).await {
+                    Ok(health) => return Ok((health, client)),
+                    Err(error) => error.into(),
+                }
+            }
+            Err(error) => error,
+        };
+        let mut causes = Vec::new();
+        if matches!(&error, CommandError::Client(error) if error.is_metastore_unavailable())
+            && let Ok(members) = Members::read(&self.store).await
+        {
+            let findings = members.findings().into_iter();
+            causes.extend(findings.filter(|it| it.severity == Severity::Unhealthy).map(|it| it.text));
+        }
+        causes.push(error.to_string());
+        Err(causes)
+    }
+}
+
+impl Wait {
+    pub(super) fn new(limit: Option<Duration>) -> Self {
+        let (limit, backoff) = (limit.unwrap_or_default(), Backoff::from_millis(200, 2000));
+        Self { began: Instant::now(), limit, backoff, note_after: Duration::ZERO }
+    }
+
+    /// Waits before the next check, and now and then prints why. Returns false at once if the time is up.
+    pub(super) async fn pause(&mut self, reasons: &[String]) -> bool {
+        let waited = self.began.elapsed();
+        if waited >= self.limit {
+            return false;
+        }
+        if waited >= self.note_after {
+            reasons.iter().for_each(|reason| note(format_args!("waiting: {reason}")));
+            self.note_after = waited + NOTE_INTERVAL;
+        }
+        self.backoff.wait().await;
+        true
+    }
+}
+
+/// Fails with one line for each reason, if there is any.
+pub(super) fn fail_with(mut reasons: Vec<String>) -> Result<(), CommandError> {
+    let Some(last) = reasons.pop() else { return Ok(()) };
+    reasons.iter().for_each(|reason| note(format_args!("error: {reason}")));
+    Err(CommandError::Failed(last))
+}

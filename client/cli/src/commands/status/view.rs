@@ -1,0 +1,123 @@
+//! The health of a cluster, as JSON and as text.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use inkfast::health::{Health, Severity, counted, up_to};
+use serde::Serialize;
+
+use crate::commands::bookie::view::BookiesView;
+use crate::commands::metastore::StatusView;
+
+/// The printed status. The field names are part of the JSON output.
+#[derive(Serialize)]
+pub(crate) struct ClusterView {
+    /// `healthy`, `warning` or `unhealthy`.
+    health: &'static str,
+    metastore: StatusView,
+    bookies: BookiesView,
+    /// How many ledgers have one bookie down, how many have two, and so on.
+    degraded_ledgers: Vec<DegradedLedgers>,
+    /// The ledgers with incomplete replicas.
+    incomplete_ledgers: IncompleteLedgers,
+    /// The ids of the bookies that have not registered since the metastore was restored from a backup.
+    missing_since_restore: Vec<String>,
+    /// Why `inkfast status` exits with 1, most severe first. Includes the warnings about certificates.
+    problems: Vec<String>,
+    /// What needs attention, although it does not make the cluster unhealthy.
+    warnings: Vec<String>,
+    /// How fast the number of under-replicated ledgers falls. Only with `--watch`, after the first
+    /// refresh.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) repaired_per_second: Option<f64>,
+    #[serde(skip)]
+    down: Option<String>,
+}
+
+#[derive(Clone, Copy, Serialize)]
+struct IncompleteLedgers {
+    count: usize,
+    /// An upper bound on the bytes that remain to be copied.
+    missing_bytes: u64,
+}
+
+#[derive(Serialize)]
+struct DegradedLedgers {
+    bookies_away: usize,
+    ledgers: usize,
+}
+
+impl ClusterView {
+    pub(crate) fn new(health: &Health) -> Self {
+        let down = health.bookies.0.iter().filter(|bookie| bookie.is_down());
+        let down: BTreeSet<_> = down.map(|bookie| bookie.id).collect();
+        let mut counts = BTreeMap::<usize, usize>::new();
+        for lacking in health.under_replicated.values() {
+            *counts.entry(lacking.intersection(&down).count()).or_default() += 1;
+        }
+        // These have incomplete replicas, but no bookie down.
+        counts.remove(&0);
+        let degraded = |(bookies_away, ledgers)| DegradedLedgers { bookies_away, ledgers };
+        let all_except = |severity| {
+            let findings = health.findings.iter().filter(|it| it.severity != severity);
+            findings.map(|finding| finding.text.clone()).collect()
+        };
+        Self {
+            health: match health.findings.first().map(|finding| finding.severity) {
+                None => "healthy",
+                Some(Severity::Unhealthy) => "unhealthy",
+                Some(Severity::Certificate | Severity::Warning) => "warning",
+            },
+            metastore: StatusView::new(&health.members),
+            bookies: BookiesView::new(&health.bookies),
+            degraded_ledgers: counts.into_iter().rev().map(degraded).collect(),
+            incomplete_ledgers: IncompleteLedgers {
+                count: health.incomplete.len(),
+                missing_bytes: health.incomplete.values().sum(),
+            },
+            missing_since_restore: health.missing_since_restore.iter().map(|it| it.to_string()).collect(),
+            problems: all_except(Severity::Warning),
+            warnings: all_except(Severity::Unhealthy),
+            repaired_per_second: None,
+            down: health.bookies.describe_down(),
+        }
+    }
+}
+
+impl fmt::Display for ClusterView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}\n", self.metastore)?;
+        writeln!(f, "{}\n", self.bookies)?;
+        write!(f, "VERSION  DAEMON")?;
+        let members = self.metastore.versions().map(|daemon| ("metastore", daemon));
+        let bookies = self.bookies.versions().map(|daemon| ("bookie", daemon));
+        for (kind, (name, version)) in members.chain(bookies) {
+            write!(f, "\n{:<7}  {kind} {name}", version.unwrap_or("<0.1.3"))?;
+        }
+        for DegradedLedgers { bookies_away, ledgers } in &self.degraded_ledgers {
+            let (ledgers, down) = (counted(*ledgers, "ledger"), counted(*bookies_away, "bookie"));
+            write!(f, "\n\n{ledgers} with {down} down")?;
+        }
+        if let Some(down) = &self.down {
+            write!(f, "\n\n{down}")?;
+        }
+        let IncompleteLedgers { count, missing_bytes } = self.incomplete_ledgers;
+        if count > 0 {
+            let (ledgers, bytes) = (counted(count, "ledger"), up_to(missing_bytes));
+            write!(f, "\n\nbookies are missing entries of {ledgers}{bytes}")?;
+        }
+        for bookie in &self.missing_since_restore {
+            write!(f, "\n\nbookie {bookie} has not registered since the metastore was restored")?;
+        }
+        for warning in &self.warnings {
+            write!(f, "\n\nWARNING: {warning}")?;
+        }
+        let degraded: usize = self.degraded_ledgers.iter().map(|degraded| degraded.ledgers).sum();
+        let lacking = degraded.max(count);
+        if let Some(rate) = self.repaired_per_second.filter(|rate| *rate > 0.0 && lacking > 0) {
+            let left = lacking as f64 / rate;
+            write!(f, "\nrepairing {rate:.0} ledgers/s, {left:.0} s left")?;
+        }
+        write!(f, "\n\nhealth    {}", self.health)
+    }
+}

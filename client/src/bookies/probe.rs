@@ -1,0 +1,48 @@
+//! The health probe of a bookie.
+
+use inkfast_catalog::Registration;
+use inkfast_protocol::messages::{DISK_PROBE_TIMEOUT, Probe, ProbeResult, kind};
+use inkfast_protocol::{BookieId, Refusal};
+use inkfast_wire::{Frame, Role};
+
+use super::connections::{Connections, refusal, unreachable};
+
+impl Connections {
+    /// Has a bookie test its disks, and returns why its replicas may be unavailable.
+    ///
+    /// Makes a new connection, as a new client would: an existing one proves nothing about the bookie's present
+    /// address and certificate.
+    pub(crate) async fn probe(
+        &self,
+        bookie: BookieId,
+        registration: &Registration,
+    ) -> Result<Vec<String>, Refusal> {
+        if self.is_refused_by(registration) {
+            return Ok(registration.warnings.clone());
+        }
+        let remote = self.remote(bookie, registration.clone());
+        let connection = remote.connection().await?;
+        let deadline = DISK_PROBE_TIMEOUT + self.deadlines().add;
+        let response = connection.request(Frame::message(kind::PROBE, &Probe {}), deadline).await;
+        connection.close("the probe has ended");
+        let response = response.map_err(unreachable)?;
+        if response.kind == kind::PROBE_RESULT {
+            return Ok(response.decode::<ProbeResult>().map_err(unreachable)?.faults);
+        }
+        match refusal(&response) {
+            // A bookie of an earlier release has registered what it knows.
+            Refusal::BadRequest(_) => Ok(registration.warnings.clone()),
+            refusal => Err(refusal),
+        }
+    }
+
+    /// Probes a bookie at its last known registration, also while the metastore is unavailable.
+    pub(crate) async fn probe_registered(&self, bookie: BookieId) -> Result<Vec<String>, Refusal> {
+        self.probe(bookie, &self.registration(bookie).await?).await
+    }
+
+    /// Returns whether this process is a metastore member, and the bookie is of a release that admits none.
+    pub(crate) fn is_refused_by(&self, registration: &Registration) -> bool {
+        self.role() == Role::Metastore && registration.release.is_none()
+    }
+}

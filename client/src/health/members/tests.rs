@@ -1,0 +1,89 @@
+//! How the responses of members are merged and judged.
+
+use inkfast_metastore::MemberStatus;
+
+use super::*;
+use crate::health::Severity;
+
+pub(crate) fn id(number: usize) -> Uuid {
+    Uuid::from_u128(number as u128)
+}
+
+/// Each letter is a member: the `L`eader, a ready `f`ollower, one that is `b`ehind, `d`ead, or a `l`earner.
+fn responses(states: &str) -> Vec<(String, Result<MemberReport, String>)> {
+    let info = |(number, state)| MemberInfo {
+        id: id(number),
+        address: format!("m:{number}"),
+        voter: state != 'l',
+    };
+    let response = |(number, state)| {
+        let status = MemberStatus {
+            id: id(number),
+            address: format!("m:{number}"),
+            term: 5,
+            leader: states.find('L').map(id),
+            log: Some(9),
+            applied: Some(8),
+            revision: Version::new(number as u64),
+            version: 1,
+            members: states.char_indices().map(info).collect(),
+            warnings: Vec::new(),
+            certificate_ends_at_ms: None,
+        };
+        let not_ready = "bl".contains(state).then(|| "catching up".to_owned());
+        let report = MemberReport { status, release: None, not_ready, certificate: None };
+        (format!("m:{number}"), if state == 'd' { Err("timed out".to_owned()) } else { Ok(report) })
+    };
+    states.char_indices().map(response).collect()
+}
+
+pub(crate) fn members(states: &str) -> Members {
+    Members::new(id(9), &responses(states))
+}
+
+fn status(response: &mut (String, Result<MemberReport, String>)) -> &mut MemberStatus {
+    &mut response.1.as_mut().unwrap().status
+}
+
+#[test]
+fn only_a_responding_leader_of_the_latest_term_counts() {
+    let mut responses = responses("fLd");
+    let deposed = status(&mut responses[0]);
+    (deposed.term, deposed.leader) = (4, Some(id(0)));
+    let members = Members::new(id(9), &responses);
+    assert_eq!((members.leader, members.term), (Some(id(1)), 5));
+    assert_eq!(members.revision, Some(Version::new(1)));
+
+    status(&mut responses[1]).leader = Some(id(2));
+    let members = Members::new(id(9), &responses);
+    assert_eq!(members.leader, None);
+    assert_eq!(members.findings()[0].text, Members::NO_LEADER);
+}
+
+#[test]
+fn a_new_process_at_an_address_does_not_stand_in_for_the_member() {
+    let mut responses = responses("Lff");
+    status(&mut responses[2]).id = id(7);
+    let [finding] = &Members::new(id(9), &responses).findings()[..] else { panic!() };
+    assert!(finding.text.contains(&format!("member {} has its address", id(7))), "{finding:?}");
+    assert!(finding.text.contains(&format!("remove-member {}", id(2))), "{finding:?}");
+}
+
+#[test]
+fn a_member_that_is_not_ready_is_unhealthy_and_two_voters_are_a_warning() {
+    let severities = |states| {
+        members(states).findings().iter().map(|finding| finding.severity).collect::<Vec<_>>()
+    };
+    assert_eq!([severities("L"), severities("Lff")], [[], []]);
+    for states in ["Lfb", "Lfd", "Lffl"] {
+        assert_eq!(severities(states), [Severity::Unhealthy], "{states}");
+    }
+    assert_eq!(severities("Lf"), [Severity::Warning]);
+}
+
+#[test]
+fn a_problem_of_several_members_is_reported_once() {
+    let mut responses = responses("Lff");
+    responses.iter_mut().for_each(|it| status(it).warnings.push("too far apart".to_owned()));
+    assert_eq!(Members::new(id(9), &responses).findings(), [Finding::unhealthy("too far apart".into())]);
+}

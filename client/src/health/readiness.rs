@@ -1,0 +1,65 @@
+//! Whether one daemon can serve. A rolling update that waits for this after each restart keeps all records
+//! available.
+
+use inkfast_metastore::RemoteMetastore;
+use inkfast_protocol::BookieId;
+
+use super::members;
+use super::text::counted;
+use crate::Client;
+
+/// The readiness check of a daemon that has started.
+#[derive(Clone, Debug)]
+pub struct Readiness(Daemon);
+
+#[derive(Clone, Debug)]
+enum Daemon {
+    Member { address: String },
+    Bookie { id: BookieId, has_caught_up: bool },
+}
+
+impl Readiness {
+    /// A member is ready while it is a voter, is in contact with a leader that has a majority, and has caught up.
+    pub const fn of_member(address: String) -> Self {
+        Self(Daemon::Member { address })
+    }
+
+    /// A bookie is ready once it has the entries that it missed before its start, and while it passes the probe at
+    /// its advertised address. After that it needs no metastore.
+    pub const fn of_bookie(id: BookieId) -> Self {
+        Self(Daemon::Bookie { id, has_caught_up: false })
+    }
+
+    /// Sends the daemon a request, and returns why it is not ready.
+    pub async fn check(&mut self, client: &Client, store: &RemoteMetastore) -> Result<(), String> {
+        match &mut self.0 {
+            Daemon::Member { address } => {
+                let report = store.report(address).await.map_err(|error| error.to_string())?;
+                members::not_ready(&report).map_or(Ok(()), |why| Err(why.to_owned()))
+            }
+            Daemon::Bookie { id, has_caught_up } => {
+                let probed = client.bookies().connections().probe_registered(*id).await;
+                let faults = probed.map_err(|why| format!("the health probe failed: {why}"))?;
+                if !faults.is_empty() {
+                    return Err(faults.join("; "));
+                }
+                if !*has_caught_up {
+                    check_replicas(client, *id).await?;
+                    *has_caught_up = true;
+                }
+                Ok(())
+            }
+        }
+    }
+}
+
+async fn check_replicas(client: &Client, bookie: BookieId) -> Result<(), String> {
+    let mut status = client.replication_status().await.map_err(|error| error.to_string())?;
+    let copies = status.bookies.remove(&bookie).unwrap_or_default();
+    match copies.incomplete.len() {
+        _ if !copies.is_available() => Err("the bookie's replicas could not be checked".to_owned()),
+        0 if copies.is_refilling => Err("refilling a data directory".to_owned()),
+        0 => Ok(()),
+        count => Err(format!("fetching the missing entries of {}", counted(count, "ledger"))),
+    }
+}

@@ -1,0 +1,205 @@
+//! Decides whether daemons may be stopped now. The answer assumes that they never return.
+//!
+//! Only evidence counts: a member that has reported that it is ready, and a replica that is complete on a bookie
+//! that has passed its probe.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::stream::StreamExt;
+use inkfast_catalog::{Catalog, CatalogError};
+use inkfast_protocol::{BookieId, Fragment, LedgerId, LedgerMetadata, Places, Replication};
+use uuid::Uuid;
+
+use super::bookies::{Bookie, Bookies};
+use super::members::Members;
+use super::text::{self, NAMED_LEDGERS_MAX, counted};
+use crate::Error;
+
+/// The daemons that are to be stopped.
+#[derive(Clone, Debug, Default)]
+pub struct Daemons {
+    /// The ids of the bookies.
+    pub bookies: BTreeSet<BookieId>,
+    /// The ids of the metastore members.
+    pub members: BTreeSet<Uuid>,
+}
+
+/// What a stop would do to a ledger, the worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Risk {
+    /// Some entries would keep fewer complete replicas than [`replicas_needed`].
+    Replicas,
+    /// An ack quorum could consist of bookies that are gone. So records that are confirmed between the decision
+    /// and the stop could be lost, and the ledger could not be fenced.
+    Recovery,
+    /// The writer would have no ack quorum, even with spare bookies.
+    Writer,
+}
+
+/// The ledgers with one risk.
+#[derive(Default)]
+struct AtRisk {
+    count: usize,
+    names: Vec<String>,
+    /// The other bookies whose replicas do not count.
+    lacking: BTreeSet<String>,
+}
+
+/// The bookies that would be left.
+struct Remaining<'a> {
+    all: BTreeMap<BookieId, &'a Bookie>,
+    writable: BTreeSet<BookieId>,
+    stopped: &'a BTreeSet<BookieId>,
+}
+
+/// Returns one message for each reason not to stop the daemons.
+pub(super) async fn objections(
+    catalog: &Catalog,
+    members: &Members,
+    bookies: &Bookies,
+    stopped: &Daemons,
+) -> Result<Vec<String>, Error> {
+    let remaining = Remaining::new(bookies, &stopped.bookies);
+    let mut objections = Vec::from_iter(of_members(members, &stopped.members));
+    let mut risks = BTreeMap::<Risk, AtRisk>::new();
+    // Unlike single ledgers, the list can be read without permissions.
+    let mut ledgers = catalog.ledgers(None);
+    let mut unreadable = None;
+    while !stopped.bookies.is_empty()
+        && let Some(ledger) = ledgers.next().await
+    {
+        match ledger {
+            Ok(ledger) => remaining.note_risk(&ledger, &mut risks),
+            Err(error @ CatalogError::Corrupt { .. }) => unreadable = Some(error),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    objections.extend(unreadable.map(|error| format!("cannot check a ledger: {error}")));
+    objections.extend(risks.iter().map(|(risk, ledgers)| describe(*risk, ledgers)));
+    objections.extend(remaining.shortage(bookies).filter(|_| risks.is_empty()));
+    Ok(objections)
+}
+
+/// Objects unless the ready voters that remain are a majority.
+fn of_members(members: &Members, stopped: &BTreeSet<Uuid>) -> Option<String> {
+    let voters = || members.all.iter().filter(|member| member.is_voter);
+    let others = || voters().filter(|member| !stopped.contains(&member.id));
+    let (total, ready) = (voters().count(), others().filter(|it| it.is_ready()).count());
+    if stopped.is_empty() || ready * 2 > total {
+        return None;
+    }
+    let waiting: Vec<_> = others().filter(|it| !it.is_ready()).map(|it| &*it.address).collect();
+    let advice = match others().count() * 2 > total {
+        true => format!("wait for {}, see `inkfast status`", waiting.join(", ")),
+        false => "stop fewer members at once, or add members first".to_owned(),
+    };
+    let total = counted(total, "voter");
+    Some(format!("the metastore would lose its majority, with {ready} of {total} ready: {advice}"))
+}
+
+/// Returns how many complete replicas each entry must keep: an ack quorum, unless that is the whole write set.
+fn replicas_needed(replication: Replication) -> usize {
+    replication.ack_quorum().min(replication.write_quorum() - 1).max(1)
+}
+
+impl<'a> Remaining<'a> {
+    fn new(bookies: &'a Bookies, stopped: &'a BTreeSet<BookieId>) -> Self {
+        let all = bookies.0.iter().map(|bookie| (bookie.id, bookie)).collect();
+        Self { all, writable: bookies.writable().map(|bookie| bookie.id).collect(), stopped }
+    }
+
+    fn note_risk(&self, ledger: &LedgerMetadata, risks: &mut BTreeMap<Risk, AtRisk>) {
+        let Some(risk) = self.risk(ledger) else { return };
+        let at_risk = risks.entry(risk).or_default();
+        at_risk.count += 1;
+        if at_risk.names.len() < NAMED_LEDGERS_MAX {
+            at_risk.names.push(text::ledger(ledger.ledger, ledger.log.as_deref()));
+        }
+        for id in ledger.bookies().difference(self.stopped) {
+            if !self.has_complete_replica(*id, ledger.ledger) {
+                at_risk.lacking.insert(self.all.get(id).map_or_else(|| id.to_string(), |it| it.name()));
+            }
+        }
+    }
+
+    fn risk(&self, ledger: &LedgerMetadata) -> Option<Risk> {
+        // A ledger that is newer than the evaluation has no entry that was confirmed before it.
+        self.stopped.iter().find(|id| self.holder(**id, ledger.ledger).is_some())?;
+        let replication = ledger.replication;
+        let is_affected = |it: &&Fragment| it.ensemble.iter().any(|id| self.stopped.contains(id));
+        let left = |fragment| places(fragment, |id| self.has_complete_replica(id, ledger.ledger));
+        let mut affected = ledger.fragments.iter().filter(is_affected);
+        if affected.any(|it| replication.replicas_on(left(it)) < replicas_needed(replication)) {
+            return Some(Risk::Replicas);
+        }
+        let last = ledger.entry_count().is_none().then(|| ledger.last_fragment());
+        let last = last.filter(is_affected)?;
+        if !replication.is_fenced_by(left(last)) {
+            return Some(Risk::Recovery);
+        }
+        let is_writable = |stopped| self.is_writable(replication, last, stopped);
+        (is_writable(&BTreeSet::new()) && !is_writable(self.stopped)).then_some(Risk::Writer)
+    }
+
+    /// Returns the bookie if it had a replica of the ledger at the evaluation.
+    fn holder(&self, bookie: BookieId, ledger: LedgerId) -> Option<&Bookie> {
+        self.all.get(&bookie).copied().filter(|it| it.copies.ledgers.binary_search(&ledger).is_ok())
+    }
+
+    fn has_complete_replica(&self, bookie: BookieId, ledger: LedgerId) -> bool {
+        let holder = self.holder(bookie, ledger).filter(|_| !self.stopped.contains(&bookie));
+        holder.is_some_and(|Bookie { copies, .. }| {
+            copies.is_available() && !copies.is_refilling && !copies.incomplete.contains_key(&ledger)
+        })
+    }
+
+    /// Returns whether a writer has an ack quorum without these bookies, after it has replaced what it can.
+    fn is_writable(
+        &self,
+        replication: Replication,
+        fragment: &Fragment,
+        stopped: &BTreeSet<BookieId>,
+    ) -> bool {
+        let writable: BTreeSet<_> = self.writable.difference(stopped).collect();
+        let spares = writable.iter().filter(|id| !fragment.ensemble.contains(id)).count();
+        let kept = places(fragment, |id| writable.contains(&id));
+        let vacant = (0..fragment.ensemble.len()).filter(|place| !kept.contains(*place));
+        replication.is_writable_on(kept.iter().chain(vacant.take(spares)).collect())
+    }
+
+    /// Objects if new logs could be created with the default replication now, and not afterwards.
+    fn shortage(&self, bookies: &Bookies) -> Option<String> {
+        let (default, left) = (Replication::DEFAULT, self.writable.difference(self.stopped).count());
+        let needed = default.ack_quorum();
+        let is_possible = bookies.0.len() >= default.ensemble() && self.writable.len() >= needed;
+        (is_possible && left < needed).then(|| {
+            format!(
+                "new logs need {needed} writable bookies, and {left} would be left: stop fewer bookies at \
+                 once, or see `inkfast status`"
+            )
+        })
+    }
+}
+
+fn places(fragment: &Fragment, is_included: impl Fn(BookieId) -> bool) -> Places {
+    (0..fragment.ensemble.len()).filter(|place| is_included(fragment.ensemble[*place])).collect()
+}
+
+fn describe(risk: Risk, AtRisk { count, names, lacking }: &AtRisk) -> String {
+    let effect = match risk {
+        Risk::Replicas => "would keep too few complete replicas",
+        Risk::Recovery => "could lose new records, and could not be recovered",
+        Risk::Writer => "would have no ack quorum for new records",
+    };
+    let advice = match (Vec::from_iter(lacking.iter().map(String::as_str)).join(", "), risk) {
+        (lacking, _) if !lacking.is_empty() => {
+            format!("wait until {lacking} can serve all entries, see `inkfast status`")
+        }
+        (_, Risk::Writer) => "stop fewer bookies at once, or add a bookie".to_owned(),
+        _ => "stop fewer bookies at once, or run `inkfast bookie drain ADDR` first".to_owned(),
+    };
+    format!("{} {effect}: {advice}", text::ledgers(*count, names))
+}
+
+#[cfg(test)]
+mod tests;
