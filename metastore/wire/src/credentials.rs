@@ -6,14 +6,15 @@ use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::{
     RootCertStore,
     client::Resumption,
-    pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     server::WebPkiClientVerifier,
 };
 
 use crate::{
-    IdentityError, PeerName,
+    CertificateState, IdentityError, PeerName, Role,
+    algorithms::{SUPPORTED_KEYS, explain_unsupported_key},
+    chain::Chain,
     quic_config::{client_config, server_config},
-    validity,
 };
 
 /// The protocol's name in TLS. Peers that speak another protocol fail in the TLS handshake.
@@ -22,60 +23,65 @@ const ALPN: &[u8] = b"inkfast";
 /// What a connection needs to prove the name of this process and to verify its peer.
 pub(crate) struct Credentials {
     pub(crate) name: PeerName,
-    /// When the certificate expires, as Unix time in milliseconds.
-    pub(crate) ends_at_ms: u64,
+    /// When the chain expires and is due for renewal.
+    pub(crate) state: CertificateState,
     pub(crate) client: quinn::ClientConfig,
     pub(crate) server: Arc<quinn::ServerConfig>,
 }
 
-impl Credentials {
-    /// Fails if the three do not belong together, or if the certificate is not valid at this time.
+/// A certificate chain that peers with the same CAs accept.
+pub(crate) struct VerifiedChain<'a> {
+    path: &'a Path,
+    name: PeerName,
+    state: CertificateState,
+    roots: RootCertStore,
+    certificates: Vec<CertificateDer<'static>>,
+}
+
+impl<'a> VerifiedChain<'a> {
+    /// Fails if peers would reject the certificate at this time, or if it is not for the given role.
     pub(crate) fn new(
         authority: Part<'_>,
-        certificate: Part<'_>,
-        key: Part<'_>,
+        certificate: Part<'a>,
+        role: Option<Role>,
     ) -> Result<Self, IdentityError> {
+        let authorities = authority.certificates()?;
         let mut roots = RootCertStore::empty();
-        for root in authority.certificates()? {
-            roots.add(root).map_err(|error| IdentityError::bad(authority.path, error))?;
+        for root in &authorities {
+            roots.add(root.clone()).map_err(|error| IdentityError::bad(authority.path, error))?;
         }
-        let chain = certificate.certificates()?;
-        let key_path = key.path;
-        let key = key.key()?;
-        let bad = |why: String| IdentityError::bad(certificate.path, why);
-        let name = PeerName::of_certificate(&chain[0]).map_err(bad)?;
-        let [authority, file] = [authority, certificate]
-            .map(|part| part.path.file_name().unwrap_or_default().display());
-        Self::of_chain(name, roots, chain, key).map_err(|error| {
-            if matches!(error, rustls::Error::InconsistentKeys(_)) {
-                return IdentityError::bad(key_path, format!("the key does not match {file}"));
+        let (path, certificates) = (certificate.path, certificate.certificates()?);
+        let (name, verified) = Chain { certificates: &certificates, authorities: &authorities }
+            .verify(role, &file_name(authority.path))
+            .map_err(|why| IdentityError::bad(path, why))?;
+        Ok(Self { path, name, state: verified.state, roots, certificates })
+    }
+
+    /// Fails if TLS cannot sign with the key, or if it is not the certificate's.
+    pub(crate) fn with_key(self, key: Part<'_>) -> Result<Credentials, IdentityError> {
+        let (path, own) = (self.path, self.certificates[0].clone());
+        self.configure(key.key()?).map_err(|error| {
+            if let Some(why) = explain_unsupported_key(&own) {
+                return IdentityError::bad(path, format!("the certificate {why}"));
             }
-            bad(match validity::explain(&error.to_string()) {
-                Some(why) => format!("the certificate {why}"),
-                None => format!(
-                    "{error}; check that {authority} belongs to the CA that issued this certificate"
-                ),
-            })
+            let why = match error {
+                rustls::Error::InconsistentKeys(_) => {
+                    format!("the key does not match {}", file_name(path))
+                }
+                _ => format!("{error}; use an unencrypted key: {SUPPORTED_KEYS}"),
+            };
+            IdentityError::bad(key.path, why)
         })
     }
 
-    fn of_chain(
-        name: PeerName,
-        roots: RootCertStore,
-        chain: Vec<CertificateDer<'static>>,
-        key: PrivateKeyDer<'static>,
-    ) -> Result<Self, rustls::Error> {
+    fn configure(self, key: PrivateKeyDer<'static>) -> Result<Credentials, rustls::Error> {
+        let Self { name, state, roots, certificates: chain, .. } = self;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let versions = &[&rustls::version::TLS13];
         let roots = Arc::new(roots);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
             .build()
             .map_err(|error| rustls::Error::General(error.to_string()))?;
-        // Peers would reject a certificate that we reject ourselves: fail now, with a clear error.
-        let now = UnixTime::now();
-        verifier.verify_client_cert(&chain[0], &chain[1..], now)?;
-        let ends_at_ms =
-            validity::end_ms(&chain, &roots.roots, now).map_err(rustls::Error::General)?;
 
         let mut client = rustls::ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(versions)?
@@ -96,9 +102,9 @@ impl Credentials {
             |_| rustls::Error::General("the TLS provider does not support QUIC's cipher".into());
         let client = QuicClientConfig::try_from(client).map_err(no_cipher)?;
         let server = QuicServerConfig::try_from(server).map_err(no_cipher)?;
-        Ok(Self {
+        Ok(Credentials {
             name,
-            ends_at_ms,
+            state,
             client: client_config(Arc::new(client)),
             server: Arc::new(server_config(Arc::new(server))),
         })
@@ -131,16 +137,29 @@ impl Part<'_> {
             return PrivateKeyDer::try_from(self.bytes.to_vec())
                 .map_err(|error| IdentityError::bad(self.path, error));
         }
-        PrivateKeyDer::from_pem_slice(self.bytes)
-            .map_err(|error| IdentityError::bad(self.path, error))
+        PrivateKeyDer::from_pem_slice(self.bytes).map_err(|error| {
+            // The word is in the label of PKCS #8, and in a header of the older formats.
+            let why = match self.contains(b"ENCRYPTED") {
+                true => "the key is encrypted: decrypt it with `openssl pkey`".to_owned(),
+                false => format!("no valid PEM private key: {error}"),
+            };
+            IdentityError::bad(self.path, why)
+        })
     }
 
     /// Whether this is DER, which begins with a sequence, and not text with PEM in it.
     fn is_der(self) -> bool {
         const SEQUENCE: u8 = 0x30;
-        const PEM: &[u8] = b"-----BEGIN";
-        self.bytes.first() == Some(&SEQUENCE) && !self.bytes.windows(PEM.len()).any(|at| at == PEM)
+        self.bytes.first() == Some(&SEQUENCE) && !self.contains(b"-----BEGIN")
     }
+
+    fn contains(self, text: &[u8]) -> bool {
+        self.bytes.windows(text.len()).any(|at| at == text)
+    }
+}
+
+pub(crate) fn file_name(path: &Path) -> String {
+    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, IdentityError> {

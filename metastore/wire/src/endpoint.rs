@@ -336,6 +336,10 @@ impl Endpoint {
         self.inner.identity.ends_at_ms()
     }
 
+    pub(crate) fn identity(&self) -> &Identity {
+        &self.inner.identity
+    }
+
     pub(crate) fn instance(&self) -> Uuid {
         self.inner.instance
     }

@@ -2,7 +2,7 @@
 
 use quinn::{ConnectionError, VarInt};
 
-use crate::{FRAME_BYTES_MAX, validity};
+use crate::{FRAME_BYTES_MAX, certificate_state::certificate_warning, validity};
 
 /// The TLS alert of a peer for which our certificate has expired, or is not valid yet (RFC 8446, section 6).
 pub(crate) const CERTIFICATE_EXPIRED: u64 = 0x100 + 45;
@@ -157,7 +157,7 @@ impl Error {
             ConnectionError::ConnectionClosed(close)
                 if u64::from(close.error_code) == CERTIFICATE_EXPIRED =>
             {
-                let why = match validity::certificate_warning(own_end_ms) {
+                let why = match certificate_warning(own_end_ms) {
                     Some(warning) => format!("our certificate {warning}"),
                     None => {
                         "our certificate is not valid by the peer's clock: check the clocks".into()

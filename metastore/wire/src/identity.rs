@@ -3,7 +3,8 @@
 use std::{ffi::OsString, fmt, fs, path::Path, sync::Arc};
 
 use crate::{
-    credentials::{Credentials, Part},
+    CertificateState,
+    credentials::{Credentials, Part, VerifiedChain},
     names::{IdentityError, PeerName, Role, check_label},
     renewal::{CredentialFiles, CurrentCredentials},
 };
@@ -21,12 +22,13 @@ impl Identity {
     /// `DIR/<role>.pem` and `.key`, or `DIR/<role>-<name>.pem` and `.key` if a name is given.
     /// `ca.pem` may contain several certificates during a CA rotation.
     ///
-    /// Fails if the three files do not match, if the certificate is for another role, or if it has
-    /// expired or is not yet valid.
+    /// Fails if the three files do not match, if the certificate is for another role, or if peers
+    /// would reject it: because of its dates, algorithms or key usages, or because a server's
+    /// certificate lacks the DNS name of its role.
     ///
     /// Changed files are reloaded before the next new connection. If they are invalid then, for
     /// example because they are still being copied, the previous credentials stay in use and a
-    /// warning is logged.
+    /// warning is logged. [`certificate_state`](Self::certificate_state) has the reason.
     pub fn load(dir: &Path, role: Role, name: Option<&str>) -> Result<Self, IdentityError> {
         name.map_or(Ok(()), check_label)?;
         let files = CredentialFiles::new(dir, role, name);
@@ -40,17 +42,18 @@ impl Identity {
     /// argument is PEM or DER, with the same content as the file that [`load`](Self::load) reads:
     /// the CA certificate, this process's certificate, and its key.
     ///
-    /// Fails if the three do not match, or if the certificate has expired or is not yet valid.
+    /// Fails if the three do not match, or if peers would reject the certificate.
     pub fn from_bytes(
         authority: &[u8],
         certificate: &[u8],
         key: &[u8],
     ) -> Result<Self, IdentityError> {
-        let credentials = Credentials::new(
+        let credentials = VerifiedChain::new(
             Part { path: Path::new("the CA certificate"), bytes: authority },
             Part { path: Path::new("the certificate"), bytes: certificate },
-            Part { path: Path::new("the key"), bytes: key },
-        )?;
+            None,
+        )?
+        .with_key(Part { path: Path::new("the key"), bytes: key })?;
         Ok(Self(Arc::new(CurrentCredentials::of_memory(credentials))))
     }
 
@@ -61,7 +64,12 @@ impl Identity {
 
     /// Returns when this process's certificate expires, as Unix time in milliseconds.
     pub fn ends_at_ms(&self) -> u64 {
-        self.credentials().ends_at_ms
+        self.credentials().state.ends_at_ms
+    }
+
+    /// Returns the state of this process's certificate. Reloads the files first if they have changed.
+    pub fn certificate_state(&self) -> CertificateState {
+        self.0.certificate_state()
     }
 
     /// Returns what a new connection uses.

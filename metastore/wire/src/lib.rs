@@ -104,8 +104,9 @@
 //! # Certificate rotation
 //!
 //! An [`Identity`] that was loaded from files reloads them: both sides read changed files before a
-//! new connection. Existing connections stay open. A process logs a warning if its files do not
-//! match, and a server also if its certificate expires within 30 days.
+//! new connection. Existing connections stay open. Files that peers would reject are not loaded:
+//! the process logs a warning and keeps the previous ones. A server also warns in the last third of
+//! its certificate's lifetime, at most 30 days. [`CertificateState`] reports both.
 //!
 //! # Limits
 //!
@@ -135,8 +136,11 @@
 //! - No TCP, no unencrypted connections, and no compression.
 
 mod admission;
+mod algorithms;
 mod authority;
 mod backoff;
+mod certificate_state;
+mod chain;
 mod cluster;
 mod congestion;
 mod connect;
@@ -168,6 +172,7 @@ mod validity;
 pub use admission::DEFAULT_MAX_CLIENTS;
 pub use authority::CertificateAuthority;
 pub use backoff::Backoff;
+pub use certificate_state::{CertificateState, certificate_warning};
 pub use connection::{Connection, Peer};
 pub use denial::{AUDIT, denial, denied};
 pub use endpoint::{Endpoint, ServerConfig, check_listen_address};
@@ -181,4 +186,3 @@ pub use remote::{Remote, Target};
 pub use serve::{Service, serve, serve_with};
 pub use stored_certificate::{Signer, StoredCertificate};
 pub use stream::{FrameReceiver, FrameSender, Stream};
-pub use validity::certificate_warning;

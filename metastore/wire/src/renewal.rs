@@ -7,11 +7,11 @@ use std::{
     time::SystemTime,
 };
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
-    IdentityError, PeerName, Role,
-    credentials::{Credentials, Part, read},
+    CertificateState, IdentityError, PeerName, Role,
+    credentials::{Credentials, Part, VerifiedChain, read},
     names::file_stem,
     validity::date,
 };
@@ -31,8 +31,8 @@ struct State {
     credentials: Arc<Credentials>,
     /// The files' versions that the credentials are from.
     versions: [Option<Version>; 3],
-    /// Whether the log has a warning, and the files have not been usable since.
-    is_warned: bool,
+    /// Why the present files are not in use.
+    rejected: Option<String>,
 }
 
 /// The files of one identity.
@@ -70,7 +70,7 @@ impl CurrentCredentials {
     ) -> Self {
         let name = credentials.name.clone();
         let credentials = Arc::new(credentials);
-        let state = State { credentials, versions, is_warned: false };
+        let state = State { credentials, versions, rejected: None };
         Self { name, files, state: Mutex::new(state) }
     }
 
@@ -83,33 +83,44 @@ impl CurrentCredentials {
     /// The files are checked on every call, which is cheap compared with a handshake. A rotation step that is
     /// complete on all machines therefore applies to all later connections.
     pub(crate) fn get(&self) -> Arc<Credentials> {
-        let mut state = self.state.lock();
-        if let Some(files) = &self.files
-            && files.versions() != state.versions
-        {
-            self.renew(files, &mut state);
-        }
-        state.credentials.clone()
+        self.refreshed().credentials.clone()
     }
 
-    /// Replaces the credentials, unless the files are being replaced just now or do not belong together.
+    pub(crate) fn certificate_state(&self) -> CertificateState {
+        let state = self.refreshed();
+        CertificateState { rejected: state.rejected.clone(), ..state.credentials.state.clone() }
+    }
+
+    fn refreshed(&self) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock();
+        match &self.files {
+            Some(files) if files.versions() != state.versions => self.renew(files, &mut state),
+            // The files in use may be back, for example behind a symbolic link.
+            _ => state.rejected = None,
+        }
+        state
+    }
+
+    /// Replaces the credentials, unless the files are being replaced just now or peers would reject them.
     fn renew(&self, files: &CredentialFiles, state: &mut State) {
         match files.read().and_then(|read| self.check_name(files, read)) {
             Ok((credentials, versions)) => {
-                let ends = date(credentials.ends_at_ms / 1000);
+                let ends = date(credentials.state.ends_at_ms / 1000);
                 tracing::info!(name = %self.name, %ends, "certificates reloaded");
                 state.credentials = Arc::new(credentials);
                 state.versions = versions;
-                state.is_warned = false;
+                state.rejected = None;
             }
-            Err(error) if !state.is_warned => {
-                tracing::warn!(
-                    name = %self.name, %error,
-                    "cannot reload the certificates, keeping the previous ones"
-                );
-                state.is_warned = true;
+            Err(error) => {
+                let rejected = Some(error.to_string());
+                if state.rejected != rejected {
+                    tracing::warn!(
+                        name = %self.name, %error,
+                        "cannot reload the certificates, keeping the previous ones"
+                    );
+                }
+                state.rejected = rejected;
             }
-            Err(_) => {}
         }
     }
 
@@ -168,18 +179,12 @@ impl CredentialFiles {
 
     fn read_once(&self) -> Result<Credentials, IdentityError> {
         let Self { role, authority, certificate, key } = self;
-        let credentials = Credentials::new(
+        VerifiedChain::new(
             Part { path: authority, bytes: &read(authority)? },
             Part { path: certificate, bytes: &read(certificate)? },
-            Part { path: key, bytes: &read(key)? },
-        )?;
-        match credentials.name.role {
-            found if found == *role => Ok(credentials),
-            found => {
-                let why = format!("the certificate is for the role {found}, not {role}");
-                Err(IdentityError::bad(certificate, why))
-            }
-        }
+            Some(*role),
+        )?
+        .with_key(Part { path: key, bytes: &read(key)? })
     }
 
     fn versions(&self) -> [Option<Version>; 3] {

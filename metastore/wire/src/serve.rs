@@ -16,18 +16,21 @@ use tokio::{
 use crate::{
     DEFAULT_MAX_CLIENTS, Endpoint, Error, Peer, Stream,
     admission::{ConnectionLimits, Handshake, Handshakes},
+    certificate_state::now_ms,
     error::CLOSE_REFUSED,
     handshake,
     quic_config::{FIRST_STREAMS_MAX, STREAMS_MAX},
     refusals::{RefusalLog, certificate_refusal},
-    validity::certificate_warning,
 };
 
 /// How long TLS and the handshake may take together.
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(2);
 
-/// How often a server checks how long its certificate is still valid.
-const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+/// How often a server checks its certificate. Some CAs issue certificates for a few hours.
+const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How often a warning about the certificate is repeated in the log.
+const CERTIFICATE_WARNING_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Handles the streams that clients open.
 pub trait Service: Clone + Send + Sync + 'static {
@@ -66,7 +69,7 @@ pub trait Service: Clone + Send + Sync + 'static {
 /// are refused. Other roles do not count towards this limit. Concurrent handshakes are limited too,
 /// in total and per address.
 ///
-/// Logs a daily warning while this process's certificate expires within 30 days.
+/// Logs a daily warning while this process's certificate [needs attention](crate::CertificateState).
 pub async fn serve<S: Service>(endpoint: Endpoint, service: S) {
     serve_with(endpoint, service, DEFAULT_MAX_CLIENTS).await;
 }
@@ -79,14 +82,13 @@ pub async fn serve_with<S: Service>(endpoint: Endpoint, service: S, max_clients:
     let refusals = Arc::new(RefusalLog::default());
     let mut connections = JoinSet::new();
     let mut certificate_check = interval(CERTIFICATE_CHECK_INTERVAL);
+    let mut certificate_warnings = (Vec::new(), Instant::now());
     loop {
         let incoming = tokio::select! {
             incoming = endpoint.accept() => incoming,
             Some(_) = connections.join_next() => continue,
             _ = certificate_check.tick() => {
-                if let Some(warning) = certificate_warning(endpoint.certificate_ends_at_ms()) {
-                    tracing::warn!(name = %endpoint.name(), "the certificate of this process {warning}");
-                }
+                warn_of_certificate(&endpoint, &mut certificate_warnings);
                 continue;
             }
         };
@@ -112,6 +114,19 @@ pub async fn serve_with<S: Service>(endpoint: Endpoint, service: S, max_clients:
             }
         }
     }
+}
+
+/// Logs the warnings about this process's certificate if they are new, or due to be repeated.
+/// `logged` has those that were logged last, and the time.
+fn warn_of_certificate(endpoint: &Endpoint, logged: &mut (Vec<String>, Instant)) {
+    let warnings = endpoint.identity().certificate_state().warnings(now_ms());
+    if warnings == logged.0 && logged.1.elapsed() < CERTIFICATE_WARNING_INTERVAL {
+        return;
+    }
+    for warning in &warnings {
+        tracing::warn!(name = %endpoint.name(), "the certificate of this process {warning}");
+    }
+    *logged = (warnings, Instant::now());
 }
 
 async fn serve_connection<S: Service>(

@@ -1,15 +1,16 @@
 //! Lists the certificates in a directory, for operators.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, path::Path, slice};
 
-use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
-use webpki::{EndEntityCert, KeyUsage};
-use x509_parser::x509::X509Name;
+use rustls::pki_types::CertificateDer;
+use webpki::EndEntityCert;
 
 use crate::{
-    IdentityError, Role,
-    credentials::read_certificates,
-    validity::{parse, unix_seconds},
+    CertificateState, IdentityError, PeerName, Role,
+    certificate_state::now_ms,
+    chain::{Chain, of_intermediate},
+    credentials::{Part, VerifiedChain, file_name, read, read_certificates},
+    validity::{common_name, parse},
 };
 
 /// A certificate in a cluster's certificate directory.
@@ -28,8 +29,12 @@ pub struct StoredCertificate {
     pub issuer: String,
     /// Which CA in `ca.pem` signed the certificate.
     pub signer: Signer,
-    /// When the certificate expires, as Unix time in milliseconds.
+    /// When the certificate expires, or an intermediate certificate if that is earlier, as Unix time in
+    /// milliseconds.
     pub ends_at_ms: u64,
+    /// Why a process would not load the certificate, or that it is due for renewal. The text is a
+    /// predicate, such as "expires on 2026-12-31: renew it".
+    pub warning: Option<String>,
 }
 
 /// Identifies a CA in `ca.pem`. The CAs may all have the same name.
@@ -45,16 +50,17 @@ pub enum Signer {
 
 impl StoredCertificate {
     /// Lists the CAs in `DIR/ca.pem`, followed by the process certificates, sorted by file name.
+    ///
+    /// Each certificate is verified as [`Identity::load`](crate::Identity::load) does. Its key is
+    /// checked only if the key's file is present and readable.
     pub fn list(dir: &Path) -> Result<Vec<Self>, IdentityError> {
         let path = dir.join("ca.pem");
         let authorities = read_certificates(&path)?;
-        let anchors: Result<Vec<_>, _> =
-            authorities.iter().map(webpki::anchor_from_trusted_cert).collect();
-        let anchors = anchors.map_err(|error| IdentityError::bad(&path, error))?;
         let mut list = Vec::new();
         for (index, authority) in authorities.iter().enumerate() {
-            let signer = if index == 0 { Signer::Current } else { Signer::Previous };
-            list.push(Self::decode(&path, authority)?.signed_by(signer));
+            webpki::anchor_from_trusted_cert(authority)
+                .map_err(|error| IdentityError::bad(&path, error))?;
+            list.push(Self { signer: Signer::at(index), ..Self::decode(&path, authority)? });
         }
         let files = fs::read_dir(dir).into_iter().flatten().flatten();
         let mut files: Vec<_> = files.filter_map(|it| it.file_name().into_string().ok()).collect();
@@ -63,36 +69,73 @@ impl StoredCertificate {
             let Some((role, name)) = file.strip_suffix(".pem").and_then(identity_of) else {
                 continue;
             };
-            let path = dir.join(&file);
-            let chain = read_certificates(&path)?;
-            let found = Self::decode(&path, &chain[0])?.signed_by(signer(&chain, &anchors));
-            list.push(Self { role: Some(role), name, ..found });
+            let file = dir.join(&file);
+            let found = Self::of_chain(&file, &authorities)?;
+            let warning = load(&path, &file, role).err().map(predicate).or(found.warning);
+            list.push(Self { role: Some(role), name, warning, ..found });
         }
         Ok(list)
     }
 
-    fn signed_by(self, signer: Signer) -> Self {
-        Self { signer, ..self }
+    /// Describes the first certificate of a file, with the dates of its path to a CA if there is one.
+    fn of_chain(file: &Path, authorities: &[CertificateDer<'_>]) -> Result<Self, IdentityError> {
+        let certificates = &read_certificates(file)?;
+        let found = Self::decode(file, &certificates[0])?;
+        let signed = authorities.iter().enumerate().find_map(|(index, authority)| {
+            let chain = Chain { certificates, authorities: slice::from_ref(authority) };
+            Some((Signer::at(index), chain.path_at_any_time()?))
+        });
+        let Some((signer, path)) = signed else { return Ok(found) };
+        let warning = path.state.expiry_warning(now_ms());
+        let warning = warning.map(|warning| of_intermediate(path.limited_by.as_deref(), warning));
+        Ok(Self { signer, ends_at_ms: path.state.ends_at_ms, warning, ..found })
     }
 
     fn decode(path: &Path, certificate: &CertificateDer<'_>) -> Result<Self, IdentityError> {
-        let bad = |error: String| IdentityError::bad(path, error);
-        let parsed = parse(certificate).map_err(bad)?;
-        let decoded =
-            EndEntityCert::try_from(certificate).map_err(|error| bad(error.to_string()))?;
-        // The last DNS name of a process is the complete one. A CA has none.
-        let dns_name = decoded.valid_dns_names().last();
-        let subject = dns_name.map_or_else(|| common_name(parsed.subject()), str::to_owned);
+        let parsed = parse(certificate).map_err(|error| IdentityError::bad(path, error))?;
+        let peer = PeerName::of_certificate(certificate).ok().map(|name| name.to_string());
+        // This fails for a root of X.509 version 1, which has no DNS names anyway.
+        let decoded = EndEntityCert::try_from(certificate).ok();
+        let dns_name = decoded.and_then(|it| it.valid_dns_names().last().map(str::to_owned));
+        let state = CertificateState::of_certificate(&parsed);
         Ok(Self {
-            file: path.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+            file: file_name(path),
             role: None,
             name: None,
-            subject,
+            subject: peer.or(dns_name).unwrap_or_else(|| common_name(parsed.subject())),
             issuer: common_name(parsed.issuer()),
             signer: Signer::Unknown,
-            ends_at_ms: unix_seconds(parsed.validity().not_after) * 1000,
+            ends_at_ms: state.ends_at_ms,
+            warning: state.expiry_warning(now_ms()),
         })
     }
+}
+
+impl Signer {
+    /// Returns the CA at a position in `ca.pem`.
+    const fn at(index: usize) -> Self {
+        if index == 0 { Self::Current } else { Self::Previous }
+    }
+}
+
+/// Loads a certificate as its process would, but without the key if that cannot be read.
+fn load(authority: &Path, certificate: &Path, role: Role) -> Result<(), IdentityError> {
+    let (authority_bytes, certificate_bytes) = (read(authority)?, read(certificate)?);
+    let chain = VerifiedChain::new(
+        Part { path: authority, bytes: &authority_bytes },
+        Part { path: certificate, bytes: &certificate_bytes },
+        Some(role),
+    )?;
+    let key = certificate.with_extension("key");
+    let Ok(bytes) = read(&key) else { return Ok(()) };
+    chain.with_key(Part { path: &key, bytes: &bytes }).map(drop)
+}
+
+/// Turns an error of loading into a text that continues a sentence about the certificate.
+fn predicate(error: IdentityError) -> String {
+    let IdentityError::Bad { why, .. } = error else { return format!("is unusable: {error}") };
+    why.strip_prefix("the certificate ")
+        .map_or_else(|| format!("is unusable: {why}"), str::to_owned)
 }
 
 /// Returns the role and the name in the name of an identity's file.
@@ -101,32 +144,4 @@ fn identity_of(stem: &str) -> Option<(Role, Option<String>)> {
         Some((role, name)) => Some((role.parse().ok()?, Some(name.to_owned()))),
         None => Some((stem.parse().ok()?, None)),
     }
-}
-
-/// Finds the CA that signed a certificate chain, even if the chain has expired.
-fn signer(chain: &[CertificateDer<'_>], authorities: &[TrustAnchor<'_>]) -> Signer {
-    let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
-    let begin = parse(&chain[0]).map_or(0, |parsed| unix_seconds(parsed.validity().not_before));
-    let begin = UnixTime::since_unix_epoch(Duration::from_secs(begin));
-    let usage = KeyUsage::client_auth();
-    let has_signed = |authority: &TrustAnchor<'_>| {
-        EndEntityCert::try_from(&chain[0]).is_ok_and(|certificate| {
-            let authority = std::slice::from_ref(authority);
-            let intermediate = &chain[1..];
-            certificate
-                .verify_for_usage(algorithms, authority, intermediate, begin, usage, None, None)
-                .is_ok()
-        })
-    };
-    match authorities.iter().position(has_signed) {
-        Some(0) => Signer::Current,
-        Some(_) => Signer::Previous,
-        None => Signer::Unknown,
-    }
-}
-
-/// Returns the last common name in a distinguished name, or an empty string if it has none.
-fn common_name(name: &X509Name<'_>) -> String {
-    let last = name.iter_common_name().last();
-    last.map(|name| String::from_utf8_lossy(name.as_slice()).into_owned()).unwrap_or_default()
 }

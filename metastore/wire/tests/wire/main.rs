@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod chains;
 mod handshake;
 mod hostile;
 mod identity;

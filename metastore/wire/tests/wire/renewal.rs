@@ -3,7 +3,6 @@
 use std::{
     fs,
     path::Path,
-    process::Command,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -12,7 +11,7 @@ use inkfast_wire::{
 };
 use tempfile::TempDir;
 
-use crate::support::{CLIENT, CLUSTER, Certs, assert_answers, remote, start};
+use crate::support::{CLIENT, CLUSTER, Certs, assert_answers, openssl, remote, start};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -152,19 +151,6 @@ fn an_authority_without_its_key_is_replaced() {
     CertificateAuthority::open(dir).unwrap().renew(Role::Client, None).unwrap();
     certs.identity(Role::Client);
     certs.identity(Role::Bookie);
-}
-
-/// Runs `openssl` in a directory. Returns false if there is none.
-fn openssl(dir: &Path, args: &str) -> bool {
-    let output = match Command::new("openssl").current_dir(dir).args(args.split(' ')).output() {
-        Ok(output) => output,
-        Err(error) => {
-            eprintln!("skipped: openssl does not start: {error}");
-            return false;
-        }
-    };
-    assert!(output.status.success(), "{args}: {}", String::from_utf8_lossy(&output.stderr));
-    true
 }
 
 #[test]

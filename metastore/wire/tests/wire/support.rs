@@ -5,6 +5,7 @@ use std::{
     fs,
     net::Ipv4Addr,
     path::Path,
+    process::Command,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -86,6 +87,19 @@ impl Certs {
     pub(crate) fn client(&self) -> Endpoint {
         Endpoint::client(&Net::Os, &self.identity(Role::Client), CLIENT, Some(CLUSTER)).unwrap()
     }
+}
+
+/// Runs `openssl` in a directory. Returns false if there is none.
+pub(crate) fn openssl(dir: &Path, args: &str) -> bool {
+    let output = match Command::new("openssl").current_dir(dir).args(args.split(' ')).output() {
+        Ok(output) => output,
+        Err(error) => {
+            eprintln!("skipped: openssl does not start: {error}");
+            return false;
+        }
+    };
+    assert!(output.status.success(), "{args}: {}", String::from_utf8_lossy(&output.stderr));
+    true
 }
 
 pub(crate) fn server(listen: &str) -> ServerConfig {
