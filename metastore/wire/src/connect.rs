@@ -31,8 +31,7 @@ pub(crate) async fn connect(endpoint: &Endpoint, target: &Target) -> Result<Conn
     let attempts = target.addresses.iter().cloned().map(|host_port| {
         let endpoint = endpoint.clone();
         async move {
-            let resolving = endpoint.resolve(&host_port);
-            let addresses = with_deadline(deadline, &host_port, resolving).await?;
+            let addresses = endpoint.resolver().resolve_until(deadline, &host_port).await?;
             first_connection(addresses.into_iter().map(|address| {
                 let connecting = repeat_handshake(endpoint.clone(), address, role, instance);
                 let host_port = host_port.clone();

@@ -22,6 +22,7 @@ use crate::{
     handshake,
     names::role_name,
     quic_config::endpoint_config,
+    resolver::Resolver,
 };
 
 /// How long closing waits, first for the peers to acknowledge it, then for the socket to close.
@@ -54,6 +55,7 @@ struct Inner {
     socket: Weak<dyn quinn::AsyncUdpSocket>,
     address: SocketAddr,
     net: Net,
+    resolver: Resolver,
     identity: Identity,
     instance: Uuid,
     /// A client may learn its cluster from the first server that it connects to.
@@ -98,7 +100,7 @@ pub async fn check_listen_address(
         }
         _ => {}
     }
-    let addresses = net.resolve(listen).await?;
+    let addresses = Resolver::new(net).resolve(listen).await?;
     if let [address, others @ ..] = &addresses[..]
         && !others.is_empty()
     {
@@ -110,7 +112,7 @@ pub async fn check_listen_address(
 
 /// Opens a socket on an address, and waits for some seconds if it is in use.
 async fn bind(net: &Net, listen: &str) -> Result<Arc<dyn quinn::AsyncUdpSocket>, Error> {
-    let address = net.resolve(listen).await?[0];
+    let address = Resolver::new(net).resolve(listen).await?[0];
     let deadline = Instant::now() + BIND_DEADLINE;
     let mut is_waiting = false;
     let mut backoff = BIND_BACKOFF;
@@ -187,6 +189,7 @@ impl Endpoint {
             socket: weak_socket,
             address,
             net: net.clone(),
+            resolver: Resolver::new(net),
             identity: identity.clone(),
             instance,
             cluster: KnownCluster::default(),
@@ -322,8 +325,15 @@ impl Endpoint {
     }
 
     /// Resolves `host:port` to at least one address.
+    ///
+    /// If the lookup fails or takes more than 200 ms, returns the host's last known addresses. Without
+    /// any, it waits up to 60 s. A lookup continues if the future is dropped, and later calls share it.
     pub async fn resolve(&self, host_port: &str) -> Result<Vec<SocketAddr>, Error> {
-        self.inner.net.resolve(host_port).await
+        self.inner.resolver.resolve(host_port).await
+    }
+
+    pub(crate) fn resolver(&self) -> &Resolver {
+        &self.inner.resolver
     }
 
     /// Returns the name in this process's certificate.

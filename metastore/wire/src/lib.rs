@@ -123,6 +123,7 @@
 //! | connections in the handshake, before addresses are validated by QUIC's Retry packets | 32 |
 //! | handshake on the server / connecting on the client | 2 s / 2 s |
 //! | keep-alive packets of the client / idle timeout | 0.5 s / 6 s |
+//! | host names that are remembered or being resolved; lookups in flight per name | 1024; 1 |
 //! | UDP payload, found by path MTU discovery | 1200 to 6500 bytes |
 //!
 //! # Non-goals
@@ -154,6 +155,7 @@ mod frame_budget;
 mod frame_decoder;
 mod handshake;
 mod identity;
+mod loopback;
 mod names;
 mod net;
 #[rustfmt::skip]
@@ -163,6 +165,7 @@ mod quic_config;
 mod refusals;
 mod remote;
 mod renewal;
+mod resolver;
 mod serve;
 mod silence;
 mod stored_certificate;
@@ -180,6 +183,7 @@ pub use error::Error;
 pub use frame::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES, Frame, FrameBatch};
 pub use handshake::PROTOCOL_VERSIONS;
 pub use identity::Identity;
+pub use loopback::loopback_warning;
 pub use names::{IdentityError, PeerName, Role, check_label};
 pub use net::{Net, SocketFactory, socket_buffer_bytes};
 pub use remote::{Remote, Target};

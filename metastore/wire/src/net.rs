@@ -2,14 +2,14 @@
 
 use std::{
     fmt, io,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket},
     sync::{Arc, Once},
+    thread,
+    time::Duration,
 };
 
 use quinn::udp::UdpSocketState;
 use socket2::{Domain, Protocol, Socket, Type};
-
-use crate::Error;
 
 /// The requested size of a socket's send and receive buffers. The system may grant less.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
@@ -30,21 +30,47 @@ pub trait SocketFactory: Send + Sync {
 
     /// Resolves `host:port` to addresses, the preferred one first.
     fn resolve(&self, host_port: &str) -> io::Result<Vec<SocketAddr>>;
+
+    /// Returns how long the lookup of a host name takes, to simulate slow DNS. The default is no time.
+    fn lookup_delay(&self, _host_port: &str) -> Duration {
+        Duration::ZERO
+    }
 }
 
 impl Net {
-    /// Resolves `host:port` to at least one address.
-    pub(crate) async fn resolve(&self, host_port: &str) -> Result<Vec<SocketAddr>, Error> {
-        let resolved = match self {
-            Self::Os => tokio::net::lookup_host(host_port).await.map(Iterator::collect),
-            Self::Given(sockets, _) => sockets.resolve(host_port),
+    /// Resolves `host:port` to at least one address. Blocks if the host is a name.
+    pub(crate) fn resolve_now(&self, host_port: &str) -> io::Result<Vec<SocketAddr>> {
+        let addresses = match self {
+            Self::Os => host_port.to_socket_addrs()?.collect(),
+            Self::Given(sockets, _) => sockets.resolve(host_port)?,
         };
-        let failed = |why| Error::Resolve { address: host_port.to_string(), why };
-        let addresses: Vec<SocketAddr> = resolved.map_err(|error| failed(error.to_string()))?;
         if addresses.is_empty() {
-            return Err(failed("the host name has no address".into()));
+            return Err(io::Error::other("the host name has no address"));
         }
         Ok(addresses)
+    }
+
+    /// Resolves `host:port` in the background. Drops `done` if the lookup cannot run.
+    pub(crate) fn spawn_lookup(
+        &self,
+        host_port: String,
+        done: impl FnOnce(io::Result<Vec<SocketAddr>>) + Send + 'static,
+    ) {
+        let net = self.clone();
+        match self {
+            // Not a blocking task: a runtime that shuts down waits for those.
+            Self::Os => {
+                let thread = thread::Builder::new().name("inkfast-dns".into());
+                let _ = thread.spawn(move || done(net.resolve_now(&host_port)));
+            }
+            Self::Given(sockets, _) => {
+                let delay = sockets.lookup_delay(&host_port);
+                tokio::spawn(async move {
+                    tokio::time::sleep(delay).await;
+                    done(net.resolve_now(&host_port));
+                });
+            }
+        }
     }
 
     pub(crate) fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {

@@ -128,11 +128,21 @@ impl Remote {
     /// there is none. The deadline covers both.
     pub async fn request(&self, frame: Frame, deadline: Duration) -> Result<Frame, Error> {
         let end = Instant::now() + deadline;
-        let connection = timeout(deadline, self.connection()).await.map_err(|_| {
-            let addresses = self.0.target.addresses.join(", ");
-            Error::TimedOut { what: format!("connecting to {addresses} (limit {deadline:?})") }
-        })??;
+        let connection = timeout(deadline, self.connection())
+            .await
+            .map_err(|_| self.timeout_error(deadline))??;
         connection.request(frame, end.saturating_duration_since(Instant::now())).await
+    }
+
+    /// Returns the error for a caller that has waited for the [`connection`](Self::connection) until
+    /// its limit. It says whether resolving or connecting is slow.
+    pub fn timeout_error(&self, limit: Duration) -> Error {
+        let Shared { endpoint, target, .. } = &*self.0;
+        let resolving =
+            target.addresses.iter().find_map(|it| endpoint.resolver().timeout_error(it));
+        resolving.unwrap_or_else(|| Error::TimedOut {
+            what: format!("connecting to {} (limit {limit:?})", target.addresses.join(", ")),
+        })
     }
 
     /// Returns the attempt that is in progress or has led to a live connection, or starts a new

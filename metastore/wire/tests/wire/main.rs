@@ -9,5 +9,6 @@ mod identity;
 mod limits;
 mod remote;
 mod renewal;
+mod resolver;
 mod streams;
 mod support;

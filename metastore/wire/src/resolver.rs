@@ -1,0 +1,194 @@
+//! Resolves host names, and keeps working while DNS is slow or down.
+//!
+//! Every use of a name starts a lookup, unless one is in flight, so a changed address is picked up
+//! at once. A lookup outlives its caller. If it is slow or fails, the name's last addresses are used.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    net::SocketAddr,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout_at},
+};
+
+use crate::{Error, Net};
+
+/// How long a lookup may take before the last addresses are used instead.
+const SLOW_LOOKUP: Duration = Duration::from_millis(200);
+
+/// How long a caller without a deadline of its own waits. Three dead name servers take glibc 30 s.
+const LOOKUP_DEADLINE: Duration = Duration::from_secs(60);
+
+/// The most host names that are remembered, and so the most lookups in flight.
+const HOSTS_MAX: usize = 1024;
+
+type Hosts = Mutex<BTreeMap<String, watch::Sender<Host>>>;
+
+/// Shared by all endpoints, so that a process waits for a slow name only once.
+static OS_HOSTS: LazyLock<Arc<Hosts>> = LazyLock::new(Arc::default);
+
+/// Resolves names with the lookups of a [`Net`].
+pub(crate) struct Resolver {
+    net: Net,
+    hosts: Arc<Hosts>,
+}
+
+/// What is known about a host name.
+struct Host {
+    /// The result of the last lookup that succeeded, with any port.
+    addresses: Vec<SocketAddr>,
+    /// Why the last lookup failed, if it did.
+    failure: Option<String>,
+    /// The number of lookups that have completed.
+    completed: u64,
+    is_in_flight: bool,
+    /// When the latest lookup began.
+    started_at: Instant,
+}
+
+impl Resolver {
+    pub(crate) fn new(net: &Net) -> Self {
+        let hosts = match net {
+            Net::Os => OS_HOSTS.clone(),
+            // Simulated processes share no state.
+            Net::Given(..) => Arc::default(),
+        };
+        Self { net: net.clone(), hosts }
+    }
+
+    /// Resolves `host:port` to at least one address.
+    pub(crate) async fn resolve(&self, host_port: &str) -> Result<Vec<SocketAddr>, Error> {
+        self.resolve_until(Instant::now() + LOOKUP_DEADLINE, host_port).await
+    }
+
+    /// Like [`resolve`](Self::resolve), with a deadline. The lookup continues after it.
+    pub(crate) async fn resolve_until(
+        &self,
+        deadline: Instant,
+        host_port: &str,
+    ) -> Result<Vec<SocketAddr>, Error> {
+        let failed = |why: String| Error::Resolve { address: host_port.to_owned(), why };
+        let Some((name, port)) = host_name(host_port) else {
+            let addresses = self.net.resolve_now(host_port);
+            return addresses.map_err(|error| failed(error.to_string()));
+        };
+        let (mut host, completed) = self.join_lookup(name, host_port).map_err(failed)?;
+        let deadline = match &*host.borrow() {
+            host if host.addresses.is_empty() => deadline,
+            host => deadline.min(host.started_at + SLOW_LOOKUP),
+        };
+        let lookup = host.wait_for(|host| host.completed > completed);
+        let is_complete = timeout_at(deadline, lookup).await.is_ok();
+        let host = host.borrow();
+        if !host.addresses.is_empty() {
+            let mut addresses = host.addresses.clone();
+            addresses.iter_mut().for_each(|address| address.set_port(port));
+            return Ok(addresses);
+        }
+        Err(match &host.failure {
+            Some(why) if is_complete => failed(why.clone()),
+            _ => timed_out(name),
+        })
+    }
+
+    /// Returns the error for a wait that has timed out, if the first lookup of a name is still in flight.
+    pub(crate) fn timeout_error(&self, host_port: &str) -> Option<Error> {
+        let (name, _) = host_name(host_port)?;
+        let hosts = self.hosts.lock();
+        let host = hosts.get(name)?.borrow();
+        (host.is_in_flight && host.addresses.is_empty()).then(|| timed_out(name))
+    }
+
+    /// Starts a lookup unless one is in flight. Also returns how many had completed before it.
+    fn join_lookup(
+        &self,
+        name: &str,
+        host_port: &str,
+    ) -> Result<(watch::Receiver<Host>, u64), String> {
+        let mut hosts = self.hosts.lock();
+        if hosts.len() >= HOSTS_MAX && !hosts.contains_key(name) {
+            let idle = hosts.iter().filter(|(_, host)| !host.borrow().is_in_flight);
+            let oldest = idle.min_by_key(|(_, host)| host.borrow().started_at);
+            let oldest = oldest.ok_or_else(|| format!("{HOSTS_MAX} DNS lookups are in flight"))?;
+            let oldest = oldest.0.clone();
+            hosts.remove(&oldest);
+        }
+        let host = hosts.entry(name.to_owned()).or_insert_with(|| watch::Sender::new(Host::new()));
+        let (mut completed, mut is_new) = (0, false);
+        host.send_if_modified(|host| {
+            (completed, is_new) = (host.completed, !host.is_in_flight);
+            if is_new {
+                (host.is_in_flight, host.started_at) = (true, Instant::now());
+            }
+            // Nobody waits for the start of a lookup.
+            false
+        });
+        let host = host.clone();
+        drop(hosts);
+        if is_new {
+            let lookup = Lookup { name: name.to_owned(), host: host.clone(), outcome: None };
+            self.net.spawn_lookup(host_port.to_owned(), move |outcome| lookup.complete(outcome));
+        }
+        Ok((host.subscribe(), completed))
+    }
+}
+
+impl Host {
+    fn new() -> Self {
+        let started_at = Instant::now();
+        Self { addresses: Vec::new(), failure: None, completed: 0, is_in_flight: false, started_at }
+    }
+}
+
+/// A lookup in flight. It completes when it is dropped, so also if it could not run.
+struct Lookup {
+    name: String,
+    host: watch::Sender<Host>,
+    outcome: Option<io::Result<Vec<SocketAddr>>>,
+}
+
+impl Lookup {
+    fn complete(mut self, outcome: io::Result<Vec<SocketAddr>>) {
+        self.outcome = Some(outcome);
+    }
+}
+
+impl Drop for Lookup {
+    fn drop(&mut self) {
+        let outcome = self.outcome.take();
+        let outcome = outcome.unwrap_or_else(|| Err(io::Error::other("the lookup could not run")));
+        self.host.send_modify(|host| {
+            host.completed += 1;
+            host.is_in_flight = false;
+            match outcome {
+                Ok(addresses) => (host.addresses, host.failure) = (addresses, None),
+                Err(error) => {
+                    if host.failure.is_none() && !host.addresses.is_empty() {
+                        let name = &self.name;
+                        tracing::info!(%name, %error, "DNS lookup failed, using the last addresses");
+                    }
+                    host.failure = Some(error.to_string());
+                }
+            }
+        });
+    }
+}
+
+fn timed_out(name: &str) -> Error {
+    Error::TimedOut {
+        what: format!("resolving {name} (check the name servers in /etc/resolv.conf)"),
+    }
+}
+
+/// Splits `host:port` if the host is a name. A literal or invalid address needs no lookup.
+pub(crate) fn host_name(host_port: &str) -> Option<(&str, u16)> {
+    let (host, port) = host_port.rsplit_once(':')?;
+    let port = port.parse().ok()?;
+    host_port.parse::<SocketAddr>().is_err().then_some((host, port))
+}
