@@ -193,8 +193,7 @@ impl Member {
         &self,
         deadline: Duration,
     ) -> Result<(Connection, MemberStatus), WireError> {
-        let connecting =
-            || WireError::TimedOut { what: format!("connecting (limit {deadline:?})") };
+        let connecting = || self.remote.timeout_error(deadline);
         let connection = timeout(deadline, self.connection()).await.map_err(|_| connecting())??;
         let answer = connection.request(encode_request(Request::Status), deadline).await?;
         let answer = answer_from_frame(answer).map_err(|why| WireError::Malformed { why })?;
