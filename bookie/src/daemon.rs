@@ -15,7 +15,7 @@ use inkfast_metastore::{DEFAULT_TIMEOUT, Metastore, RemoteMetastore};
 use inkfast_protocol::BookieId;
 use inkfast_wire::{
     Backoff, DEFAULT_MAX_CLIENTS, Endpoint, Identity, Net, Role, ServerConfig,
-    check_listen_address, serve_with,
+    check_listen_address, loopback_warning, serve_with,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -175,6 +175,11 @@ impl Bookie {
 
     async fn start_all(config: Config, options: Options) -> Result<Self, Error> {
         check_listen_address(&config.net, &config.listen, !config.advertise.is_empty()).await?;
+        if let Some(warning) =
+            loopback_warning(&config.net, &config.listen, &config.advertise).await
+        {
+            tracing::warn!("{warning}");
+        }
         let process = Uuid::new_v4();
         let metastore = Endpoint::client(&config.net, &config.identity, process, None)?;
         let remote = RemoteMetastore::new(&metastore, config.metastore.clone(), DEFAULT_TIMEOUT);

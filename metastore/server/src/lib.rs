@@ -85,7 +85,7 @@ use futures::future::{BoxFuture, FutureExt};
 use inkfast_disk::Disks;
 use inkfast_wire::{
     DEFAULT_MAX_CLIENTS, Endpoint, Identity, Net, Role, ServerConfig, check_listen_address,
-    serve_with,
+    loopback_warning, serve_with,
 };
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -181,6 +181,10 @@ impl MetastoreServer {
 
     async fn start_member(config: Config, options: Options) -> Result<Self, Error> {
         check_listen_address(&config.net, &config.listen, config.advertise.is_some()).await?;
+        let advertised = config.advertise.as_slice();
+        if let Some(warning) = loopback_warning(&config.net, &config.listen, advertised).await {
+            tracing::warn!("{warning}");
+        }
         let executor = config.disks.executor();
         let Config { disks, dir, .. } = config.clone();
         let open = move || {
