@@ -1,8 +1,9 @@
 //! Certificates and their authority change while a cluster works.
 
-use std::fs;
+use std::{fs, path::Path, time::Duration};
 
 use inkfast::CreateOptions;
+use inkfast_wire::{CertificateAuthority, Role};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -19,6 +20,12 @@ fn copy(cluster: &Cluster, is_copied: impl Fn(&str) -> bool) {
             fs::copy(file.path(), cluster.home().join("certs").join(file.file_name())).unwrap();
         }
     }
+}
+
+/// Replaces certificates by ones that are in the last third of their lifetime, which began yesterday.
+pub(crate) fn make_due(dir: &Path, roles: &[Role], name: Option<&str>) {
+    let authority = CertificateAuthority::open(dir).unwrap().with_validity(Duration::from_hours(6));
+    roles.iter().for_each(|role| authority.renew(*role, name).unwrap());
 }
 
 #[test]
@@ -39,7 +46,7 @@ fn certificates_and_their_authority_change_under_load() {
     works(&cluster);
 
     let is_pair = |file: &str| !file.starts_with("ca.");
-    certs(&cluster, &["renew", "--dir", "operator", "--days", "20"]).expect_success();
+    make_due(&cluster.home().join("operator"), &Role::ALL, None);
     copy(&cluster, is_pair);
     works(&cluster);
     wait_until("all servers warn", || {
@@ -80,7 +87,9 @@ fn certs_say_what_they_have_made() {
     let made = text(certs(&["create", "--dir", "certs"]));
     assert_eq!((made.matches(", created\n").count(), made.matches(", kept\n").count()), (1, 4));
 
-    certs(&["create", "--dir", "certs", "--name", "b1", "--days", "29"]).expect_success();
+    certs(&["create", "--dir", "certs", "--name", "b1", "--days", "1"]).expect_success();
+    certs(&["show"]).expect_success();
+    make_due(&home.path().join("certs"), &Role::ALL, Some("b1"));
     let shown = certs(&["show", "-o", "json"]);
     let list: Value = serde_json::from_slice(&shown.stdout).unwrap();
     let error = &shown.stderr;

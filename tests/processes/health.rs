@@ -1,18 +1,11 @@
 //! Problems that `inkfast status` and the logs of the servers name before they do harm.
 
-use std::fs;
-
-use crate::harness::{Cluster, Process};
+use crate::harness::Cluster;
 
 #[test]
 fn a_certificate_that_expires_soon_is_a_problem() {
     let mut cluster = Cluster::start(0);
-    let certs = cluster.home().join("certs");
-    for file in ["bookie.pem", "bookie.key"] {
-        fs::remove_file(certs.join(file)).unwrap();
-    }
-    let create = ["certs", "create", "--dir", "certs", "--days", "20"];
-    Process::start(cluster.home(), None, &create).wait().expect_success();
+    crate::certs::make_due(&cluster.home().join("certs"), &[inkfast_wire::Role::Bookie], None);
     cluster.cli.run(&["status"]).expect_success();
     cluster.add_bookie();
     let bookie = &mut cluster.bookies[0];

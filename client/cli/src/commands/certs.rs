@@ -24,8 +24,8 @@ pub(crate) enum CertsCommand {
     Create(CreateArgs),
     /// Lists the certificates in a directory, with their expiry dates
     ///
-    /// Exits with 1 if a certificate has expired, expires within 30 days, or was not issued by a CA
-    /// in ca.pem.
+    /// Exits with 1 if a process would refuse to load a certificate, or if renewal is due: in the
+    /// last third of a certificate's lifetime, at most 30 days.
     Show(ShowArgs),
     /// Renews certificates, with new keys
     ///

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::Path;
 
-use inkfast_wire::{PeerName, Signer, StoredCertificate, certificate_warning};
+use inkfast_wire::{PeerName, Signer, StoredCertificate};
 use serde::Serialize;
 
 use crate::output::{date, table};
@@ -46,16 +46,17 @@ impl CertificatesView {
 
 impl CertificateView {
     fn new(certificate: &StoredCertificate) -> Self {
-        let StoredCertificate { file, subject, issuer, signer, ends_at_ms, .. } = certificate;
+        let StoredCertificate { file, role, subject, issuer, signer, ends_at_ms, warning, .. } =
+            certificate;
         let peer = subject.parse::<PeerName>().ok();
         let authority_of = subject.strip_prefix("ca.").and_then(|it| it.strip_suffix(".inkfast"));
-        let unknown = *signer == Signer::Unknown;
-        let not_trusted = || "was not issued by a CA in ca.pem".to_owned();
         Self {
             file: file.clone(),
             role: peer
                 .as_ref()
-                .map_or_else(|| "authority".to_owned(), |peer| peer.role.to_string()),
+                .map(|peer| peer.role)
+                .or(*role)
+                .map_or_else(|| "authority".to_owned(), |role| role.to_string()),
             cluster: peer
                 .as_ref()
                 .map(|it| it.cluster.clone())
@@ -68,7 +69,7 @@ impl CertificateView {
                 Signer::Unknown => "unknown",
             },
             ends_at_ms: *ends_at_ms,
-            warning: certificate_warning(*ends_at_ms).or_else(|| unknown.then(not_trusted)),
+            warning: warning.clone(),
         }
     }
 }
