@@ -104,8 +104,9 @@
 //! # Certificate rotation
 //!
 //! An [`Identity`] that was loaded from files reloads them: both sides read changed files before a
-//! new connection. Existing connections stay open. A process logs a warning if its files do not
-//! match, and a server also if its certificate expires within 30 days.
+//! new connection. Existing connections stay open. Files that peers would reject are not loaded:
+//! the process logs a warning and keeps the previous ones. A server also warns in the last third of
+//! its certificate's lifetime, at most 30 days. [`CertificateState`] reports both.
 //!
 //! # Limits
 //!
@@ -122,6 +123,7 @@
 //! | connections in the handshake, before addresses are validated by QUIC's Retry packets | 32 |
 //! | handshake on the server / connecting on the client | 2 s / 2 s |
 //! | keep-alive packets of the client / idle timeout | 0.5 s / 6 s |
+//! | host names that are remembered or being resolved; lookups in flight per name | 1024; 1 |
 //! | UDP payload, found by path MTU discovery | 1200 to 6500 bytes |
 //!
 //! # Non-goals
@@ -135,8 +137,11 @@
 //! - No TCP, no unencrypted connections, and no compression.
 
 mod admission;
+mod algorithms;
 mod authority;
 mod backoff;
+mod certificate_state;
+mod chain;
 mod cluster;
 mod congestion;
 mod connect;
@@ -150,6 +155,7 @@ mod frame_budget;
 mod frame_decoder;
 mod handshake;
 mod identity;
+mod loopback;
 mod names;
 mod net;
 #[rustfmt::skip]
@@ -159,6 +165,7 @@ mod quic_config;
 mod refusals;
 mod remote;
 mod renewal;
+mod resolver;
 mod serve;
 mod silence;
 mod stored_certificate;
@@ -168,6 +175,7 @@ mod validity;
 pub use admission::DEFAULT_MAX_CLIENTS;
 pub use authority::CertificateAuthority;
 pub use backoff::Backoff;
+pub use certificate_state::{CertificateState, certificate_warning};
 pub use connection::{Connection, Peer};
 pub use denial::{AUDIT, denial, denied};
 pub use endpoint::{Endpoint, ServerConfig, check_listen_address};
@@ -175,10 +183,10 @@ pub use error::Error;
 pub use frame::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES, Frame, FrameBatch};
 pub use handshake::PROTOCOL_VERSIONS;
 pub use identity::Identity;
+pub use loopback::loopback_warning;
 pub use names::{IdentityError, PeerName, Role, check_label};
 pub use net::{Net, SocketFactory, socket_buffer_bytes};
 pub use remote::{Remote, Target};
 pub use serve::{Service, serve, serve_with};
 pub use stored_certificate::{Signer, StoredCertificate};
 pub use stream::{FrameReceiver, FrameSender, Stream};
-pub use validity::certificate_warning;

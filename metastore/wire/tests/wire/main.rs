@@ -2,11 +2,13 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod chains;
 mod handshake;
 mod hostile;
 mod identity;
 mod limits;
 mod remote;
 mod renewal;
+mod resolver;
 mod streams;
 mod support;
