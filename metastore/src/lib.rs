@@ -120,6 +120,8 @@ pub use limits::{
 };
 pub use memory::MemoryMetastore;
 pub use remote::{Backup, RemoteMetastore};
+#[doc(hidden)]
+pub use status::MemberReport;
 pub use status::{MemberInfo, MemberStatus};
 pub use transaction::{Condition, Transaction, Write};
 pub use watch::Watch;

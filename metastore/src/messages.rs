@@ -27,6 +27,7 @@ use crate::command::{Answer, Command, Operation};
 use crate::error::Error;
 use crate::keys::{LeaseId, Page, Scan, Version};
 use crate::proto::{self, answer::Body as AnswerBody, request::Body as RequestBody};
+use crate::status::MemberStatus;
 
 mod conversion;
 
@@ -256,6 +257,23 @@ pub fn answer_from_frame(frame: Frame) -> Result<Result<Answer, Error>, String> 
         return Err(format!("unknown frame kind {} in a response", frame.kind));
     }
     decode_answer(frame.body)
+}
+
+/// Encodes the response to [`Request::Status`], with the reason why the member is not ready.
+#[doc(hidden)]
+pub fn status_frame(status: MemberStatus, not_ready: Option<String>) -> Frame {
+    let body = AnswerBody::Status(proto::Status { not_ready, ..status.into() });
+    Frame::message(KIND_ANSWER, &proto::Answer { body: Some(body) })
+}
+
+/// Decodes the response to [`Request::Status`], or returns why it is none.
+pub(crate) fn status_from_frame(frame: Frame) -> Result<(MemberStatus, Option<String>), String> {
+    let not_ready = match proto::Answer::decode(frame.body.clone()).map(|answer| answer.body) {
+        Ok(Some(AnswerBody::Status(status))) => status.not_ready,
+        _ => None,
+    };
+    let status = answer_from_frame(frame)?.and_then(Answer::status);
+    Ok((status.map_err(|error| error.to_string())?, not_ready))
 }
 
 /// Encodes the body of an answer. The state also stores it, for retries of the request.

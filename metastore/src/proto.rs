@@ -301,7 +301,7 @@ pub struct Status {
     pub id: ::prost::bytes::Bytes,
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
-    /// The current term, and its leader if there is one.
+    /// The current term, and its leader if that has recently been acknowledged by a majority.
     #[prost(uint64, tag = "3")]
     pub term: u64,
     #[prost(bytes = "bytes", optional, tag = "4")]
@@ -324,6 +324,9 @@ pub struct Status {
     /// When the member's certificate expires, as Unix time in milliseconds. Earlier releases omit it.
     #[prost(uint64, optional, tag = "11")]
     pub certificate_ends_at_ms: ::core::option::Option<u64>,
+    /// Why this member is not ready, as a clause. Absent if it is ready. Earlier releases omit it.
+    #[prost(string, optional, tag = "12")]
+    pub not_ready: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Member {

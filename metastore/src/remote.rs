@@ -19,7 +19,7 @@ use crate::error::Error;
 use crate::keys::{KeyValue, LeaseId, Page, Scan, Version};
 use crate::messages::Request;
 use crate::state::REMEMBERED_MS;
-use crate::status::MemberStatus;
+use crate::status::{MemberReport, MemberStatus};
 use crate::transaction::{Transaction, Write};
 use crate::validation::{check_address, check_key, check_operation, check_scan};
 use crate::watch::Watch;
@@ -33,7 +33,7 @@ mod watch;
 
 pub use backup::Backup;
 use leader::Leader;
-use members::Members;
+use members::{Member, Members};
 use watch::{RemoteWatch, WatchContext};
 
 /// The timeout of a change of the members. A new member receives the whole state first.
@@ -122,7 +122,24 @@ impl RemoteMetastore {
     /// Returns each member's address with its status, or with an error if it did not respond within
     /// 2 s. Includes members that were discovered through others.
     pub async fn status(&self) -> Vec<(String, Result<MemberStatus, Error>)> {
-        let mut all = Vec::<(String, Result<MemberStatus, Error>)>::new();
+        let reports = self.reports().await.into_iter();
+        reports.map(|(address, report)| (address, report.map(|report| report.status))).collect()
+    }
+
+    /// Asks the member at an address for its report, once. Fails if it does not respond within 2 s.
+    #[doc(hidden)]
+    pub async fn report(&self, address: &str) -> Result<MemberReport, Error> {
+        check_address(address)?;
+        // The member must not decide between the clusters of several configured addresses.
+        let _ = timeout(STATUS_TIMEOUT, self.leader.find_cluster()).await;
+        let invalid = || Error::bad_request(format!("{address:?} is not a valid address"));
+        report_of(&*self.leader.members().at(address).ok_or_else(invalid)?).await
+    }
+
+    /// Like [`status`](Self::status), with each member's release and readiness.
+    #[doc(hidden)]
+    pub async fn reports(&self) -> Vec<(String, Result<MemberReport, Error>)> {
+        let mut all = Vec::<(String, Result<MemberReport, Error>)>::new();
         // Without an answer, the errors below say more.
         let _ = timeout(STATUS_TIMEOUT, self.leader.find_cluster()).await;
         if let Some(conflict) = &*self.leader.members().conflict() {
@@ -131,26 +148,24 @@ impl RemoteMetastore {
         for _ in 0..STATUS_ROUNDS {
             let has_answered = |address: &str| {
                 all.iter().any(|(asked, answer)| {
-                    asked == address || answer.as_ref().is_ok_and(|it| it.address == address)
+                    asked == address || answer.as_ref().is_ok_and(|it| it.status.address == address)
                 })
             };
             let mut asked = JoinSet::new();
             for member in self.leader.members().all() {
                 if !has_answered(member.address()) {
-                    asked.spawn(async move {
-                        (member.address().to_owned(), member.status(STATUS_TIMEOUT).await)
-                    });
+                    asked.spawn(
+                        async move { (member.address().to_owned(), report_of(&member).await) },
+                    );
                 }
             }
             let mut answers = asked.join_all().await;
             answers.sort_by(|(one, _), (other, _)| one.cmp(other));
             for (address, answer) in answers {
-                if let Ok(status) = &answer {
-                    self.leader.on_status(status);
+                if let Ok(report) = &answer {
+                    self.leader.on_status(&report.status);
                 }
-                let unavailable =
-                    |error: inkfast_wire::Error| Error::unavailable(error.to_string());
-                all.push((address, answer.map_err(unavailable)));
+                all.push((address, answer));
             }
         }
         all
@@ -320,6 +335,11 @@ impl Metastore for RemoteMetastore {
     fn newest_generation(&self) -> u64 {
         self.endpoint.newest_generation()
     }
+}
+
+async fn report_of(member: &Member) -> Result<MemberReport, Error> {
+    let reported = member.report(STATUS_TIMEOUT).await;
+    reported.map(|(_, report)| report).map_err(|error| Error::unavailable(error.to_string()))
 }
 
 /// Aborts a task when it is dropped.

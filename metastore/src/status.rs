@@ -16,7 +16,8 @@ pub struct MemberStatus {
     pub address: String,
     /// The Raft term, which increases with each election.
     pub term: u64,
-    /// The leader of that term, if the member knows it.
+    /// The leader of that term, if a majority has recently acknowledged it and this member has
+    /// recently heard from it. Earlier releases name the last leader that they knew.
     pub leader: Option<Uuid>,
     /// The index of the last entry in the Raft log, or `None` if the log is empty.
     pub log: Option<u64>,
@@ -35,6 +36,21 @@ pub struct MemberStatus {
     /// When the member's certificate expires, as Unix time in milliseconds. Earlier releases do not
     /// report it.
     pub certificate_ends_at_ms: Option<u64>,
+}
+
+/// The response of one member to a health check.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemberReport {
+    /// The member's status.
+    pub status: MemberStatus,
+    /// The member's release, such as `0.1.3`. Earlier releases do not report it.
+    pub release: Option<String>,
+    /// Why the member is not ready, as a clause such as "no contact with a leader". A member is ready
+    /// if it is a voter, is in contact with a leader that has a majority, and has caught up with the
+    /// committed log. Earlier releases report no reason.
+    pub not_ready: Option<String>,
 }
 
 /// A member of a metastore.

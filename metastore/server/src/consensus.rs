@@ -21,6 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use uuid::Uuid;
 
+mod contact;
 mod divergence;
 pub(crate) mod log_purge;
 mod majority;
@@ -30,6 +31,7 @@ mod peer_requests;
 mod read_index;
 mod reconfiguration;
 mod rollback;
+mod slowdown;
 pub(crate) mod state_machine;
 pub(crate) mod transport;
 
@@ -84,6 +86,7 @@ struct Inner {
 #[derive(Clone, Debug)]
 pub(crate) struct ConsensusStatus {
     pub(crate) term: u64,
+    /// The leader, if there is recent [evidence](contact) that it has a majority.
     pub(crate) leader: Option<Uuid>,
     /// The index of the last entry in the log.
     pub(crate) log: Option<u64>,
@@ -108,7 +111,8 @@ impl Consensus {
         let state_machine_ended = state_machine.ended();
         let log = storage.log.clone();
         let raft = Raft::new(NodeId(id), config, network.clone(), log, state_machine);
-        let raft = raft.await.map_err(fatal)?;
+        let raft = network.clock.scope(raft).await.map_err(fatal)?;
+        network.attach(&raft);
         // The metrics list no members until the core has begun to work.
         raft.with_raft_state(|_| ()).await.map_err(fatal)?;
         start_alone(&raft, storage, address).await?;
@@ -118,6 +122,7 @@ impl Consensus {
         let snapshots = Arc::new(SnapshotReceiver::new(storage.store.clone()));
         let mut tasks = JoinSet::new();
         tasks.spawn(confirm_in_rounds(raft.clone(), confirmations));
+        tasks.spawn(slowdown::keep_heartbeats(raft.clone(), network.clock.clone(), timing));
         tasks.spawn(purge_log(raft.clone(), storage.clone(), network.clone()));
         tasks.spawn(divergence::record_applied(raft.clone(), storage.log.clone()));
         let changes = Arc::clone(&reconfiguring);
@@ -176,6 +181,24 @@ impl Consensus {
         (metrics.state == ServerState::Leader).then_some(metrics.current_term)
     }
 
+    /// Like [`leading_term`](Self::leading_term), but only while a majority acknowledges this member.
+    pub(crate) fn acknowledged_term(&self) -> Option<u64> {
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        (self.0.network.contact.leader(&metrics) == Ok(metrics.id)).then_some(metrics.current_term)
+    }
+
+    /// Returns why this member is not ready, as a clause. It is ready if it is a voter, is in contact with a
+    /// leader that has a majority, and has caught up with the committed log.
+    pub(crate) fn not_ready(&self) -> Option<String> {
+        self.0.network.contact.not_ready(&self.metrics()).map(str::to_owned)
+    }
+
+    /// Returns the factor by which Raft's timeouts are [extended](slowdown): 1 unless the members are overloaded.
+    pub(crate) fn slowdown(&self) -> u32 {
+        self.0.network.clock.slowdown()
+    }
+
     /// Returns whether this member has applied an entry of the present term, and so all earlier ones.
     pub(crate) fn has_applied_earlier_terms(&self) -> bool {
         let metrics = self.0.raft.metrics();
@@ -207,7 +230,7 @@ impl Consensus {
         };
         ConsensusStatus {
             term: metrics.current_term,
-            leader: metrics.current_leader.map(|NodeId(id)| id),
+            leader: self.0.network.contact.leader(&metrics).ok().map(|NodeId(id)| id),
             log: metrics.last_log_index,
             applied: metrics.last_applied.map(|id| id.index),
             members: membership.nodes().map(info).collect(),
@@ -268,7 +291,7 @@ impl Consensus {
         if request.kind == KIND_REPORT {
             return other_members::report(network, store, request).await;
         }
-        peer_requests::answer(raft, snapshots, rollback, request).await
+        peer_requests::answer(raft, network, snapshots, rollback, request).await
     }
 }
 

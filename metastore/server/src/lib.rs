@@ -47,8 +47,12 @@
 //! # Leases
 //! The state stores the leases and their TTLs. The deadlines exist only in the leader's memory, so
 //! a keep-alive needs no log entry, only a confirmation of the leadership. A new leader renews
-//! every lease for its full TTL, and so does a leader that was suspended. When a lease expires, the
-//! leader proposes a command that revokes it.
+//! every lease for its full TTL, and so does a leader that was suspended or had no majority. When a
+//! lease expires, the leader proposes a command that revokes it.
+//!
+//! # Overload
+//! While a majority responds too slowly for Raft's timeouts, the members extend them all, up to 64
+//! times, and leases expire later. The timeouts return to normal when the responses do.
 //!
 //! # Watches
 //! Every member keeps the latest changes in memory. The client repeatedly requests the next changes
@@ -217,6 +221,7 @@ impl MetastoreServer {
         tasks.spawn(publisher.run());
         tasks.spawn(service.clone().expire_leases());
         tasks.spawn(service.clone().measure_free_space());
+        tasks.spawn(service.clone().publish_metrics());
         let hints = config.join.clone();
         tasks.spawn(membership::announce(
             local.clone(),

@@ -69,7 +69,10 @@ fn describe() {
         "inkfast_metastore_expired_leases_total",
         "Leases that expired without a keep-alive, counted on the leader"
     );
-    describe_gauge!("inkfast_metastore_leading", "1 if this member is the leader");
+    describe_gauge!(
+        "inkfast_metastore_leading",
+        "1 if this member is the leader, and a majority has recently acknowledged it"
+    );
     describe_gauge!("inkfast_metastore_term", "Current Raft term; increases with each election");
     describe_gauge!(
         "inkfast_metastore_members",

@@ -113,6 +113,12 @@ pub struct AppendRequest {
     /// The landmarks of the leader's log after the acknowledged entry.
     #[prost(message, repeated, tag = "6")]
     pub landmarks: ::prost::alloc::vec::Vec<Landmark>,
+    /// Whether no majority has recently acknowledged the leader.
+    #[prost(bool, tag = "7")]
+    pub lacks_majority: bool,
+    /// The factor by which the leader has extended its timeouts. Earlier releases omit it.
+    #[prost(uint32, tag = "8")]
+    pub slowdown: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendResponse {

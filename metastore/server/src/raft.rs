@@ -2,6 +2,7 @@
 //!
 //! This module does no I/O.
 
+pub(crate) mod clock;
 pub(crate) mod codec;
 pub(crate) mod landmarks;
 pub(crate) mod timing;

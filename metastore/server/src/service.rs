@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
+use std::time::Duration;
 
 use inkfast_metastore::guard::Guard;
 use inkfast_metastore::messages::{Request, encode_command};
@@ -12,7 +13,7 @@ use inkfast_metastore::validation::{check_address, check_key, check_operation, c
 use inkfast_metastore::{Error, MemberStatus};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 pub(crate) mod authorization;
@@ -36,6 +37,8 @@ use crate::storage::state_store::StateStore;
 
 /// The most reads in progress. Further callers wait.
 const READS_MAX: usize = 64;
+/// How often the gauges are refreshed.
+const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Answers the requests of clients and members. Clones share the state.
 #[derive(Clone)]
@@ -111,6 +114,14 @@ impl MetastoreService {
             guard: None,
         };
         Ok((service, consensus))
+    }
+
+    /// Publishes the state of the consensus as metrics, until it is dropped. It never waits for the disk.
+    pub(crate) async fn publish_metrics(self) {
+        loop {
+            self.metrics.publish(&self.consensus.status());
+            sleep(PUBLISH_INTERVAL).await;
+        }
     }
 
     /// Answers a request that needs no stream of its own.

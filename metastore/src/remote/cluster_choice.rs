@@ -18,7 +18,7 @@ use uuid::Uuid;
 use super::jittered;
 use super::leader::{Leader, PROBE_DEADLINE, PROBE_INTERVAL, Refusals};
 use super::members::Member;
-use crate::status::MemberStatus;
+use crate::status::{MemberReport, MemberStatus};
 
 /// How long the first configured member is asked alone.
 const HEAD_START: Duration = Duration::from_millis(200);
@@ -131,7 +131,7 @@ impl Leader {
 impl Member {
     /// Asks the member for its cluster, and which of the configured addresses belong to it.
     async fn claim(&self, configured: &BTreeSet<String>) -> Result<Claim, WireError> {
-        let (connection, status) = self.status_and_connection(PROBE_DEADLINE).await?;
+        let (connection, MemberReport { status, .. }) = self.report(PROBE_DEADLINE).await?;
         let addresses = status.members.iter().map(|member| member.address.clone());
         let addresses = addresses.chain([status.address.clone()]).collect();
         Ok(Claim {

@@ -268,7 +268,7 @@ impl Leader {
                     for member in self.members.all() {
                         if unanswered.insert(member.address().to_owned()) {
                             statuses.spawn(async move {
-                                let answer = member.status(PROBE_DEADLINE).await;
+                                let answer = member.report(PROBE_DEADLINE).await;
                                 (member, answer)
                             });
                         }
@@ -278,7 +278,7 @@ impl Leader {
                     unanswered.remove(member.address());
                     refusals.note(&member, answer.as_ref().err());
                     match answer {
-                        Ok(status) => self.note_status(&member, &status),
+                        Ok((_, report)) => self.note_status(&member, &report.status),
                         Err(error) => member.note(error.to_string()),
                     }
                     self.give_up_if_refused(&refusals);

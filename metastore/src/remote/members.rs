@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use inkfast_wire::{Connection, Endpoint, Error as WireError, Frame, Remote, Role, Target};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
 use crate::command::Answer;
 use crate::error::Error;
-use crate::messages::{Request, answer_from_frame, encode_request};
-use crate::status::MemberStatus;
+use crate::messages::{Request, answer_from_frame, encode_request, status_from_frame};
+use crate::status::MemberReport;
 use crate::validation::check_address;
 
 /// The most members that are remembered in addition to the configured ones.
@@ -181,26 +181,22 @@ impl Member {
         answer_from_frame(answer).map_err(|why| WireError::Malformed { why })
     }
 
-    /// Asks the member for its status.
-    pub(super) async fn status(&self, deadline: Duration) -> Result<MemberStatus, WireError> {
-        let answer = self.request(encode_request(Request::Status), deadline).await?;
-        let status = answer.and_then(Answer::status);
-        status.map_err(|error| WireError::Malformed { why: error.to_string() })
-    }
-
-    /// Asks the member for its status, and returns the connection too.
-    pub(super) async fn status_and_connection(
+    /// Asks the member for its status, and returns the connection too. The deadline covers connecting.
+    pub(super) async fn report(
         &self,
         deadline: Duration,
-    ) -> Result<(Connection, MemberStatus), WireError> {
-        let connecting =
-            || WireError::TimedOut { what: format!("connecting (limit {deadline:?})") };
-        let connection = timeout(deadline, self.connection()).await.map_err(|_| connecting())??;
-        let answer = connection.request(encode_request(Request::Status), deadline).await?;
-        let answer = answer_from_frame(answer).map_err(|why| WireError::Malformed { why })?;
-        let status = answer.and_then(Answer::status);
-        let status = status.map_err(|error| WireError::Malformed { why: error.to_string() })?;
-        Ok((connection, status))
+    ) -> Result<(Connection, MemberReport), WireError> {
+        let end = Instant::now() + deadline;
+        let connecting = |_| WireError::TimedOut {
+            what: format!("connecting to {} (limit {deadline:?})", self.address),
+        };
+        let connection = timeout(deadline, self.connection()).await.map_err(connecting)??;
+        let left = end.saturating_duration_since(Instant::now());
+        let answer = connection.request(encode_request(Request::Status), left).await?;
+        let (status, not_ready) =
+            status_from_frame(answer).map_err(|why| WireError::Malformed { why })?;
+        let release = connection.release().map(str::to_owned);
+        Ok((connection, MemberReport { status, release, not_ready }))
     }
 
     /// Remembers the outcome of a request, for error messages.

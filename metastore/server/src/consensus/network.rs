@@ -1,11 +1,13 @@
 //! openraft's network interface: sends requests to other members.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use inkfast_wire::Frame;
+use openraft::RaftMetrics;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::entry::RaftEntry;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
@@ -13,17 +15,22 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use openraft::type_config::alias::WatchReceiverOf;
 use parking_lot::Mutex;
 use prost::Message;
+use tokio::time::Instant;
 use uuid::Uuid;
 
+use super::contact::Contact;
 use super::rollback::Acknowledged;
-use super::state_machine::Snapshot;
+use super::slowdown::{SLOWDOWN_MAX, Slowdown};
+use super::state_machine::{Raft, Snapshot};
 use super::transport::{
     KIND_APPEND, KIND_DONE, KIND_PRE_VOTE, KIND_SNAPSHOT_CHUNK, KIND_SNAPSHOT_END, KIND_TRANSFER,
     KIND_VOTE, PeerTransport,
 };
 use crate::proto::{self, SnapshotChunk};
+use crate::raft::clock::Clock;
 use crate::raft::codec::Coded;
 use crate::raft::timing::Timing;
 use crate::raft::types::{Address, Entry, NodeId, Types, Vote, entry_bytes};
@@ -42,6 +49,13 @@ const INSTALL_DEADLINE: Duration = Duration::from_secs(60);
 pub(crate) struct Network {
     pub(super) transport: Arc<dyn PeerTransport>,
     pub(super) timing: Timing,
+    pub(super) clock: Clock,
+    pub(super) contact: Arc<Contact>,
+    slowdown: Arc<Slowdown>,
+    /// The state of this member, once Raft has started.
+    metrics: Arc<OnceLock<WatchReceiverOf<Types, RaftMetrics<Types>>>>,
+    /// The members with a request whose response time is being measured.
+    measured: Arc<Mutex<BTreeSet<NodeId>>>,
     /// The present addresses. openraft keeps a client as long as a member leads, and the address of
     /// its target may change meanwhile.
     addresses: Arc<Mutex<BTreeMap<NodeId, Address>>>,
@@ -53,14 +67,41 @@ pub(crate) struct Network {
 
 impl Network {
     pub(crate) fn new(transport: Arc<dyn PeerTransport>, timing: Timing, log: Log) -> Self {
+        let clock = Clock::new();
         Self {
             transport,
             timing,
+            contact: Arc::new(Contact::new(clock.clone(), timing)),
+            slowdown: Arc::new(Slowdown::new(clock.clone())),
+            clock,
+            metrics: Arc::default(),
+            measured: Arc::default(),
             addresses: Arc::default(),
             interrupted: Arc::default(),
             acknowledged: Acknowledged::default(),
             log,
         }
+    }
+
+    /// Connects the network to the Raft that uses it.
+    pub(super) fn attach(&self, raft: &Raft) {
+        self.metrics.get_or_init(|| raft.metrics());
+    }
+
+    /// Notes a request of a leader, unless that was deposed.
+    pub(super) fn note_leader(&self, request: &proto::AppendRequest) {
+        let term = request.vote.as_ref().map_or(0, |vote| vote.term);
+        let committed = request.commit.as_ref().map(|id| id.index);
+        self.with_metrics(|metrics| {
+            if term >= metrics.current_term {
+                self.slowdown.follow(request.slowdown);
+                self.contact.note_leader(metrics, term, committed, request.lacks_majority);
+            }
+        });
+    }
+
+    fn with_metrics<T>(&self, read: impl FnOnce(&RaftMetrics<Types>) -> T) -> Option<T> {
+        Some(read(&self.metrics.get()?.borrow_watched()))
     }
 
     /// Sets the address of a member for all its clients.
@@ -93,6 +134,7 @@ impl RaftNetworkFactory<Types> for Network {
 }
 
 /// Sends requests to one member.
+#[derive(Clone)]
 pub(crate) struct PeerClient {
     network: Network,
     target: NodeId,
@@ -110,14 +152,45 @@ impl PeerClient {
         }
     }
 
-    async fn request<A: Coded>(
+    /// Sends a request that openraft gives up on after `limit` on the Raft clock.
+    ///
+    /// One request to each member at a time continues after that: its response time shows which
+    /// [slowdown](super::slowdown) is needed.
+    async fn send_timed(
         &self,
         kind: u8,
-        request: &impl Coded,
-        deadline: Duration,
-    ) -> Result<A, PeerError> {
-        let body = self.send(kind, request.encode(), deadline).await?;
-        A::decode(body).map_err(|error| PeerError(error.to_string()))
+        body: Vec<u8>,
+        limit: Duration,
+    ) -> Result<Bytes, PeerError> {
+        let deadline = limit * SLOWDOWN_MAX;
+        if !self.network.measured.lock().insert(self.target) {
+            return self.send(kind, body, deadline).await;
+        }
+        let (client, started_at) = (self.clone(), Instant::now());
+        let measuring = tokio::spawn(async move {
+            let response = client.send(kind, body, deadline).await;
+            let Self { network, target } = client;
+            let voters = network.with_metrics(|it| it.membership_config.voter_ids().collect());
+            match voters.filter(|_| response.is_ok()) {
+                Some(voters) => {
+                    network.slowdown.note_response(target, started_at.elapsed(), limit, &voters);
+                }
+                None => network.slowdown.note_failure(target),
+            }
+            network.measured.lock().remove(&target);
+            response
+        });
+        measuring.await.map_err(|error| PeerError(error.to_string()))?
+    }
+
+    async fn request_vote(
+        &self,
+        kind: u8,
+        request: &VoteRequest<Types>,
+        option: &RPCOption,
+    ) -> Result<VoteResponse<Types>, PeerError> {
+        let body = self.send_timed(kind, request.encode(), option.hard_ttl()).await?;
+        VoteResponse::decode(body).map_err(|error| PeerError(error.to_string()))
     }
 
     async fn send_snapshot(
@@ -175,16 +248,23 @@ impl RaftNetworkV2<Types> for PeerClient {
                 PeerError("the follower is too far behind, and needs a snapshot".into()).into()
             );
         }
-        let deadline = match is_heartbeat {
-            true => option.hard_ttl(),
-            false => self.network.timing.append_deadline(),
-        };
         let term = rpc.vote.leader_id.term;
-        let Network { acknowledged, log, .. } = &self.network;
+        let Network { acknowledged, log, clock, contact, timing, .. } = &self.network;
         let mut request = rpc.to_message();
         request.acknowledged = acknowledged.index(self.target, term);
         request.landmarks = log.landmarks_after(request.acknowledged);
-        let body = self.send(KIND_APPEND, request.encode_to_vec(), deadline).await?;
+        // The metrics may not show yet that this member has won the election.
+        let lacks_majority = |metrics: &RaftMetrics<Types>| {
+            metrics.state.is_leader() && contact.leader(metrics).is_err()
+        };
+        request.lacks_majority = self.network.with_metrics(lacks_majority).unwrap_or_default();
+        request.slowdown = clock.slowdown();
+        let (body, deadline) =
+            (request.encode_to_vec(), timing.append_deadline() * request.slowdown);
+        let body = match is_heartbeat {
+            true => self.send_timed(KIND_APPEND, body, option.hard_ttl()).await?,
+            false => self.send(KIND_APPEND, body, deadline).await?,
+        };
         let answer =
             AppendEntriesResponse::decode(body).map_err(|error| PeerError(error.to_string()))?;
         let last = rpc.entries.last().map(RaftEntry::log_id);
@@ -210,7 +290,11 @@ impl RaftNetworkV2<Types> for PeerClient {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        Ok(self.request(KIND_VOTE, &rpc, option.hard_ttl()).await?)
+        let response = self.request_vote(KIND_VOTE, &rpc, &option).await?;
+        if response.vote_granted {
+            self.network.contact.note_vote(rpc.vote.leader_id.term);
+        }
+        Ok(response)
     }
 
     async fn pre_vote(
@@ -218,7 +302,7 @@ impl RaftNetworkV2<Types> for PeerClient {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        Ok(self.request(KIND_PRE_VOTE, &rpc, option.hard_ttl()).await?)
+        Ok(self.request_vote(KIND_PRE_VOTE, &rpc, &option).await?)
     }
 
     async fn full_snapshot(
@@ -246,7 +330,7 @@ impl RaftNetworkV2<Types> for PeerClient {
         rpc: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        self.send(KIND_TRANSFER, rpc.encode(), option.hard_ttl()).await?;
+        self.send(KIND_TRANSFER, rpc.encode(), option.hard_ttl() * SLOWDOWN_MAX).await?;
         Ok(Ok(()))
     }
 }

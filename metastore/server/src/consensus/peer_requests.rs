@@ -14,6 +14,7 @@ use prost::Message;
 use tokio::time::{Instant, sleep};
 
 use super::divergence::LeaderHistory;
+use super::network::Network;
 use super::rollback::RollbackCheck;
 use super::state_machine::{Raft, Snapshot};
 use super::transport::{
@@ -114,6 +115,7 @@ impl SnapshotReceiver {
 
 pub(super) async fn answer(
     raft: &Raft,
+    network: &Network,
     snapshots: &SnapshotReceiver,
     rollback: &RollbackCheck,
     request: Frame,
@@ -128,7 +130,7 @@ pub(super) async fn answer(
             Ok(request) => encoded(raft.pre_vote(request).await),
             Err(error) => Err(error.to_string()),
         },
-        KIND_APPEND => append(raft, rollback, body).await,
+        KIND_APPEND => append(raft, network, rollback, body).await,
         KIND_TRANSFER => transfer_leader(raft, body).await,
         KIND_SNAPSHOT_CHUNK => match SnapshotChunk::decode(body) {
             Ok(chunk) => snapshots.add(chunk).await.map(|()| Vec::new()),
@@ -143,8 +145,14 @@ pub(super) async fn answer(
     }
 }
 
-async fn append(raft: &Raft, rollback: &RollbackCheck, body: Bytes) -> Result<Vec<u8>, String> {
+async fn append(
+    raft: &Raft,
+    network: &Network,
+    rollback: &RollbackCheck,
+    body: Bytes,
+) -> Result<Vec<u8>, String> {
     let mut message = proto::AppendRequest::decode(body).map_err(|error| error.to_string())?;
+    network.note_leader(&message);
     let acknowledged = message.acknowledged;
     let mut landmarks = mem::take(&mut message.landmarks);
     let request = AppendEntriesRequest::from_message(message).map_err(|error| error.to_string())?;

@@ -196,8 +196,7 @@ impl Coded for AppendEntriesRequest<Types> {
             previous: log_id_message(self.prev_log_id),
             commit: log_id_message(self.leader_commit),
             entries: self.entries.iter().map(Coded::to_message).collect(),
-            acknowledged: None,
-            landmarks: Vec::new(),
+            ..proto::AppendRequest::default()
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! openraft counts a heartbeat's response only if it arrives before the next heartbeat is due. If
 //! all responses arrive later, the leader cannot confirm any read, and no other member can be
-//! elected either.
+//! elected either. These are the times of the [Raft clock](super::clock), which then slows down.
 
 use std::time::Duration;
 
@@ -49,6 +49,12 @@ impl Timing {
     pub(crate) fn election_timeout(self) -> (Duration, Duration) {
         let (shortest, longest) = ELECTION_TIMEOUT;
         (self.at_least(shortest, 5), self.at_least(longest, 10))
+    }
+
+    /// Returns for how long an acknowledgement or a heartbeat is evidence of a leader. A follower stands for
+    /// election after half of this at most.
+    pub(crate) fn contact_timeout(self) -> Duration {
+        self.election_timeout().1 * 4
     }
 
     /// Returns how long a request with entries may take. A new connection needs many round trips for

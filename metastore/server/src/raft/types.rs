@@ -9,6 +9,8 @@ use openraft::EntryPayload;
 use openraft::impls::leader_id_std;
 use uuid::Uuid;
 
+use super::clock::Runtime;
+
 openraft::declare_raft_types!(
     /// Standard Raft: a term has at most one leader, and a log id is term and index.
     pub(crate) Types:
@@ -17,6 +19,7 @@ openraft::declare_raft_types!(
         NodeId = NodeId,
         Node = Address,
         LeaderId = LeaderId,
+        AsyncRuntime = Runtime,
 );
 
 /// The answer to a command.

@@ -27,7 +27,7 @@ const FULL_GROWTH_BYTES_MAX: usize = 256;
 const LEASED_BYTES_MAX: usize = 4096;
 
 impl MetastoreService {
-    /// Measures the free space of this member until it is dropped, and publishes its metrics.
+    /// Measures the free space of this member until it is dropped.
     pub(crate) async fn measure_free_space(self) {
         loop {
             match self.store.measure_space().await {
@@ -37,7 +37,6 @@ impl MetastoreService {
                 }
                 Err(error) => tracing::warn!(%error, "cannot measure free disk space"),
             }
-            self.metrics.publish(&self.consensus.status());
             sleep(INTERVAL).await;
         }
     }

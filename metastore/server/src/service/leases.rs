@@ -20,6 +20,8 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
 /// A member that was suspended for this long gives all leases their whole TTL again: the keep-alives
 /// of that time may still be unread.
 const SUSPENDED: Duration = Duration::from_secs(1);
+/// How much later leases expire for each step by which Raft is slowed down: keep-alives are late then, too.
+const OVERLOAD_GRACE: Duration = Duration::from_secs(1);
 
 impl MetastoreService {
     /// Ends expired leases while this member leads. Runs until it is dropped.
@@ -33,12 +35,15 @@ impl MetastoreService {
         loop {
             ticks.tick().await;
             let now = Instant::now();
-            let term = self.consensus.leading_term();
+            // Clients send no keep-alives to a leader without a majority.
+            let term = self.consensus.acknowledged_term();
             let was_suspended = now - last_tick > SUSPENDED;
             if term.is_some() && (term != last_term || was_suspended) {
                 self.leases.lock().restart(now);
             } else if term.is_some() {
-                for lease in self.leases.lock().take_expired(now) {
+                let grace = OVERLOAD_GRACE * (self.consensus.slowdown() - 1);
+                let due = now.checked_sub(grace).map(|due| self.leases.lock().take_expired(due));
+                for lease in due.into_iter().flatten() {
                     ending.spawn(self.clone().expire(lease));
                 }
             }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use inkfast_metastore::messages::{Request, answer_frame, decode_request};
+use inkfast_metastore::messages::{Request, answer_frame, decode_request, status_frame};
 use inkfast_metastore::state::{self, Answer, ChangeBatch, PROGRESS_INTERVAL, Watcher};
 use inkfast_metastore::{Error, Version};
 use inkfast_wire::{Error as WireError, Frame, Peer, Role, Service, Stream, denied};
@@ -61,7 +61,12 @@ impl MetastoreService {
                         }
                         Err(error) => answer_frame(&Err(error)),
                     },
-                    request => answer_frame(&self.answer(&caller, request).await),
+                    request => match self.answer(&caller, request).await {
+                        Ok(Answer::Status(status)) => {
+                            status_frame(status, self.consensus.not_ready())
+                        }
+                        outcome => answer_frame(&outcome),
+                    },
                 }
             };
             stream.sender.send(&answer).await?;

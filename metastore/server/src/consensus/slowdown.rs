@@ -1,0 +1,133 @@
+//! Extends Raft's timeouts while the members respond too slowly for them, by slowing down its [`Clock`].
+//!
+//! A leader or candidate measures how long votes and heartbeats take, also those that openraft has given up on.
+//! Followers adopt the slowdown of their leader. Only responses count: a member that is down extends no timeout,
+//! so a failover after an outage is as fast as any other.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::sleep;
+
+use super::state_machine::Raft;
+use crate::raft::clock::Clock;
+use crate::raft::timing::Timing;
+use crate::raft::types::NodeId;
+
+/// The largest factor by which timeouts are extended.
+pub(super) const SLOWDOWN_MAX: u32 = 64;
+/// The largest factor by which one step increases the slowdown. A pause of some seconds is no overload.
+const STEP_MAX: u32 = 4;
+/// How many responses of each member count.
+const RESPONSES: usize = 16;
+
+/// Sets the slowdown of a clock from the response times of the other members.
+pub(super) struct Slowdown {
+    clock: Clock,
+    /// For each member that responds, the slowdown that its last responses needed, the latest first.
+    needed: Mutex<BTreeMap<NodeId, [u32; RESPONSES]>>,
+}
+
+impl Slowdown {
+    pub(super) fn new(clock: Clock) -> Self {
+        Self { clock, needed: Mutex::default() }
+    }
+
+    /// Notes that a member has responded after `elapsed`, to a request whose normal timeout is `limit`.
+    pub(super) fn note_response(
+        &self,
+        member: NodeId,
+        elapsed: Duration,
+        limit: Duration,
+        voters: &BTreeSet<NodeId>,
+    ) {
+        let present = self.clock.slowdown();
+        let most = SLOWDOWN_MAX.min(present * STEP_MAX);
+        let mut enough = 1;
+        while enough < most && limit * enough < elapsed {
+            enough *= 2;
+        }
+        let mut needed = self.needed.lock();
+        let responses = needed.entry(member).or_insert([present; RESPONSES]);
+        responses.rotate_right(1);
+        responses[0] = enough;
+        let of_voters = needed.iter().filter(|(id, _)| voters.contains(id));
+        let mut of_voters: Vec<_> = of_voters.map(|(_, all)| second_highest(*all)).collect();
+        of_voters.sort_unstable();
+        // The fastest members that form a majority with this one.
+        if let Some(&slowdown) = of_voters.iter().take(voters.len() / 2).next_back() {
+            self.set(slowdown);
+        }
+    }
+
+    /// Notes that a member has not responded at all. Its earlier responses no longer count.
+    pub(super) fn note_failure(&self, member: NodeId) {
+        self.needed.lock().remove(&member);
+    }
+
+    /// Adopts the slowdown of the leader. Leaders of earlier releases send 0.
+    pub(super) fn follow(&self, slowdown: u32) {
+        self.needed.lock().clear();
+        self.set(slowdown.clamp(1, SLOWDOWN_MAX));
+    }
+
+    fn set(&self, factor: u32) {
+        if self.clock.set_slowdown(factor) {
+            tracing::info!(factor, "Raft timeouts adjusted to the members' response times");
+        }
+    }
+}
+
+/// One late response is not enough: it may have waited for the member to start.
+fn second_highest(mut values: [u32; RESPONSES]) -> u32 {
+    values.sort_unstable();
+    values[RESPONSES - 2]
+}
+
+/// Sends heartbeats at the normal interval while the clock is slow: followers of earlier releases expect them, and
+/// their responses show when the overload is over. A member never has more than one to respond to.
+pub(super) async fn keep_heartbeats(raft: Raft, clock: Clock, timing: Timing) {
+    loop {
+        clock.slowed().await;
+        // It does nothing unless this member leads.
+        if raft.trigger().heartbeat().await.is_err() {
+            return;
+        }
+        sleep(timing.heartbeat()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Notes responses of a member, for member 1 of three, and returns the slowdown.
+    fn respond(slowdown: &Slowdown, member: u64, count: usize, elapsed_ms: u64) -> u32 {
+        let (ms, voters) = (Duration::from_millis, (1..=3).map(NodeId::from).collect());
+        for _ in 0..count {
+            slowdown.note_response(member.into(), ms(elapsed_ms), ms(100), &voters);
+        }
+        slowdown.clock.slowdown()
+    }
+
+    #[test]
+    fn timeouts_grow_until_responses_fit_and_return_to_normal() {
+        let slowdown = Slowdown::new(Clock::new());
+        assert_eq!(respond(&slowdown, 2, 1, 700), 1, "one late response is an accident");
+        assert_eq!(respond(&slowdown, 2, 1, 700), 4);
+        assert_eq!(respond(&slowdown, 2, RESPONSES, 700), 8);
+        assert_eq!(respond(&slowdown, 2, RESPONSES, 60_000), SLOWDOWN_MAX);
+        assert_eq!(respond(&slowdown, 2, RESPONSES, 100), 1);
+    }
+
+    #[test]
+    fn only_the_fastest_majority_of_responding_voters_counts() {
+        let slowdown = Slowdown::new(Clock::new());
+        assert_eq!(respond(&slowdown, 2, 1, 1), 1);
+        assert_eq!(respond(&slowdown, 4, 1, 1), 1);
+        assert_eq!(respond(&slowdown, 3, RESPONSES, 400), 1);
+        slowdown.note_failure(2.into());
+        assert_eq!(respond(&slowdown, 3, 1, 400), 4);
+    }
+}
