@@ -43,8 +43,8 @@ use claim::{check_history, claim_directories, started_with};
 
 mod claim;
 
-/// The roles whose processes may open streams to a bookie.
-const ROLES: &[Role] = &[Role::Client, Role::Bookie, Role::Admin];
+/// The roles whose processes may open streams to a bookie. Metastore members may only read.
+const ROLES: &[Role] = &[Role::Client, Role::Bookie, Role::Metastore, Role::Admin];
 /// How fast the journal of each directory is verified, unless it is configured.
 const DEFAULT_SCRUB_RATE: u64 = 8 << 20;
 /// How many bytes of entries repairs have in flight.

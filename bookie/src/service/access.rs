@@ -22,12 +22,15 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 /// The number of ledgers that are remembered with what they belong to.
 const SUBJECTS_MAX: usize = 100_000;
 
-/// The access of one client to the ledgers of this bookie. Other bookies and admins may use all of them.
+/// The access of one client to the ledgers of this bookie. Other bookies and admins may use all of them, and
+/// metastore members may read all of them.
 #[derive(Clone, Default)]
 pub(crate) struct LedgerAccess {
     rules: Option<Arc<Rules>>,
     /// The name of the client.
     client: Option<String>,
+    /// The name of the peer if it is a metastore member.
+    member: Option<String>,
 }
 
 /// Reports changes of the rules.
@@ -47,7 +50,7 @@ impl LedgerAccess {
         let mut subscription = catalog.subscribe_to_access();
         let current = watch::Sender::new(next_rules(&mut subscription).await);
         let rules = Arc::new(Rules { catalog, current, subjects: Mutex::default() });
-        let access = Self { rules: Some(Arc::clone(&rules)), client: None };
+        let access = Self { rules: Some(Arc::clone(&rules)), client: None, member: None };
         (access, async move {
             loop {
                 rules.set(next_rules(&mut subscription).await);
@@ -57,8 +60,12 @@ impl LedgerAccess {
 
     /// Returns the access of the process with this name.
     pub(super) fn of(&self, peer: &PeerName) -> Self {
-        let client = (peer.role == Role::Client).then(|| peer.name.clone());
-        Self { rules: self.rules.clone(), client }
+        let name = |role| (peer.role == role).then(|| peer.name.clone());
+        Self {
+            rules: self.rules.clone(),
+            client: name(Role::Client),
+            member: name(Role::Metastore),
+        }
     }
 
     /// Fails if the client has none of these permissions for a ledger.
@@ -77,6 +84,11 @@ impl LedgerAccess {
         rights: &[Right],
         is_known: impl Future<Output = bool>,
     ) -> Result<(), Refusal> {
+        if let Some(name) = &self.member {
+            let why = format!("the role metastore may only read, and cannot change ledger {ledger}");
+            tracing::warn!(target: AUDIT, name, role = %Role::Metastore, "refused: {why}");
+            return Err(bad_request(denied(&why)));
+        }
         if let Some((rules, client)) = self.restricted() {
             return rules.check(client, rights, ledger).await;
         }
