@@ -85,7 +85,8 @@ impl LedgerAccess {
         is_known: impl Future<Output = bool>,
     ) -> Result<(), Refusal> {
         if let Some(name) = &self.member {
-            let why = format!("the role metastore may only read, and cannot change ledger {ledger}");
+            let why =
+                format!("the role metastore may only read, and cannot change ledger {ledger}");
             tracing::warn!(target: AUDIT, name, role = %Role::Metastore, "refused: {why}");
             return Err(bad_request(denied(&why)));
         }
