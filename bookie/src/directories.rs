@@ -6,11 +6,13 @@
 use std::convert::Infallible;
 use std::mem;
 use std::ops::Deref;
+use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join_all, select};
 use inkfast_disk::{Executor, MinFree, Space};
 use inkfast_protocol::gate::AddSource;
 use inkfast_protocol::{LedgerId, Refusal};
@@ -22,6 +24,7 @@ use uuid::Uuid;
 
 use crate::Error;
 use crate::memory_budget::MemoryBudget;
+use crate::metrics::UnavailableDirectories;
 use crate::store::maintenance::compaction::FreeSpace;
 use crate::store::{NewLedgerId, Store};
 
@@ -125,6 +128,8 @@ impl LedgerDirectories {
         let open: Arc<[OpenDirectory]> = open.into();
         let by_operator = watch::Sender::new(false);
         let wanted = by_operator.subscribe();
+        let is_open = |dir: &Path| open.iter().any(|open| open.path() == dir);
+        let unwritable = UnavailableDirectories::new(&unavailable, is_open);
         let monitor = HealthMonitor::new(open.clone(), !unavailable.is_empty(), wanted, executor);
         monitor.measure_space().await;
         let read_only = monitor.read_only();
@@ -140,7 +145,9 @@ impl LedgerDirectories {
             space,
             _monitored: monitored,
         }));
-        let monitor = tokio::spawn(monitor.run(ended));
+        let monitor = tokio::spawn(async {
+            select(pin!(monitor.run(ended)), pin!(unwritable.publish())).await;
+        });
         Ok(OpenedDirectories { directories, store_tasks, monitor })
     }
 

@@ -1,10 +1,14 @@
 //! The bookie's metrics, per data directory.
 //!
-//! The `metrics` crate passes the values to the process's recorder, if one is installed.
+//! The `metrics` crate passes the values to the process's recorder, if one is installed. Gauges are set every few
+//! seconds even if they have not changed, because the daemon exports only recent values.
 
+use std::collections::BTreeSet;
+use std::future::pending;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use inkfast_disk::Space;
 use inkfast_protocol::messages::Load;
@@ -12,7 +16,14 @@ use metrics::{
     Counter, Gauge, Histogram, Unit, counter, describe_counter, describe_gauge, describe_histogram,
     gauge, histogram,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
+
+use crate::Error;
+
+/// The label `directory` of directories that belong to the bookie, but are not in its configuration.
+const UNSPECIFIED_DIRECTORY: &str = "(not specified)";
+/// How often the gauges of unavailable directories are set.
+const UNAVAILABLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The metrics of one data directory. Clones are the same metrics.
 #[derive(Clone)]
@@ -46,7 +57,8 @@ struct LoadCounts {
 pub(crate) struct DirectoryState {
     pub(crate) waiting_bytes: usize,
     pub(crate) damaged_entries: u64,
-    pub(crate) space: Space,
+    /// None if the space could not be measured lately.
+    pub(crate) space: Option<Space>,
     pub(crate) is_writable: bool,
 }
 
@@ -121,9 +133,40 @@ impl DirectoryMetrics {
     pub(crate) fn publish(&self, state: &DirectoryState) {
         self.waiting_bytes.set(state.waiting_bytes as f64);
         self.damaged_entries.set(state.damaged_entries as f64);
-        self.free_bytes.set(state.space.free_bytes as f64);
-        self.capacity_bytes.set(state.space.capacity_bytes as f64);
+        if let Some(space) = state.space {
+            self.free_bytes.set(space.free_bytes as f64);
+            self.capacity_bytes.set(space.capacity_bytes as f64);
+        }
         self.writable.set(f64::from(u8::from(state.is_writable)));
+    }
+}
+
+/// The directories of a bookie that could not be opened, by their labels.
+pub(crate) struct UnavailableDirectories(BTreeSet<String>);
+
+impl UnavailableDirectories {
+    /// Finds the directories in the errors. An error about an open directory says that another one is missing.
+    pub(crate) fn new(errors: &[Error], is_open: impl Fn(&Path) -> bool) -> Self {
+        let label = |error: &Error| match error {
+            Error::Directory { dir, .. } if !is_open(dir) => Some(dir.display().to_string()),
+            _ => None,
+        };
+        let mut labels: BTreeSet<_> = errors.iter().filter_map(label).collect();
+        if labels.is_empty() && !errors.is_empty() {
+            labels.insert(UNSPECIFIED_DIRECTORY.to_owned());
+        }
+        Self(labels)
+    }
+
+    /// Reports the directories as not writable, until it is dropped.
+    pub(crate) async fn publish(self) {
+        while !self.0.is_empty() {
+            for label in &self.0 {
+                gauge!("inkfast_bookie_writable", "directory" => label.clone()).set(0.0);
+            }
+            sleep(UNAVAILABLE_INTERVAL).await;
+        }
+        pending().await
     }
 }
 
@@ -210,6 +253,6 @@ fn describe() {
     describe_gauge!("inkfast_bookie_capacity_bytes", Unit::Bytes, "Capacity of the file system");
     describe_gauge!(
         "inkfast_bookie_writable",
-        "1 if the directory has enough free space and has not failed, else 0"
+        "1 if the directory is usable and has enough free space, else 0"
     );
 }

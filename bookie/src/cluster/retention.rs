@@ -31,12 +31,13 @@ pub(crate) async fn run(client: Client, bookie: BookieId) {
                 tracing::warn!(%error, "cannot enforce log retention, retrying");
             }
         }
-        held_logs.set(enforcer.as_ref().map_or(0, Enforcer::held_logs) as f64);
         sleep_until(check_at).await;
         if let Ok(running) = client.catalog().registrations().await {
             let is_lowest = running.iter().map(|(id, _)| *id).min() == Some(bookie);
             enforcer =
                 is_lowest.then(|| enforcer.take().unwrap_or_else(|| Enforcer::new(client.clone())));
+            // Only while the metastore responds: otherwise the number is unknown.
+            held_logs.set(enforcer.as_ref().map_or(0, Enforcer::held_logs) as f64);
         }
     }
 }

@@ -67,6 +67,12 @@ impl SpaceGauge {
         self.last.lock().space
     }
 
+    /// Returns the space of the last measurement, unless that is too old to be trusted.
+    pub(super) fn recent_space(&self) -> Option<Space> {
+        let Measurement { space, at, .. } = *self.last.lock();
+        at.is_some_and(|at| at.elapsed() <= MEASUREMENT_AGE_MAX).then_some(space)
+    }
+
     pub(super) fn level(&self) -> SpaceLevel {
         self.last.lock().level
     }

@@ -205,7 +205,7 @@ impl OpenDirectory {
         self.metrics.publish(&DirectoryState {
             waiting_bytes: self.store.waiting_bytes(),
             damaged_entries: damaged.entries.len() as u64 + damaged.unnamed,
-            space: self.gauge.space(),
+            space: self.gauge.recent_space(),
             is_writable: !self.is_read_only(),
         });
     }

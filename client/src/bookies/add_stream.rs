@@ -174,6 +174,8 @@ async fn run(shared: Arc<Shared>) {
         state.ended = Some(refusal.clone());
         state.sessions.take_all()
     };
+    // Nothing is queued for a stream that has ended.
+    shared.metrics.backlog_bytes.set(0.0);
     shared.end(sessions, &refusal, is_lost);
 }
 
@@ -237,6 +239,8 @@ impl Shared {
                 frame = receiver.next() => frame.map_err(unreachable)?,
                 () = sleep_until(check_at) => {
                     check_at = self.end_overdue();
+                    // The backlog also changes while the bookie does not respond.
+                    self.publish_backlog();
                     continue;
                 }
             };
@@ -252,8 +256,12 @@ impl Shared {
                 }
                 self.on_frame(&frame, now)?;
             }
-            self.metrics.backlog_bytes.set(self.backlog.bytes() as f64);
+            self.publish_backlog();
         }
+    }
+
+    fn publish_backlog(&self) {
+        self.metrics.backlog_bytes.set(self.backlog.bytes() as f64);
     }
 
     fn prefetch_owner(&self, frame: &Frame) {
