@@ -49,6 +49,8 @@ use crate::storage::state_store::{self, StateStore};
 use crate::storage::state_table::{StateWriter, state_error};
 use crate::storage::{open_state, seal, unseal};
 
+mod check;
+
 /// The first line of a backup, up to the version of its format.
 const TITLE: &str = "A backup of an Inkfast metastore, version ";
 /// The version that this program writes.
@@ -131,6 +133,12 @@ pub async fn backup_directory(dir: &Path, file: &Path) -> Result<BackupSummary, 
     let dir = dir.to_owned();
     let file = file.to_owned();
     blocking(move || back_up(&dir, &file)).await
+}
+
+/// Reads a whole backup, and returns its summary. Fails if the file is not a complete and intact backup.
+pub async fn check_backup(file: &Path) -> Result<BackupSummary, Error> {
+    let path = file.to_owned();
+    blocking(move || check::summary(&path).map_err(|why| Error::Backup { path, why })).await
 }
 
 /// Restores a backup into a missing or empty directory, as the only member of its cluster.
@@ -227,6 +235,7 @@ fn write_file(
         file.into_inner()
             .map_err(io::Error::from)
             .and_then(|file| file.sync_all())
+            .and_then(|()| sync_name(path))
             .map_err(failed)?;
         let Totals { rows: count, bytes, .. } = chunks.totals;
         Ok(BackupSummary {
@@ -244,6 +253,12 @@ fn write_file(
         let _ = fs::remove_file(path);
     }
     written
+}
+
+/// Makes the name of a new file durable.
+fn sync_name(file: &Path) -> io::Result<()> {
+    let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
+    File::open(dir.unwrap_or_else(|| Path::new(".")))?.sync_all()
 }
 
 fn restore_from(

@@ -106,7 +106,9 @@ mod storage;
 #[cfg(test)]
 mod test_support;
 
-pub use backup::{BackupSummary, RestoreSummary, backup_directory, recreate, restore};
+pub use backup::{
+    BackupSummary, RestoreSummary, backup_directory, check_backup, recreate, restore,
+};
 pub use error::Error;
 pub use options::{LogLimits, Options};
 pub use storage::state_table::StateWriter;

@@ -268,7 +268,7 @@ impl ChunkEncoder {
 const ROWS_TAG: u32 = 1;
 
 impl Totals {
-    fn count(&mut self, Row { key, value }: &Row) {
+    pub(crate) fn count(&mut self, Row { key, value }: &Row) {
         self.rows += 1;
         for part in [key, value] {
             let length = part.len() as u64;
