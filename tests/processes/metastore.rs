@@ -7,6 +7,7 @@ mod leader_failures;
 mod linearizability;
 mod majorities;
 mod membership;
+mod nightly_backup;
 mod partitions;
 mod rejected_changes;
 mod serving;

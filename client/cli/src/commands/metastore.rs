@@ -47,9 +47,10 @@ pub(crate) enum MetastoreCommand {
         #[arg(value_name = "ID-OR-ADDR")]
         member: String,
     },
-    /// Writes a backup of the whole metastore to a new file
+    /// Writes a backup of the whole metastore to a file
     Backup {
-        /// The backup file, which must not exist yet
+        /// The backup file. An earlier backup of the same cluster is replaced atomically; any other
+        /// file is refused. With --dir, the file must not exist yet
         file: PathBuf,
         /// Backs up the data directory of a stopped member instead, for use after quorum is lost
         ///
@@ -103,7 +104,7 @@ impl MetastoreCommand {
                 offline::back_up(&dir, &file).await
             }
             Self::Backup { file, dir: None } => {
-                backup::check_new(&file)?;
+                backup::existing(&file).await?;
                 backup::run(&config::metastore(User::Admin, config)?, &file).await
             }
             Self::Status(output) => {

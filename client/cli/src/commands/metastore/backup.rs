@@ -1,24 +1,28 @@
 //! A backup of a running metastore.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use inkfast_metastore::{Backup, RemoteMetastore};
+use inkfast_metastore_server::{BackupSummary, check_backup};
 use tokio::fs::{self, File};
 use tokio::io::AsyncWriteExt;
+use uuid::Uuid;
 
 use super::request_error;
 use crate::error::CommandError;
 use crate::output::print_line;
 
-/// Fails if the file exists.
-pub(super) fn check_new(file: &Path) -> Result<(), CommandError> {
-    match file.try_exists() {
-        Ok(false) => Ok(()),
-        Ok(true) => Err(CommandError::Failed(format!(
-            "{} already exists: choose another file",
-            file.display()
-        ))),
+/// Returns the backup at a path, if there is one. Fails if anything else is there.
+pub(super) async fn existing(file: &Path) -> Result<Option<BackupSummary>, CommandError> {
+    match fs::symlink_metadata(file).await {
+        Ok(found) if found.is_file() => match check_backup(file).await {
+            Ok(summary) => Ok(Some(summary)),
+            Err(inkfast_metastore_server::Error::Backup { why, .. }) => Err(refused(file, &why)),
+            Err(error) => Err(error.into()),
+        },
+        Ok(_) => Err(refused(file, "the path is not a regular file")),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(unwritable(file, &error)),
     }
 }
@@ -33,7 +37,7 @@ pub(super) async fn run(store: &RemoteMetastore, file: &Path) -> Result<(), Comm
         Err(error) => Err(error),
     };
     if written.is_err() {
-        // An error is ignored: the next backup to this file replaces the partial one.
+        // The first error is the one to report.
         let _ = fs::remove_file(&part).await;
     }
     Ok(print_line(format_args!("backup {} {} bytes", file.display(), written?))?)
@@ -44,7 +48,7 @@ async fn receive(backup: &mut Backup, part: &Path) -> Result<u64, CommandError> 
     let unwritable = |error| unwritable(part, &error);
     let mut options = File::options();
     // Only for the owner: the backup holds all metadata of the cluster.
-    options.write(true).create(true).truncate(true).mode(0o600);
+    options.write(true).create_new(true).mode(0o600);
     let mut file = options.open(part).await.map_err(unwritable)?;
     let mut bytes = 0;
     while let Some(piece) = backup.next().await.map_err(request_error)? {
@@ -57,7 +61,9 @@ async fn receive(backup: &mut Backup, part: &Path) -> Result<u64, CommandError> 
 }
 
 async fn put_in_place(part: &Path, file: &Path) -> Result<(), CommandError> {
-    check_new(file)?;
+    if let Some(old) = existing(file).await? {
+        check_replacement(&old, &check_backup(part).await?).map_err(|why| refused(file, &why))?;
+    }
     let unwritable = |error| unwritable(file, &error);
     fs::rename(part, file).await.map_err(unwritable)?;
     let dir = match file.parent() {
@@ -68,10 +74,35 @@ async fn put_in_place(part: &Path, file: &Path) -> Result<(), CommandError> {
     File::open(dir).await.map_err(unwritable)?.sync_all().await.map_err(unwritable)
 }
 
+/// Fails unless `new` supersedes `old`. Revisions order backups across restores too, unlike Raft log positions.
+fn check_replacement(old: &BackupSummary, new: &BackupSummary) -> Result<(), String> {
+    if old.cluster != new.cluster {
+        return Err(format!(
+            "the file is a backup of cluster {}, not of {}",
+            old.cluster, new.cluster
+        ));
+    }
+    if old.revision > new.revision {
+        return Err(format!(
+            "the file has revision {}, which is newer than the metastore's revision {}",
+            old.revision, new.revision
+        ));
+    }
+    Ok(())
+}
+
+/// Returns a unique name, so that concurrent backups cannot write to the same file.
 fn part_of(file: &Path) -> PathBuf {
     let mut part = file.as_os_str().to_owned();
-    part.push(".part");
+    part.push(format!(".{:08x}.part", Uuid::new_v4().as_fields().0));
     part.into()
+}
+
+fn refused(file: &Path, why: &str) -> CommandError {
+    CommandError::Failed(format!(
+        "{} already exists and cannot be replaced: {why}; choose another file, or move this one",
+        file.display()
+    ))
 }
 
 fn unwritable(path: &Path, error: &io::Error) -> CommandError {
