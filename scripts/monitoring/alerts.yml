@@ -1,4 +1,5 @@
 # Alerting rules for Prometheus, each with a remedy. bookie/docs/monitoring.md lists the metrics.
+# They work with scrape and evaluation intervals of up to 1m. alerts.test.yml has their test cases.
 groups:
   - name: inkfast
     rules:
@@ -9,11 +10,30 @@ groups:
           summary: "{{ $labels.instance }} is down or unreachable"
           description: Restart the server. If its disk is lost, see bookie/docs/failures.md or metastore/docs/members.md.
       - alert: InkfastProblems
-        expr: max(inkfast_cluster_problems) > 0
+        # Members of earlier releases export only inkfast_cluster_problems.
+        expr: (max(inkfast_cluster_unhealthy) or max(inkfast_cluster_problems)) > 0
         for: 5m
         annotations:
           summary: The cluster is unhealthy
           description: Run `inkfast status`, which prints one line per problem.
+      - alert: InkfastWarnings
+        expr: max(inkfast_cluster_warnings) > 0
+        for: 1h
+        annotations:
+          summary: The cluster has warnings
+          description: Run `inkfast status`, which prints each warning with its remedy.
+      - alert: InkfastHealthUnknown
+        expr: absent(inkfast_cluster_unhealthy) and absent(inkfast_cluster_problems)
+        for: 5m
+        annotations:
+          summary: No metastore member reports the health of the cluster
+          description: Run `inkfast status`. Check that the members run with --http, and that Prometheus scrapes them.
+      - alert: InkfastNotReady
+        expr: inkfast_ready == 0
+        for: 15m
+        annotations:
+          summary: "{{ $labels.instance }} is not ready"
+          description: Its /readyz gives the reason. Stop no other server until `inkfast can-stop` allows it.
       - alert: InkfastTooFewBookies
         expr: max(inkfast_cluster_writable_bookies) < 3
         for: 1m
@@ -45,23 +65,35 @@ groups:
       - alert: InkfastSlowBookie
         expr: >
           histogram_quantile(0.9, sum by (instance, directory, le)
-          (rate(inkfast_bookie_add_seconds_bucket[1m]))) > 0.25
-        for: 1m
+          (rate(inkfast_bookie_add_seconds_bucket[5m]))) > 0.25
+        for: 2m
         annotations:
           summary: "The p90 write latency of {{ $labels.instance }} is {{ $value | humanizeDuration }}"
           description: >
             Writers continue without this bookie, with one replica fewer. Check its disk, CPU and network, or
             drain it.
       - alert: InkfastCertificateEnds
-        expr: inkfast_certificate_end_timestamp_seconds - time() < 30 * 86400
+        # Renewal is due in the last third of a certificate's life, and at most 30 days before it expires.
+        # Daemons of earlier releases do not export that time.
+        expr: >
+          inkfast_certificate_end_timestamp_seconds - time() < 30 * 86400
+          unless inkfast_certificate_renewal_timestamp_seconds > time()
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: >
             Renew it with `inkfast certs renew`, and copy it to the server. Once the certificate has
             expired, new connections to the server fail.
+      - alert: InkfastCertificateRejected
+        expr: inkfast_certificate_rejected == 1
+        for: 5m
+        annotations:
+          summary: "{{ $labels.instance }} has rejected its new certificate, and still uses the previous one"
+          description: >
+            The server's log gives the reason. Replace the files, and check them with `inkfast certs show`,
+            before the server restarts.
       - alert: InkfastServerStops
-        expr: rate(inkfast_suspended_seconds[1m]) > 0.2
-        for: 1m
+        expr: rate(inkfast_suspended_seconds[5m]) > 0.2
+        for: 2m
         annotations:
           summary: "{{ $labels.instance }} is suspended for {{ $value | humanizePercentage }} of the time"
           description: The process is starved of CPU. Check for other load on the machine.
@@ -75,19 +107,21 @@ groups:
             `inkfast log cursors LOG --delete CURSOR`.
       - alert: InkfastNoLeader
         expr: max(inkfast_metastore_leading) == 0
-        for: 30s
+        for: 1m
         annotations:
           summary: The metastore has no leader
           description: >
             Open writers continue, but no log can be taken over. Restart the members that are down: Raft needs
             a majority. See metastore/docs/disaster-recovery.md.
       - alert: InkfastElections
-        expr: changes(inkfast_metastore_term[15m]) > 5
+        # Counts terms, because several elections may happen between two scrapes.
+        expr: max(inkfast_metastore_term) - max(inkfast_metastore_term offset 15m) > 5
         annotations:
           summary: The metastore has frequent leader elections
           description: Check the members' disks and network, and their --round-trip setting.
       - alert: InkfastMemberBehind
-        expr: scalar(max(inkfast_metastore_log_index)) - inkfast_metastore_log_index > 10000
+        # The offset allows for members that are scraped at different times.
+        expr: scalar(max(inkfast_metastore_log_index offset 2m)) - inkfast_metastore_log_index > 10000
         for: 5m
         annotations:
           summary: "The metastore member at {{ $labels.instance }} is {{ $value }} Raft log entries behind"
