@@ -25,6 +25,7 @@ pub(crate) use metastore_status::MetastoreStatus;
 pub(crate) use process::{Outcome, OutputEvent, Process, Signal};
 pub(crate) use proxy::{Direction, UdpProxy};
 pub(crate) use random::{Random, seed};
+pub(crate) use reverse_proxy::ReverseProxy;
 
 mod cli;
 mod cluster;
@@ -37,6 +38,7 @@ mod metastore_status;
 mod process;
 mod proxy;
 mod random;
+mod reverse_proxy;
 
 /// The longest time that a condition may take to become true.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);

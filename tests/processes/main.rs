@@ -16,6 +16,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod access;
+mod alerts;
 mod bench;
 mod certs;
 mod client_limit;
@@ -30,6 +31,7 @@ mod foreign_peers;
 mod harness;
 mod health;
 mod help;
+mod http;
 mod invalid_input;
 mod logs;
 mod maintenance;

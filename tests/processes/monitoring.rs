@@ -1,20 +1,22 @@
 //! What the daemons tell over HTTP: metrics, health and status.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use tempfile::TempDir;
 
-use crate::harness::{Cli, Cluster, Process, lines, wait_until};
+use crate::harness::{Cli, Cluster, Daemon, Process, TIMEOUT, lines, wait_until};
 use crate::metric_names::metric_names;
 
 /// The beginning of the address in the line that a server logs about HTTP.
 const ADDRESS: &str = "over HTTP address=";
 
 /// Returns the status and the body of an answer.
-fn request(address: &str, method: &str, path: &str, host: &str) -> (u16, String) {
+pub(crate) fn request(address: &str, method: &str, path: &str, host: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     write!(stream, "{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n")
         .unwrap();
     let mut answer = String::new();
@@ -23,7 +25,7 @@ fn request(address: &str, method: &str, path: &str, host: &str) -> (u16, String)
     (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
 }
 
-fn get(address: &str, path: &str) -> (u16, String) {
+pub(crate) fn get(address: &str, path: &str) -> (u16, String) {
     request(address, "GET", path, address)
 }
 
@@ -31,6 +33,13 @@ fn get(address: &str, path: &str) -> (u16, String) {
 pub(crate) fn address_in(log: &str) -> String {
     let (_, rest) = log.split_once(ADDRESS).unwrap_or_else(|| panic!("no address in {log}"));
     rest.split_whitespace().next().unwrap().to_owned()
+}
+
+/// Restarts a daemon with HTTP and further arguments, and returns its HTTP address.
+pub(crate) fn restart_with_http(daemon: &mut Daemon, args: &[&str]) -> String {
+    daemon.restart_with(&[&["--http", "127.0.0.1:0"], args].concat());
+    let log = daemon.process().log();
+    address_in(&log)
 }
 
 /// Returns the value of a metric, summed over its labels.
@@ -55,7 +64,11 @@ fn a_cluster_exports_every_metric_of_the_alerts_and_of_the_dashboard() {
     wait_until("the cluster is measured", || {
         metrics = get(&http, "/metrics").1;
         value(&metrics, "inkfast_cluster_bookies") == 3.0
+            && metrics.contains("inkfast_bookie_logs_held_by_cursors")
     });
+    for name in metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
+        assert!(metrics.contains(&format!("# HELP {name} ")), "{name} has no help text");
+    }
     let of_programs = |name: &String| name.starts_with("inkfast_client_");
     let exported = metric_names(&metrics);
     let used = metric_names(include_str!("../../scripts/monitoring/alerts.yml"));
@@ -98,6 +111,20 @@ fn a_bookie_is_ready_once_it_has_registered() {
     // A page in a browser whose name was redirected to this address.
     assert_eq!(request(&http, "GET", "/status", "elsewhere.example").0, 421);
     assert_eq!(request(&http, "GET", "/status", "localhost:1").0, 200);
+}
+
+#[test]
+fn a_missing_directory_is_not_writable() {
+    let mut cluster = Cluster::start(1);
+    cluster.bookies[0].restart_with(&["--dir", "second"]);
+    cluster.bookies[0].kill();
+    fs::remove_dir_all(cluster.home().join("second")).unwrap();
+    let http = restart_with_http(&mut cluster.bookies[0], &[]);
+    let (_, metrics) = get(&http, "/metrics");
+    for sample in [r#"{directory="bookie-0"} 1"#, r#"{directory="second"} 0"#] {
+        assert!(metrics.contains(&format!("inkfast_bookie_writable{sample}")), "{metrics}");
+    }
+    assert!(!metrics.contains(r#"inkfast_bookie_free_bytes{directory="second"}"#), "{metrics}");
 }
 
 #[test]

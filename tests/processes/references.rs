@@ -11,7 +11,7 @@ use crate::harness::Process;
 
 /// The files that describe metrics, each with its section of the reference.
 const METRIC_SOURCES: [(&str, &str); 4] = [
-    ("Cluster and process", "client/cli/src/http.rs"),
+    ("Cluster and process", "client/cli/src/http/metrics.rs"),
     ("Bookie", "bookie/src/metrics.rs"),
     ("Metastore", "metastore/server/src/metrics.rs"),
     ("Client", "client/src/metrics.rs"),

@@ -1,8 +1,13 @@
-//! Commands that only an admin may run.
+//! What each role may do.
 
 use std::fs;
 
-use crate::harness::{Cluster, Process, lines, run_server};
+use inkfast_protocol::Refusal;
+use inkfast_protocol::messages::{Fence, FenceStatus, OpenSession, Read, SessionRefused, kind};
+use inkfast_wire::{Endpoint, Frame, Identity, Net, Remote, Role, Target};
+use uuid::Uuid;
+
+use crate::harness::{Cluster, Library, Process, TIMEOUT, lines, run_server};
 
 #[test]
 fn operators_need_the_certificate_of_an_admin() {
@@ -53,4 +58,42 @@ fn a_bookie_with_a_renamed_certificate_needs_to_be_accepted() {
 
     cluster.cli.run(&["bookie", "accept", &id, "renamed"]).expect_success();
     cluster.bookies[0].respawn_with(&renamed).wait_ready();
+}
+
+#[test]
+fn a_metastore_member_may_read_from_a_bookie_but_not_add_or_fence() {
+    let cluster = Cluster::start(3);
+    let ledger = cluster.cli.write(&["--leave-open", "--ack-quorum", "3"], lines(0..10));
+    let ledger = ledger.parse().unwrap();
+    let certs = cluster.home().join("certs");
+    let identity = Identity::load(&certs, Role::Metastore, None).unwrap();
+    Library::new(certs, Vec::new()).run(async {
+        let endpoint = Endpoint::client(&Net::Os, &identity, Uuid::new_v4(), None).unwrap();
+        let addresses = vec![cluster.bookies[0].address.to_string()];
+        let bookie =
+            Remote::new(&endpoint, Target { role: Role::Bookie, instance: None, addresses });
+        let connection = bookie.connection().await.unwrap();
+        let ask = async |request: Frame| {
+            let mut stream = connection.open_stream().await.unwrap();
+            stream.sender.send(&request).await.unwrap();
+            let response = tokio::time::timeout(TIMEOUT, stream.receiver.next()).await;
+            response.unwrap().unwrap().unwrap()
+        };
+        let read = |fence| Frame::message(kind::READ, &Read { ledger, entries: vec![0], fence });
+        let status = |fence| Frame::message(kind::FENCE, &Fence { ledger, fence });
+        let add = OpenSession { ledger, ..OpenSession::default() };
+        for change in [read(true), status(true), Frame::message(kind::OPEN_SESSION, &add)] {
+            let response = ask(change).await;
+            let refused = match response.kind {
+                kind::SESSION_REFUSED => response.decode::<SessionRefused>().unwrap().refused,
+                kind::REFUSED => response.decode().unwrap(),
+                other => panic!("a response of kind {other}"),
+            };
+            let why = Refusal::from_message(refused).to_string();
+            assert!(why.contains("the role metastore may only read"), "{why}");
+        }
+        assert_eq!(ask(read(false)).await.kind, kind::ENTRY);
+        let status: FenceStatus = ask(status(false)).await.decode().unwrap();
+        assert_eq!((status.fenced, status.last_entry), (false, Some(9)));
+    });
 }

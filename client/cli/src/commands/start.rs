@@ -4,11 +4,12 @@ use std::fmt;
 use std::path::Path;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde::{Deserialize, Deserializer};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::reject_config;
 use crate::error::CommandError;
-use crate::http::HttpServer;
+use crate::http::{Hosts, HttpConfig, HttpServer, RecordAccess};
 use crate::output::print_line;
 
 mod bookie;
@@ -68,12 +69,39 @@ fn required<T>(value: Option<T>, name: &str) -> Result<T, CommandError> {
     })
 }
 
-/// Starts the HTTP server of a daemon, if it has an address for one.
-async fn serve_http(address: Option<String>) -> Result<Option<HttpServer>, CommandError> {
-    match address {
-        Some(address) => HttpServer::start(&address).await.map(Some),
-        None => Ok(None),
+/// Returns the configuration of a daemon's HTTP server, if it has an address for one. `hosts` and `records` are the
+/// options `--http-host` and `--http-records`.
+fn http_config(
+    address: Option<&String>,
+    hosts: &[String],
+    records: bool,
+) -> Result<Option<HttpConfig>, CommandError> {
+    let hosts = Hosts::new(hosts)?;
+    let records = if records { RecordAccess::Anyone } else { RecordAccess::Nobody };
+    Ok(address.map(|address| HttpConfig { address: address.clone(), hosts, records }))
+}
+
+fn name_or_names<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "`http_host` must be a host name, or a list of host names")]
+    enum Names {
+        One(String),
+        Many(Vec<String>),
     }
+    Ok(match Names::deserialize(from)? {
+        Names::One(name) => vec![name],
+        Names::Many(names) => names,
+    })
+}
+
+/// Starts the HTTP server of a daemon, if it has one. It also responds under the hosts of the daemon's `addresses`.
+async fn serve_http(
+    config: Option<HttpConfig>,
+    addresses: impl IntoIterator<Item = &String>,
+) -> Result<Option<HttpServer>, CommandError> {
+    let Some(config) = config else { return Ok(None) };
+    let hosts = config.hosts.with_addresses(addresses);
+    HttpServer::start(HttpConfig { hosts, ..config }).await.map(Some)
 }
 
 /// Prints the `ready` line, and notifies systemd if it started the server.

@@ -20,6 +20,14 @@ pub(super) const FILES: [(&str, &str, &str); 3] = [
     ("/console.js", "text/javascript; charset=utf-8", include_str!("console/console.js")),
 ];
 
+/// The content security policy. The page needs only its own files and the script in `index.html`, and no other page
+/// may embed it.
+pub(super) const SECURITY_POLICY: &str = "default-src 'self'; \
+    script-src 'self' 'sha256-m39g5UFYvccuo9rc9cBFHs4sRPauxa6JE4b8Rcyh4p4='; \
+    img-src data:; frame-ancestors 'none'; base-uri 'none'";
+
+/// How a bookie of an earlier release refuses a metastore member's connection.
+const ROLE_REFUSED: &str = "the role metastore may not connect";
 /// How many logs or records one response has.
 const PAGE: usize = 50;
 /// How many segments of a log are shown, the newest ones.
@@ -34,15 +42,21 @@ const SHOWN_BYTES_MAX: usize = 4096;
 /// The parameters of a request, by name.
 pub(super) type Parameters = HashMap<String, String>;
 
-/// A bookie's counters since its start, and its response time.
+/// The response of a bookie to a request for its load.
 #[derive(Serialize)]
-struct LoadView {
-    answer_ms: f64,
-    added_entries: u64,
-    added_bytes: u64,
-    adds: u64,
-    add_micros: u64,
-    read_bytes: u64,
+#[serde(untagged)]
+enum LoadView {
+    /// Its response time, and its counters since its start.
+    Counters {
+        answer_ms: f64,
+        added_entries: u64,
+        added_bytes: u64,
+        adds: u64,
+        add_micros: u64,
+        read_bytes: u64,
+    },
+    /// The bookie is up, but does not admit this daemon's role.
+    Refused { refused: String },
 }
 
 #[derive(Serialize)]
@@ -68,21 +82,40 @@ struct LogDetails {
     segments: Vec<SegmentView>,
 }
 
-/// Handles a data request. Returns `None` for an unknown path. Serves records only if
-/// `shows_records` is set.
-pub(super) async fn answer(
-    client: &Client,
-    path: &str,
-    parameters: &Parameters,
-    shows_records: bool,
-) -> Option<Result<String, Error>> {
-    Some(match path {
-        "/loads" => loads(client).await,
-        "/logs" => logs(client, parameters).await,
-        "/log" => log(client, parameters).await,
-        "/records" if shows_records => records(client, parameters).await,
-        _ => return None,
-    })
+/// A request of the page for data. Only `Records` returns the contents of records.
+#[derive(Clone, Copy)]
+pub(super) enum Query {
+    Loads,
+    Logs,
+    Log,
+    Records,
+}
+
+impl Query {
+    /// Returns the query at a path, if there is one.
+    pub(super) fn at(path: &str) -> Option<Self> {
+        match path {
+            "/loads" => Some(Self::Loads),
+            "/logs" => Some(Self::Logs),
+            "/log" => Some(Self::Log),
+            "/records" => Some(Self::Records),
+            _ => None,
+        }
+    }
+
+    /// Returns the result as JSON.
+    pub(super) async fn run(
+        self,
+        client: &Client,
+        parameters: &Parameters,
+    ) -> Result<String, Error> {
+        match self {
+            Self::Loads => loads(client).await,
+            Self::Logs => logs(client, parameters).await,
+            Self::Log => log(client, parameters).await,
+            Self::Records => records(client, parameters).await,
+        }
+    }
 }
 
 /// Queries all running bookies concurrently. Those that do not respond are null.
@@ -91,14 +124,20 @@ async fn loads(client: &Client) -> Result<String, Error> {
     let asking = bookies.iter().map(async |(bookie, _)| {
         let since = Instant::now();
         let load = timeout(LOAD_DEADLINE, client.bookie_load(*bookie)).await;
-        let view = load.ok().and_then(Result::ok).map(|load| LoadView {
-            answer_ms: since.elapsed().as_secs_f64() * 1000.0,
-            added_entries: load.added_entries,
-            added_bytes: load.added_bytes,
-            adds: load.adds,
-            add_micros: load.add_micros,
-            read_bytes: load.read_bytes,
-        });
+        let view = match load.map(|load| load.map_err(|refusal| refusal.to_string())) {
+            Ok(Ok(load)) => Some(LoadView::Counters {
+                answer_ms: since.elapsed().as_secs_f64() * 1000.0,
+                added_entries: load.added_entries,
+                added_bytes: load.added_bytes,
+                adds: load.adds,
+                add_micros: load.add_micros,
+                read_bytes: load.read_bytes,
+            }),
+            Ok(Err(refused)) if refused.contains(ROLE_REFUSED) => {
+                Some(LoadView::Refused { refused })
+            }
+            _ => None,
+        };
         (bookie.to_string(), view)
     });
     json(&join_all(asking).await.into_iter().collect::<BTreeMap<_, _>>())

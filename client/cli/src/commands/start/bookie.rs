@@ -14,7 +14,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use uuid::Uuid;
 
-use super::{StopSignals, print_ready, required, serve_http};
+use super::{StopSignals, http_config, name_or_names, print_ready, required, serve_http};
 use crate::commands::{addresses, check_text};
 use crate::config::{load_identity, read};
 use crate::error::CommandError;
@@ -93,6 +93,15 @@ pub(crate) struct BookieSettings {
     /// There is no TLS or authentication
     #[arg(long, value_name = "ADDR")]
     http: Option<String>,
+    /// A further host name under which the console and /status are served, such as that of a
+    /// reverse proxy. Repeat it for each name. IP addresses and the daemon's own names always work
+    #[arg(long, value_name = "NAME")]
+    #[serde(deserialize_with = "name_or_names")]
+    http_host: Vec<String>,
+    /// Serves the contents of records in the console, to everyone who can reach --http and
+    /// regardless of ACLs
+    #[arg(long)]
+    http_records: bool,
 }
 
 impl BookieSettings {
@@ -121,6 +130,8 @@ impl BookieSettings {
             lease: self.lease.or(file.lease),
             max_clients: self.max_clients.or(file.max_clients),
             http: self.http.or(file.http),
+            http_host: or(self.http_host, file.http_host),
+            http_records: self.http_records || file.http_records,
         })
     }
 
@@ -131,10 +142,10 @@ impl BookieSettings {
             Some(max_clients) => options.with_max_clients(max_clients.get() as usize),
             None => options,
         };
-        let http = self.http.clone();
+        let http = http_config(self.http.as_ref(), &self.http_host, self.http_records)?;
         let config = self.config()?;
         let mut signals = StopSignals::new()?;
-        let mut http = serve_http(http).await?;
+        let mut http = serve_http(http, config.advertise.iter().chain([&config.listen])).await?;
         let (metastore, identity) = (config.metastore.clone(), config.identity.clone());
         let mut bookie = tokio::select! {
             started = Bookie::start_with(config, options) => started?,

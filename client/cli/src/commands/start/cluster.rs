@@ -7,7 +7,7 @@ use inkfast_testing::{Cluster, Options};
 
 use super::{StopSignals, print_ready};
 use crate::error::CommandError;
-use crate::http::HttpServer;
+use crate::http::{Hosts, HttpConfig, HttpServer, RecordAccess};
 use crate::output::print_line;
 
 #[derive(clap::Args)]
@@ -23,17 +23,23 @@ pub(crate) struct ClusterArgs {
     /// or the current number]
     #[arg(long, value_name = "N")]
     metastores: Option<usize>,
-    /// The HTTP address for metrics, health checks, cluster status and the web console
+    /// The HTTP address for metrics, health checks, cluster status and the web console. The console
+    /// shows the contents of records to loopback clients, including any local proxy
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:0")]
     http: String,
+    /// A further host name under which the console and /status are served. Repeat it for each name
+    #[arg(long, value_name = "NAME")]
+    http_host: Vec<String>,
 }
 
 impl ClusterArgs {
     pub(super) async fn run(self) -> Result<(), CommandError> {
-        let Self { dir, bookies, metastores, http } = self;
+        let Self { dir, bookies, metastores, http, http_host } = self;
+        let hosts = Hosts::new(&http_host)?;
         let is_temporary = dir.is_none();
         let mut signals = StopSignals::new()?;
-        let mut http = HttpServer::start(&http).await?;
+        let http = HttpConfig { address: http, hosts, records: RecordAccess::Loopback };
+        let mut http = HttpServer::start(http).await?;
         let mut cluster = tokio::select! {
             started = Cluster::start_with(Options { dir, bookies, metastores }) => started?,
             () = signals.received() => return Ok(()),

@@ -13,7 +13,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 
 use super::bookie::bytes_or_percent;
-use super::{StopSignals, print_ready, required, serve_http};
+use super::{StopSignals, http_config, name_or_names, print_ready, required, serve_http};
 use crate::commands::addresses;
 use crate::config::{load_identity, read};
 use crate::error::CommandError;
@@ -61,6 +61,15 @@ pub(crate) struct MetastoreSettings {
     /// There is no TLS or authentication
     #[arg(long, value_name = "ADDR")]
     http: Option<String>,
+    /// A further host name under which the console and /status are served, such as that of a
+    /// reverse proxy. Repeat it for each name. IP addresses and the daemon's own names always work
+    #[arg(long, value_name = "NAME")]
+    #[serde(deserialize_with = "name_or_names")]
+    http_host: Vec<String>,
+    /// Serves the contents of records in the console, to everyone who can reach --http and
+    /// regardless of ACLs
+    #[arg(long)]
+    http_records: bool,
 }
 
 impl MetastoreSettings {
@@ -79,6 +88,8 @@ impl MetastoreSettings {
             min_free: self.min_free.or(file.min_free),
             max_clients: self.max_clients.or(file.max_clients),
             http: self.http.or(file.http),
+            http_host: if self.http_host.is_empty() { file.http_host } else { self.http_host },
+            http_records: self.http_records || file.http_records,
         })
     }
 
@@ -90,11 +101,12 @@ impl MetastoreSettings {
             Some(max_clients) => options.with_max_clients(max_clients.get() as usize),
             None => options,
         };
-        let http = self.http.clone();
+        let http = http_config(self.http.as_ref(), &self.http_host, self.http_records)?;
         let config = self.config()?;
         let mut signals = StopSignals::new()?;
-        let mut http = serve_http(http).await?;
+        let mut http = serve_http(http, config.advertise.iter().chain([&config.listen])).await?;
         let (advertise, identity) = (config.advertise.clone(), config.identity.clone());
+        let mut members = config.join.clone();
         let metastore = tokio::select! {
             started = MetastoreServer::start_with(config, options) => started?,
             () = signals.received() => {
@@ -104,7 +116,10 @@ impl MetastoreSettings {
         };
         if let Some(http) = &mut http {
             let address = advertise.unwrap_or_else(|| metastore.address().to_string());
-            http.on_ready(vec![address], &identity, true)?;
+            // The others help while this member's own name does not resolve to it yet.
+            members.retain(|member| *member != address);
+            members.insert(0, address);
+            http.on_ready(members, &identity, true)?;
         }
         print_ready(format_args!("ready metastore {}", metastore.address()))?;
         tokio::select! {

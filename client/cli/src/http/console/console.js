@@ -24,6 +24,7 @@ function make(tag, properties = {}, ...children) {
   return element;
 }
 
+/** Fetches JSON. Paths are relative, so that the console works under any path prefix. */
 async function read(path, parameters = {}) {
   const response = await fetch(`${path}?${new URLSearchParams(parameters)}`, {cache: 'no-store'});
   if (!response.ok) throw new Error((await response.text()).trim() || response.statusText);
@@ -78,6 +79,9 @@ function rates(loads, now) {
     const seconds = before ? (now - before.now) / 1000 : 0;
     if (!load) {
       result[bookie] = null;
+    } else if (load.refused) {
+      // The bookie is up, but its load is unknown.
+      continue;
     } else if (last && load.adds >= last.adds) {
       const adds = load.adds - last.adds;
       result[bookie] = {
@@ -131,7 +135,7 @@ function showCurves(all) {
 
 let bookies = new Map();
 
-function showBookies(list, all) {
+function showBookies(list, all, loads) {
   bookies = new Map(list.map((bookie) => [bookie.id, bookie]));
   const usual = median(Object.values(all).map((rate) => rate?.addMs ?? null));
   const usualAnswer = median(Object.values(all).map((rate) => rate?.answerMs ?? null));
@@ -144,9 +148,11 @@ function showBookies(list, all) {
     if (!isAway && rate === null) [trouble, state] = [2, 'unresponsive'];
     else if (rate && (isSlow(rate.addMs, usual) || isSlow(rate.answerMs, usualAnswer))) [trouble, state] = [1, 'slow'];
     const lacks = bookie.incomplete_ledgers ? `, missing up to ${bytes(bookie.missing_bytes)}` : '';
+    const note = loads[bookie.id]?.refused ? ', load not shown: upgrade the bookie' : '';
     const row = make('tr', {className: ['', 'slow', 'away'][trouble], title: bookie.reason ?? bookie.id},
       cell(bookie.address ?? bookie.id, 'name'), cell(bookie.rack ?? '-'),
-      cell(make('span', {className: ['good', 'warn', 'bad'][trouble || (bookie.reason ? 1 : 0)]}, state + lacks)),
+      cell(make('span', {className: ['good', 'warn', 'bad'][trouble || (bookie.reason ? 1 : 0)]},
+        state + lacks + note)),
       cell(whole(bookie.ledgers), 'number'),
       cell(bookie.free_bytes === null ? '-' : bytes(bookie.free_bytes), 'number'),
       cell(rate ? whole(rate.entries) : '-', 'number'), cell(rate ? bytes(rate.bytes) : '-', 'number'),
@@ -167,16 +173,21 @@ function showMetastore({term, members}) {
     make('span', {className: member.reachable ? 'good' : 'bad'}, member.reachable ? member.role : 'unreachable'))));
 }
 
-function showHealth(status, all) {
-  const silent = status.bookies.filter(({id, state}) => state !== 'away' && all[id] === null);
-  const problems = [...status.problems, ...silent.map(({id, address}) => `bookie ${address ?? id} did not respond in time`)];
-  const count = problems.length;
+/** Shows the daemon's evaluation of the cluster. The page adds no judgement of its own. */
+function showHealth(status) {
+  const {problems, warnings} = status;
+  const counted = ({length}, noun) => `${length} ${noun}${length === 1 ? '' : 's'}`;
+  const isUnhealthy = status.health ? status.health === 'unhealthy' : problems.length > 0;
+  // For compatibility, the status lists some warnings as problems.
+  const lines = [...new Set([...problems, ...warnings])];
   const health = find('health');
-  health.className = count ? 'bad' : 'good';
-  const text = count ? `${count} ${count === 1 ? 'problem' : 'problems'}` : 'Healthy';
+  health.className = isUnhealthy ? 'bad' : lines.length ? 'warn' : 'good';
+  const healthy = lines.length ? `Healthy, ${counted(lines, 'warning')}` : 'Healthy';
+  const text = isUnhealthy ? counted(problems, 'problem') : healthy;
   // Only a change is read aloud.
   if (health.textContent !== text) health.textContent = text;
-  find('problems').replaceChildren(...problems.map((problem) => make('li', {}, problem)));
+  find('problems').replaceChildren(...lines.map((line) =>
+    make('li', {className: isUnhealthy && problems.includes(line) ? '' : 'warning'}, line)));
   find('cluster').textContent = `cluster ${status.metastore.cluster}`;
 }
 
@@ -185,7 +196,7 @@ function showHealth(status, all) {
 let from = 0;
 
 async function showLogs() {
-  const {count, logs} = await read('/logs', {find: find('find').value, from});
+  const {count, logs} = await read('logs', {find: find('find').value, from});
   const rows = logs.map((log) => make('tr', {},
     cell(make('a', {href: `#log=${encodeURIComponent(log.log)}`}, log.log), 'name'),
     ...(log.error ? [cell('?', 'number'), cell('?', 'number'), cell('?', 'number'), cell(log.error), cell('')] : [
@@ -234,7 +245,7 @@ async function showRecords(log) {
   const position = shown.follow ? Math.max(log.first, log.next - 20) : shown.position;
   let records;
   try {
-    records = await read('/records', {name: log.log, from: position});
+    records = await read('records', {name: log.log, from: position});
   } catch (error) {
     return [make('p', {className: 'quiet'}, `Records are not shown: ${error.message}`)];
   }
@@ -258,7 +269,7 @@ async function showRecords(log) {
 }
 
 async function showLog() {
-  const {log, earlier_segments: earlier, segments} = await read('/log', {name: shown.name});
+  const {log, earlier_segments: earlier, segments} = await read('log', {name: shown.name});
   if (shown.name !== log.log) return;
   const selected = segments.find(({first}) => first === shown.segment) ?? segments.at(-1);
   shown.position = Math.max(shown.position ?? selected?.first ?? 0, log.first);
@@ -307,11 +318,11 @@ function fail(error) {
 
 async function update() {
   try {
-    const [status, loads] = await Promise.all([read('/status'), read('/loads')]);
+    const [status, loads] = await Promise.all([read('status'), read('loads')]);
     const all = rates(loads, performance.now());
-    showHealth(status, all);
+    showHealth(status);
     showCurves(all);
-    showBookies(status.bookies, all);
+    showBookies(status.bookies, all, loads);
     showMetastore(status.metastore);
     if (shown.name !== null) await showLog();
     else if (document.activeElement?.closest('#logs') === null) await showLogs();

@@ -1,0 +1,135 @@
+//! The metrics recorder of the process, and the metrics of the process itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use metrics::{
+    Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit,
+    describe_gauge, gauge, set_global_recorder,
+};
+use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusRecorder};
+use tokio::time::{Instant, sleep};
+
+use super::gauges::Gauges;
+
+/// How often the process checks whether it was suspended.
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
+/// How often recorded latencies are sorted into their buckets, which frees memory.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
+/// The buckets of latencies, in seconds.
+const BUCKETS: [f64; 14] =
+    [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+
+/// The recorder. Clones are the same recorder.
+#[derive(Clone)]
+pub(super) struct Metrics {
+    /// Counters and histograms.
+    totals: Arc<PrometheusRecorder>,
+    gauges: Arc<Gauges>,
+}
+
+impl Metrics {
+    /// Installs the recorder of the process. Fails if it already has one.
+    pub(super) fn install() -> Result<Self, String> {
+        let totals = PrometheusBuilder::new()
+            .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), &BUCKETS)
+            .map_err(|error| error.to_string())?;
+        let metrics = Self { totals: Arc::new(totals.build_recorder()), gauges: Arc::default() };
+        set_global_recorder(metrics.clone()).map_err(|error| error.to_string())?;
+        describe_cluster();
+        describe_process();
+        Ok(metrics)
+    }
+
+    /// Returns all metrics in the text format of Prometheus.
+    pub(super) fn render(&self) -> String {
+        gauge!("inkfast_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
+        self.totals.handle().render() + &self.gauges.render()
+    }
+
+    /// Measures how long the process gets no CPU time, and runs the upkeep of the recorder.
+    pub(super) async fn maintain(self) {
+        let suspended = gauge!("inkfast_suspended_seconds");
+        let mut looked_at = Instant::now();
+        let mut upkeep_at = looked_at;
+        loop {
+            let late = looked_at.elapsed().saturating_sub(TICK_INTERVAL);
+            looked_at = Instant::now();
+            suspended.increment(if late > TICK_INTERVAL { late.as_secs_f64() } else { 0.0 });
+            if looked_at >= upkeep_at {
+                self.totals.handle().run_upkeep();
+                upkeep_at = looked_at + UPKEEP_INTERVAL;
+            }
+            sleep(TICK_INTERVAL).await;
+        }
+    }
+}
+
+impl Recorder for Metrics {
+    fn describe_counter(&self, name: KeyName, unit: Option<Unit>, help: SharedString) {
+        self.totals.describe_counter(name, unit, help);
+    }
+
+    fn describe_gauge(&self, name: KeyName, _: Option<Unit>, help: SharedString) {
+        self.gauges.describe(name, help);
+    }
+
+    fn describe_histogram(&self, name: KeyName, unit: Option<Unit>, help: SharedString) {
+        self.totals.describe_histogram(name, unit, help);
+    }
+
+    fn register_counter(&self, key: &Key, metadata: &Metadata<'_>) -> Counter {
+        self.totals.register_counter(key, metadata)
+    }
+
+    fn register_gauge(&self, key: &Key, _: &Metadata<'_>) -> Gauge {
+        self.gauges.register(key)
+    }
+
+    fn register_histogram(&self, key: &Key, metadata: &Metadata<'_>) -> Histogram {
+        self.totals.register_histogram(key, metadata)
+    }
+}
+
+fn describe_cluster() {
+    describe_gauge!(
+        "inkfast_cluster_unhealthy",
+        "Findings that make the cluster unhealthy; 1 if the health check fails"
+    );
+    describe_gauge!(
+        "inkfast_cluster_warnings",
+        "Findings that need attention, but do not make the cluster unhealthy"
+    );
+    describe_gauge!(
+        "inkfast_cluster_problems",
+        "Problems listed in /status; 1 if the status cannot be read"
+    );
+    describe_gauge!("inkfast_cluster_bookies", "Bookies that are running or still have ledgers");
+    describe_gauge!("inkfast_cluster_writable_bookies", "Bookies that accept writes");
+    describe_gauge!("inkfast_cluster_ledgers_lacking_copies", "Under-replicated ledgers");
+    describe_gauge!(
+        "inkfast_cluster_missing_bytes",
+        "Upper bound on the bytes that bookies must fetch to catch up, excluding open ledgers"
+    );
+}
+
+fn describe_process() {
+    describe_gauge!("inkfast_build_info", "Always 1, with the label version");
+    describe_gauge!("inkfast_ready", "1 if /readyz responds with 200, else 0");
+    describe_gauge!(
+        "inkfast_certificate_end_timestamp_seconds",
+        "Expiry of the daemon's certificate, in Unix time"
+    );
+    describe_gauge!(
+        "inkfast_certificate_renewal_timestamp_seconds",
+        "When the daemon's certificate is due for renewal, in Unix time"
+    );
+    describe_gauge!(
+        "inkfast_certificate_rejected",
+        "1 while the daemon refuses the certificate files on disk and keeps its previous certificate"
+    );
+    describe_gauge!(
+        "inkfast_suspended_seconds",
+        "Total time for which the process was suspended or starved of CPU"
+    );
+}

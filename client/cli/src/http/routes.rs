@@ -1,0 +1,142 @@
+//! Maps requests to responses. The probes and `/metrics` never wait, and are served under any host name.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::header::{ALLOW, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, HeaderValue};
+use hyper::{Method, Request, StatusCode};
+use metrics::gauge;
+
+use super::cluster::Cluster;
+use super::console::{self, Query};
+use super::hosts::Hosts;
+use super::metrics::Metrics;
+
+const STARTING: &str = "the server is starting";
+
+type Response = hyper::Response<Full<Bytes>>;
+
+/// Who gets the contents of records. No certificate or ACL protects them here.
+#[derive(Clone, Copy)]
+pub(crate) enum RecordAccess {
+    Nobody,
+    Loopback,
+    Anyone,
+}
+
+pub(super) struct Routes {
+    metrics: Metrics,
+    hosts: Hosts,
+    records: RecordAccess,
+    /// The cluster, once the daemon has started.
+    cluster: OnceLock<Arc<Cluster>>,
+}
+
+impl Routes {
+    pub(super) const fn new(metrics: Metrics, hosts: Hosts, records: RecordAccess) -> Self {
+        Self { metrics, hosts, records, cluster: OnceLock::new() }
+    }
+
+    pub(super) fn set_cluster(&self, cluster: Arc<Cluster>) {
+        let _ = self.cluster.set(cluster);
+    }
+
+    pub(super) async fn respond(&self, request: &Request<Incoming>, peer: SocketAddr) -> Response {
+        if !matches!(*request.method(), Method::GET | Method::HEAD) {
+            let mut response =
+                text(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are allowed\n");
+            response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
+            return response;
+        }
+        match request.uri().path() {
+            "/metrics" => text(StatusCode::OK, self.metrics()),
+            "/healthz" => text(StatusCode::OK, "ok\n"),
+            "/readyz" => {
+                self.readiness().map_or_else(unavailable, |()| text(StatusCode::OK, "ready\n"))
+            }
+            _ => self.console(request, peer).await,
+        }
+    }
+
+    /// Decides `/readyz`. The error says why the daemon is not ready.
+    fn readiness(&self) -> Result<(), String> {
+        self.cluster.get().map(drop).ok_or_else(|| STARTING.to_owned())
+    }
+
+    /// Sets the gauges whose values are known without waiting, and returns all metrics.
+    fn metrics(&self) -> String {
+        gauge!("inkfast_ready").set(f64::from(u8::from(self.readiness().is_ok())));
+        if let Some(cluster) = self.cluster.get() {
+            gauge!("inkfast_certificate_end_timestamp_seconds")
+                .set(cluster.identity.ends_at_ms() as f64 / 1000.0);
+        }
+        self.metrics.render()
+    }
+
+    /// Serves the console's files and data, including `/status`.
+    async fn console(&self, request: &Request<Incoming>, peer: SocketAddr) -> Response {
+        if let Some(host) = request.headers().get(HOST) {
+            let host = String::from_utf8_lossy(host.as_bytes());
+            if !self.hosts.accepts(&host) {
+                let why = format!(
+                    "unknown Host header {host:?}: use the server's IP address, or start the \
+                     daemon with --http-host NAME\n"
+                );
+                return text(StatusCode::MISDIRECTED_REQUEST, why);
+            }
+        }
+        let path = request.uri().path();
+        if let Some((_, kind, file)) = console::FILES.iter().find(|(name, ..)| *name == path) {
+            return with_type(text(StatusCode::OK, *file), kind);
+        }
+        let query = Query::at(path);
+        if query.is_none() && path != "/status" {
+            return text(StatusCode::NOT_FOUND, "not found; the console is at /\n");
+        }
+        if let (Some(Query::Records), Err(why)) = (query, self.records.check(peer)) {
+            return text(StatusCode::FORBIDDEN, why);
+        }
+        let Some(cluster) = self.cluster.get() else { return unavailable(STARTING) };
+        let parameters = request.uri().query().unwrap_or_default();
+        let parameters = form_urlencoded::parse(parameters.as_bytes()).into_owned().collect();
+        let json = match query {
+            Some(query) => cluster.query(query, &parameters).await,
+            None => cluster.status().await,
+        };
+        json.map_or_else(unavailable, |json| {
+            with_type(text(StatusCode::OK, json), "application/json")
+        })
+    }
+}
+
+impl RecordAccess {
+    fn check(self, peer: SocketAddr) -> Result<(), &'static str> {
+        match self {
+            Self::Anyone => Ok(()),
+            Self::Loopback if peer.ip().to_canonical().is_loopback() => Ok(()),
+            Self::Loopback => Err("records are served to loopback clients only\n"),
+            Self::Nobody => Err("start the daemon with --http-records to serve record contents \
+                                 to everyone who can reach its HTTP address\n"),
+        }
+    }
+}
+
+fn unavailable(why: impl Into<String>) -> Response {
+    text(StatusCode::SERVICE_UNAVAILABLE, why.into() + "\n")
+}
+
+fn text(status: StatusCode, body: impl Into<Bytes>) -> Response {
+    let mut response = Response::new(Full::new(body.into()));
+    *response.status_mut() = status;
+    let policy = HeaderValue::from_static(console::SECURITY_POLICY);
+    response.headers_mut().insert(CONTENT_SECURITY_POLICY, policy);
+    with_type(response, "text/plain; charset=utf-8")
+}
+
+fn with_type(mut response: Response, kind: &'static str) -> Response {
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
+}
