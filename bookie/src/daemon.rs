@@ -12,7 +12,8 @@ use inkfast_catalog::Catalog;
 use inkfast_metastore::{DEFAULT_TIMEOUT, Metastore, RemoteMetastore};
 use inkfast_protocol::BookieId;
 use inkfast_wire::{
-    Backoff, Endpoint, Identity, Role, ServerConfig, check_listen_address, loopback_warning, serve_with,
+    Backoff, Endpoint, Identity, Role, ServerConfig, check_listen_address, loopback_warning,
+    serve_with,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;

@@ -72,7 +72,8 @@ impl Client {
     async fn audit_all(&self) -> Result<ReplicationStatus, Error> {
         let mut status = self.catalog().replication_status().await?;
         let connections = self.bookies().connections();
-        join_all(status.bookies.iter_mut().map(|(id, copies)| probe(connections, *id, copies))).await;
+        join_all(status.bookies.iter_mut().map(|(id, copies)| probe(connections, *id, copies)))
+            .await;
         let unverified = self.catalog().unverified_ledgers(&status).await?;
         let running = status.bookies.iter().filter(|(_, copies)| copies.has_responded());
         let running = running.map(|(bookie, _)| *bookie).collect();
@@ -183,7 +184,8 @@ impl<'a> Audit<'a> {
                 }
                 Err(refusal) => {
                     let registration = self.connections.registry().registration(bookie);
-                    return match registration.is_some_and(|it| self.connections.is_refused_by(&it)) {
+                    return match registration.is_some_and(|it| self.connections.is_refused_by(&it))
+                    {
                         true => (Response::Unsupported, progress),
                         false => (Response::Failed(refusal), progress),
                     };

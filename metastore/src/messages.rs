@@ -19,6 +19,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use inkfast_wire::CertificateState;
 use inkfast_wire::Frame;
 use prost::Message;
 use uuid::Uuid;
@@ -27,7 +28,7 @@ use crate::command::{Answer, Command, Operation};
 use crate::error::Error;
 use crate::keys::{LeaseId, Page, Scan, Version};
 use crate::proto::{self, answer::Body as AnswerBody, request::Body as RequestBody};
-use crate::status::MemberStatus;
+use crate::status::MemberReport;
 
 mod conversion;
 
@@ -259,21 +260,33 @@ pub fn answer_from_frame(frame: Frame) -> Result<Result<Answer, Error>, String> 
     decode_answer(frame.body)
 }
 
-/// Encodes the response to [`Request::Status`], with the reason why the member is not ready.
+/// Encodes the response to [`Request::Status`]. The release is part of the handshake instead.
 #[doc(hidden)]
-pub fn status_frame(status: MemberStatus, not_ready: Option<String>) -> Frame {
-    let body = AnswerBody::Status(proto::Status { not_ready, ..status.into() });
+pub fn status_frame(report: MemberReport) -> Frame {
+    let MemberReport { status, not_ready, certificate, .. } = report;
+    let body = AnswerBody::Status(proto::Status {
+        not_ready,
+        certificate_renew_at_ms: certificate.as_ref().and_then(|it| it.renew_at_ms),
+        certificate_rejected: certificate.and_then(|it| it.rejected),
+        ..status.into()
+    });
     Frame::message(KIND_ANSWER, &proto::Answer { body: Some(body) })
 }
 
 /// Decodes the response to [`Request::Status`], or returns why it is none.
-pub(crate) fn status_from_frame(frame: Frame) -> Result<(MemberStatus, Option<String>), String> {
-    let not_ready = match proto::Answer::decode(frame.body.clone()).map(|answer| answer.body) {
-        Ok(Some(AnswerBody::Status(status))) => status.not_ready,
-        _ => None,
+pub(crate) fn status_from_frame(frame: Frame) -> Result<MemberReport, String> {
+    let message = match proto::Answer::decode(frame.body.clone()).map(|answer| answer.body) {
+        Ok(Some(AnswerBody::Status(status))) => status,
+        _ => proto::Status::default(),
     };
     let status = answer_from_frame(frame)?.and_then(Answer::status);
-    Ok((status.map_err(|error| error.to_string())?, not_ready))
+    let status = status.map_err(|error| error.to_string())?;
+    let certificate = status.certificate_ends_at_ms.map(|ends_at_ms| CertificateState {
+        ends_at_ms,
+        renew_at_ms: message.certificate_renew_at_ms,
+        rejected: message.certificate_rejected,
+    });
+    Ok(MemberReport { status, release: None, not_ready: message.not_ready, certificate })
 }
 
 /// Encodes the body of an answer. The state also stores it, for retries of the request.

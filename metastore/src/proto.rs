@@ -327,6 +327,12 @@ pub struct Status {
     /// Why this member is not ready, as a clause. Absent if it is ready. Earlier releases omit it.
     #[prost(string, optional, tag = "12")]
     pub not_ready: ::core::option::Option<::prost::alloc::string::String>,
+    /// When the certificate is due for renewal, as Unix time in milliseconds. Earlier releases omit it.
+    #[prost(uint64, optional, tag = "13")]
+    pub certificate_renew_at_ms: ::core::option::Option<u64>,
+    /// Why the member has rejected the certificate files on its disk, and keeps an earlier certificate.
+    #[prost(string, optional, tag = "14")]
+    pub certificate_rejected: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Member {

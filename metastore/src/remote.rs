@@ -338,6 +338,7 @@ impl Metastore for RemoteMetastore {
 }
 
 async fn report_of(member: &Member) -> Result<MemberReport, Error> {
+    member.await_lookups().await;
     let reported = member.report(STATUS_TIMEOUT).await;
     reported.map(|(_, report)| report).map_err(|error| Error::unavailable(error.to_string()))
 }

@@ -1,5 +1,6 @@
 //! The status of a member of the metastore.
 
+use inkfast_wire::CertificateState;
 use uuid::Uuid;
 
 use crate::keys::Version;
@@ -41,7 +42,6 @@ pub struct MemberStatus {
 /// The response of one member to a health check.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MemberReport {
     /// The member's status.
     pub status: MemberStatus,
@@ -51,6 +51,8 @@ pub struct MemberReport {
     /// if it is a voter, is in contact with a leader that has a majority, and has caught up with the
     /// committed log. Earlier releases report no reason.
     pub not_ready: Option<String>,
+    /// The state of the member's certificate. The first releases do not report it.
+    pub certificate: Option<CertificateState>,
 }
 
 /// A member of a metastore.

@@ -99,8 +99,8 @@ struct Node {
     start_at: Duration,
     /// Whether the operator keeps the process stopped, whatever else would start it.
     is_masked: bool,
-    /// The bookie that the process replaces with empty disks, until it has served.
-    rejoin_empty: Option<BookieId>,
+    /// How often a process was started.
+    starts: u64,
 }
 
 /// The certificates' files, removed when the identities are loaded.
@@ -231,15 +231,13 @@ impl Cluster {
     fn start_process(&mut self, index: usize) {
         let (stop, stopped) = oneshot::channel();
         self.nodes[index].stop = Some(stop);
+        self.nodes[index].starts += 1;
         match self.nodes[index].role {
             Role::Metastore => {
                 let config = self.metastore_config(index);
                 self.world.machines[index].start(run_metastore(config, self.guard, stopped));
             }
             Role::Bookie => {
-                if self.is_serving(index) {
-                    self.nodes[index].rejoin_empty = None;
-                }
                 let is_serving = Arc::<AtomicBool>::default();
                 self.nodes[index].is_serving = is_serving.clone();
                 // The address may change with a start. But by the address alone, clients notice that a new
@@ -248,7 +246,10 @@ impl Cluster {
                     self.nodes[index].port = PORT + fastrand::u16(..2);
                 }
                 let config = self.bookie_config(index);
-                self.world.machines[index].start(run_bookie(config, is_serving, stopped));
+                // As the manual's `--rejoin-empty ADDR`.
+                let options = inkfast_bookie::Options::default()
+                    .with_rejoins_in_place(self.shape.is_maintained);
+                self.world.machines[index].start(run_bookie(config, options, is_serving, stopped));
             }
             Role::Admin => self.world.machines[index].start(pending()),
             Role::Client => {
@@ -305,7 +306,7 @@ impl Cluster {
             is_wanted: true,
             start_at: elapsed(),
             is_masked: false,
-            rejoin_empty: None,
+            starts: 0,
         });
         self.world.add_machine(machine);
     }
@@ -355,7 +356,7 @@ impl Cluster {
             min_free: Some(MinFree::Percent(10)),
             memory_bytes: Some(BOOKIE_MEMORY_BYTES as u64),
             scrub_rate: None,
-            rejoin_empty: self.nodes[index].rejoin_empty,
+            rejoin_empty: None,
             listen: self.address(index),
             advertise: Vec::new(),
             metastore: self.metastore_addresses(),

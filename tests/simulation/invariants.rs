@@ -1,5 +1,6 @@
 //! The promises, one a file. Each looks at what a client is told, and at what clients were told
-//! before. [`healthy_means_replicated`] compares what the operator is told with the disks.
+//! before. [`healthy_means_replicated`] and [`permitted_stop_is_safe`] compare what the operator is told with the
+//! machines.
 
 use inkfast::LedgerId;
 
@@ -11,6 +12,7 @@ mod deleted_stays_deleted;
 mod errors_are_true;
 pub(crate) mod healthy_means_replicated;
 mod one_end;
+pub(crate) mod permitted_stop_is_safe;
 mod readers_agree;
 
 type Invariant = fn(&LedgerHistory, LedgerId, &Event<'_>) -> Result<(), String>;

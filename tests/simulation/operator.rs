@@ -1,4 +1,4 @@
-//! An operator who follows the manuals while faults happen, and waits only for what the status says.
+//! An operator who follows the manuals while faults happen, and waits only for `status` and `can-stop`.
 //!
 //! Each procedure is an async function in a file of its own, and a row of [`PROCEDURES`]. It reaches the cluster
 //! as the command does, and the machines by a [`Shell`].
@@ -41,6 +41,7 @@ struct Procedure {
 }
 
 const REPLACE_DISKS: &str = "replace all disks";
+const DRAIN: &str = "drain a bookie";
 
 const PROCEDURES: [Procedure; 3] = [
     Procedure {
@@ -56,7 +57,7 @@ const PROCEDURES: [Procedure; 3] = [
         run: |operator| rolling_restart::run(operator).boxed(),
     },
     Procedure {
-        name: "drain a bookie",
+        name: DRAIN,
         weight: 3,
         is_possible: |shape| shape.bookies > shape.ensemble_max(),
         run: |operator| drain::run(operator).boxed(),
@@ -93,6 +94,10 @@ impl Plan {
 
     pub(crate) fn replaces_disks(&self) -> bool {
         self.procedures.iter().any(|procedure| procedure.name == REPLACE_DISKS)
+    }
+
+    pub(crate) fn drains(&self) -> bool {
+        self.procedures.iter().any(|procedure| procedure.name == DRAIN)
     }
 }
 

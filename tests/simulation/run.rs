@@ -91,8 +91,8 @@ pub(crate) fn run(seed: u64, only: Option<&[usize]>) -> Report {
     let cluster = Cluster::new(seed, shape, program);
     crate::trace::start();
     let may_fail = faults.iter().flat_map(|fault| fault.fault.servers_that_may_end());
-    // A bookie with empty disks exits until the lease of its killed process has expired.
-    let may_fail = may_fail.chain(shape.bookies().filter(|_| plan.replaces_disks())).collect();
+    // A decommissioned bookie exits at its start.
+    let may_fail = may_fail.chain(shape.bookies().filter(|_| plan.drains())).collect();
     let mut run = Run { cluster, oracle, may_fail };
     // There are two copies. If one of them may be lost already, it is the one to be lost.
     let lost_bookie = if shape.may_lose_data { shape.unlucky_bookie() } else { any_bookie };

@@ -36,7 +36,9 @@ impl NewPlace<'_> {
     async fn check_running(&self) -> Result<(), Error> {
         for (bookie, found) in self.catalog.registrations().await? {
             let addresses = self.shared_addresses(&found);
-            if !addresses.is_empty() && is_running_at(self.endpoint, bookie, addresses.clone()).await {
+            if !addresses.is_empty()
+                && is_running_at(self.endpoint, bookie, addresses.clone()).await
+            {
                 let at = addresses.join(", ");
                 let why = format!(
                     "bookie {bookie} is already running at {at}; advertise another address"
@@ -57,7 +59,10 @@ impl NewPlace<'_> {
             let cookie = self.catalog.cookie(bookie).await?;
             let has_name = !is_name_shared && cookie.is_some_and(|cookie| cookie.name == self.name);
             match registered.get(&bookie) {
-                Some(found) if has_name && is_running_at(self.endpoint, bookie, found.addresses.clone()).await => {
+                Some(found)
+                    if has_name
+                        && is_running_at(self.endpoint, bookie, found.addresses.clone()).await =>
+                {
                     is_name_shared = true;
                 }
                 Some(found) if !has_name && self.shared_addresses(found).is_empty() => {}
@@ -95,7 +100,13 @@ impl NewPlace<'_> {
 
 /// Returns whether a bookie responds at one of these addresses. A killed bookie stays registered until its lease
 /// expires.
-pub(crate) async fn is_running_at(endpoint: &Endpoint, bookie: BookieId, addresses: Vec<String>) -> bool {
+pub(crate) async fn is_running_at(
+    endpoint: &Endpoint,
+    bookie: BookieId,
+    addresses: Vec<String>,
+) -> bool {
     let target = Target { role: Role::Bookie, instance: Some(bookie.0), addresses };
-    Remote::new(endpoint, target).connection().await.is_ok()
+    let remote = Remote::new(endpoint, target);
+    remote.await_lookups().await;
+    remote.connection().await.is_ok()
 }

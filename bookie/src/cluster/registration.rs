@@ -128,8 +128,9 @@ impl Registrar {
     ) -> Result<(), Error> {
         let Space { capacity_bytes, free_bytes, .. } = *self.space.borrow();
         // The monitor publishes an operator's setting a moment later.
-        let is_read_only =
-            *self.read_only.borrow_and_update() || *self.directories.read_only_by_operator().borrow();
+        let is_read_only = *self.read_only.borrow_and_update()
+            || *self.directories.read_only_by_operator().borrow();
+        let certificate = self.certificate.as_ref().map(Identity::certificate_state);
         let registration = Registration {
             addresses: self.addresses.clone(),
             rack: self.rack.clone(),
@@ -141,7 +142,9 @@ impl Registrar {
             }),
             process: self.process.to_string(),
             certificate: self.certificate.as_ref().map(|it| it.name().name.clone()),
-            certificate_ends_at_ms: self.certificate.as_ref().map(Identity::ends_at_ms),
+            certificate_ends_at_ms: certificate.as_ref().map(|it| it.ends_at_ms),
+            certificate_renew_at_ms: certificate.as_ref().and_then(|it| it.renew_at_ms),
+            certificate_rejected: certificate.and_then(|it| it.rejected),
             warnings: self.directories.warnings(),
             release: Some(env!("CARGO_PKG_VERSION").to_owned()),
             ..Registration::default()
@@ -211,6 +214,7 @@ fn differs_notably(before: &Registration, now: &Registration) -> bool {
     before.read_only != now.read_only
         || before.warnings != now.warnings
         || before.certificate_ends_at_ms != now.certificate_ends_at_ms
+        || before.certificate_rejected != now.certificate_rejected
         || before.capacity_bytes != now.capacity_bytes
         || before.free_bytes.abs_diff(now.free_bytes) > now.capacity_bytes / NOTABLE_PART
         || is_nearly_full(before) != is_nearly_full(now)

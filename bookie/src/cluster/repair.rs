@@ -67,7 +67,8 @@ pub(crate) async fn follow_operator(
     bookie: BookieId,
     directories: &LedgerDirectories,
 ) -> Result<(), Error> {
-    let (drained, read_only) = (catalog.drained_bookies().await?, catalog.read_only_bookies().await?);
+    let (drained, read_only) =
+        (catalog.drained_bookies().await?, catalog.read_only_bookies().await?);
     directories.set_read_only(drained.contains(&bookie) || read_only.contains(&bookie));
     Ok(())
 }

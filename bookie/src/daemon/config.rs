@@ -97,6 +97,11 @@ impl Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { lease: DEFAULT_LEASE, checks_place: false, max_clients: DEFAULT_MAX_CLIENTS, rejoins_in_place: false }
+        Self {
+            lease: DEFAULT_LEASE,
+            checks_place: false,
+            max_clients: DEFAULT_MAX_CLIENTS,
+            rejoins_in_place: false,
+        }
     }
 }

@@ -59,7 +59,9 @@ pub(super) async fn wait_until_absent(
     let addresses = found.addresses.join(", ");
     tracing::warn!(%bookie, addresses, "waiting for the lease of the previous process to expire");
     if is_running_at(endpoint, bookie, found.addresses).await {
-        return refused(format!("the bookie is still registered at {addresses}, and responds; stop it"));
+        return refused(format!(
+            "the bookie is still registered at {addresses}, and responds; stop it"
+        ));
     }
     while catalog.registration(bookie).await?.is_some() {
         sleep(INTERVAL).await;

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use super::identity;
 
 /// The file that is written. Earlier releases ignore hidden files.
-pub(super) const FILE: &str = ".probe";
+const FILE: &str = ".probe";
 /// How long an outcome is reused. Any client may ask for a probe.
 const REUSE_TIME: Duration = Duration::from_secs(1);
 
@@ -98,5 +98,32 @@ fn is_removed(disk: &dyn Disk, identity_file: Option<u64>) -> io::Result<bool> {
         Ok(id) => Ok(identity_file.is_some_and(|expected| expected != id)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(identity_file.is_some()),
         Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use inkfast_disk::MemoryDisk;
+    use tokio::time::advance;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_that_hangs_is_a_fault_until_it_ends() {
+        let disk = MemoryDisk::new();
+        let probe = DiskProbe::new(Arc::new(disk.clone()), Executor::Threads).await;
+        assert_eq!(probe.run().await, Ok(()));
+        let hanging = disk.hang_syncs(FILE);
+        advance(REUSE_TIME).await;
+        assert_eq!(probe.run().now_or_never(), None);
+        assert!(!probe.has_failed(), "the write is not overdue yet");
+        advance(DISK_PROBE_TIMEOUT * 2).await;
+        assert!(probe.run().await.unwrap_err().contains("has not completed a write for 10 s"));
+        assert!(probe.has_failed());
+
+        drop(hanging);
+        probe.current().outcome.await.unwrap();
+        assert_eq!(probe.run().await, Ok(()));
+        assert!(!probe.has_failed());
     }
 }

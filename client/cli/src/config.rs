@@ -59,7 +59,8 @@ pub(crate) fn endpoint(file: Option<&Path>) -> Result<Endpoint, CommandError> {
     endpoint_of(&net, &identity)
 }
 
-fn endpoint_of(net: &Net, identity: &Identity) -> Result<Endpoint, CommandError> {
+/// Returns an endpoint with this certificate.
+pub(crate) fn endpoint_of(net: &Net, identity: &Identity) -> Result<Endpoint, CommandError> {
     Endpoint::client(net, identity, Uuid::new_v4(), None)
         .map_err(|error| CommandError::Failed(error.to_string()))
 }

@@ -8,6 +8,7 @@ use std::fmt::Display;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use inkfast::health::Readiness;
 use inkfast_wire::Identity;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -66,16 +67,18 @@ impl HttpServer {
         self.address
     }
 
-    /// Marks the daemon as ready. From now on, the server also serves the state of this metastore's
-    /// cluster, and with `watch_cluster` it exports the cluster metrics.
+    /// Notes that the daemon has started. From now on, the server checks its readiness, serves the state of this
+    /// metastore's cluster, and with `watch_cluster` exports the cluster metrics.
     pub(crate) fn on_ready(
         &mut self,
         metastore: Vec<String>,
         identity: &Identity,
+        readiness: Readiness,
         watch_cluster: bool,
     ) -> Result<(), CommandError> {
         let cluster = Arc::new(Cluster::new(metastore, identity)?);
         self.routes.set_cluster(Arc::clone(&cluster));
+        self.tasks.spawn(Arc::clone(&cluster).check_readiness(readiness));
         if watch_cluster {
             self.tasks.spawn(cluster.measure_cluster());
         }

@@ -72,8 +72,8 @@ use crate::{LedgerId, Refusal};
 
 pub use crate::proto::{
     CheckReplicas, Fence, FenceStatus, FragmentDescriptor, GetLoad, Holding, Holdings,
-    ListHoldings, Load, Missing, OpenSession, OpenTail, Probe, ProbeResult, Read, Refused, ReplicaProgress,
-    ReplicaSpan, ReplicaSpans, ReplicasProgress, SessionRefused,
+    ListHoldings, Load, Missing, OpenSession, OpenTail, Probe, ProbeResult, Read, Refused,
+    ReplicaProgress, ReplicaSpan, ReplicaSpans, ReplicasProgress, SessionRefused,
 };
 pub use append::{Added, SESSIONS_MAX, decode_session, encode_session};
 pub use read::READ_ENTRIES_MAX;

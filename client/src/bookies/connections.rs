@@ -43,7 +43,7 @@ struct Shared {
 /// A bookie as it was registered.
 #[derive(Clone)]
 pub(super) struct RegisteredBookie {
-    remote: Remote,
+    pub(super) remote: Remote,
     /// The name in its certificate. Bookies of earlier releases do not say it.
     certificate: Option<String>,
 }

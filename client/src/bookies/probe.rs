@@ -21,6 +21,7 @@ impl Connections {
             return Ok(registration.warnings.clone());
         }
         let remote = self.remote(bookie, registration.clone());
+        remote.remote.await_lookups().await;
         let connection = remote.connection().await?;
         let deadline = DISK_PROBE_TIMEOUT + self.deadlines().add;
         let response = connection.request(Frame::message(kind::PROBE, &Probe {}), deadline).await;

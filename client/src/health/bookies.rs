@@ -152,7 +152,8 @@ impl Bookie {
             )];
         }
         let reported: BTreeSet<_> = registration.warnings.iter().chain(faults).collect();
-        let mut problems: Vec<_> = reported.iter().map(|it| format!("bookie {name}: {it}")).collect();
+        let mut problems: Vec<_> =
+            reported.iter().map(|it| format!("bookie {name}: {it}")).collect();
         // Bookies of earlier releases give only the reason.
         if let Some(reason) = &registration.read_only
             && problems.is_empty()

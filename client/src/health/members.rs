@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use inkfast_metastore::{MemberInfo, MemberReport, RemoteMetastore, Version};
+use inkfast_metastore::{MemberInfo, MemberReport, Metastore, RemoteMetastore, Version};
 use inkfast_wire::Backoff;
 use tokio::time::Instant;
 use uuid::Uuid;

@@ -117,7 +117,9 @@ impl<'a> Remaining<'a> {
         }
         for id in ledger.bookies().difference(self.stopped) {
             if !self.has_complete_replica(*id, ledger.ledger) {
-                at_risk.lacking.insert(self.all.get(id).map_or_else(|| id.to_string(), |it| it.name()));
+                at_risk
+                    .lacking
+                    .insert(self.all.get(id).map_or_else(|| id.to_string(), |it| it.name()));
             }
         }
     }
@@ -137,8 +139,8 @@ impl<'a> Remaining<'a> {
         if !replication.is_fenced_by(left(last)) {
             return Some(Risk::Recovery);
         }
-        let is_writable = |stopped| self.is_writable(replication, last, stopped);
-        (is_writable(&BTreeSet::new()) && !is_writable(self.stopped)).then_some(Risk::Writer)
+        let was_writable = self.is_writable(replication, last, &BTreeSet::new());
+        (was_writable && !self.is_writable(replication, last, self.stopped)).then_some(Risk::Writer)
     }
 
     /// Returns the bookie if it had a replica of the ledger at the evaluation.
@@ -149,7 +151,9 @@ impl<'a> Remaining<'a> {
     fn has_complete_replica(&self, bookie: BookieId, ledger: LedgerId) -> bool {
         let holder = self.holder(bookie, ledger).filter(|_| !self.stopped.contains(&bookie));
         holder.is_some_and(|Bookie { copies, .. }| {
-            copies.is_available() && !copies.is_refilling && !copies.incomplete.contains_key(&ledger)
+            copies.is_available()
+                && !copies.is_refilling
+                && !copies.incomplete.contains_key(&ledger)
         })
     }
 
@@ -169,7 +173,8 @@ impl<'a> Remaining<'a> {
 
     /// Objects if new logs could be created with the default replication now, and not afterwards.
     fn shortage(&self, bookies: &Bookies) -> Option<String> {
-        let (default, left) = (Replication::DEFAULT, self.writable.difference(self.stopped).count());
+        let (default, left) =
+            (Replication::DEFAULT, self.writable.difference(self.stopped).count());
         let needed = default.ack_quorum();
         let is_possible = bookies.0.len() >= default.ensemble() && self.writable.len() >= needed;
         (is_possible && left < needed).then(|| {

@@ -10,7 +10,7 @@ use inkfast_metastore::state::{
     self, Answer, ChangeFeed, Command, LeaseDeadlines, OPERATIONS_VERSION, Operation, StateError,
 };
 use inkfast_metastore::validation::{check_address, check_key, check_operation, check_scan};
-use inkfast_metastore::{Error, MemberStatus};
+use inkfast_metastore::{Error, MemberReport, MemberStatus};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
@@ -228,6 +228,11 @@ impl MetastoreService {
                 .as_ref()
                 .map(inkfast_wire::Identity::ends_at_ms),
         })
+    }
+
+    fn report(&self, status: MemberStatus) -> MemberReport {
+        let certificate = self.local.certificate.as_ref().map(|it| it.certificate_state());
+        MemberReport { status, release: None, not_ready: self.consensus.not_ready(), certificate }
     }
 
     /// Adds the member at an address. `expected` is its id if the member itself sends the request.

@@ -134,7 +134,7 @@ impl From<MemberStatus> for proto::Status {
             version: status.version,
             warnings: status.warnings,
             certificate_ends_at_ms: status.certificate_ends_at_ms,
-            not_ready: None,
+            ..Self::default()
         }
     }
 }

@@ -161,6 +161,10 @@ impl Member {
         Ok(connection)
     }
 
+    pub(super) async fn await_lookups(&self) {
+        self.remote.await_lookups().await;
+    }
+
     /// Returns whether the last connection is closed.
     pub(super) fn is_lost(&self) -> bool {
         self.connection.lock().as_ref().is_some_and(Connection::is_closed)
@@ -191,10 +195,9 @@ impl Member {
         let connection = timeout(deadline, self.connection()).await.map_err(connecting)??;
         let left = end.saturating_duration_since(Instant::now());
         let answer = connection.request(encode_request(Request::Status), left).await?;
-        let (status, not_ready) =
-            status_from_frame(answer).map_err(|why| WireError::Malformed { why })?;
+        let report = status_from_frame(answer).map_err(|why| WireError::Malformed { why })?;
         let release = connection.release().map(str::to_owned);
-        Ok((connection, MemberReport { status, release, not_ready }))
+        Ok((connection, MemberReport { release, ..report }))
     }
 
     /// Remembers the outcome of a request, for error messages.

@@ -99,6 +99,18 @@ impl Remote {
         }
     }
 
+    /// Waits for the first lookup of the target's names, for up to 15 s. Call it before a single, timed attempt to
+    /// connect, so that a slow name server does not make the peer look dead.
+    pub async fn await_lookups(&self) {
+        let lookups = async {
+            for address in &self.0.target.addresses {
+                // Connecting reports an error.
+                let _ = self.0.endpoint.resolve(address).await;
+            }
+        };
+        let _ = tokio::time::timeout(Duration::from_secs(15), lookups).await;
+    }
+
     /// Returns whether the peer of the current connection has stopped acknowledging packets, as of
     /// the last check up to 100 ms ago.
     pub fn is_silent(&self) -> bool {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use inkfast::BookieId;
 use inkfast_disk::MemoryDisk;
 use inkfast_metastore::RemoteMetastore;
 use tokio::sync::{mpsc, oneshot};
@@ -56,12 +55,24 @@ impl Cluster {
         self.start(server);
     }
 
-    /// Gives a bookie that does not run empty disks, for its old id or for a new bookie.
-    pub(crate) fn empty_disks(&mut self, bookie: usize, rejoin_empty: Option<BookieId>) {
+    /// Returns for each server how often it was started, and whether it runs.
+    pub(crate) fn processes(&self) -> Vec<(u64, bool)> {
+        let process = |it: usize| (self.nodes[it].starts, self.world.machines[it].is_running());
+        self.shape.servers().map(process).collect()
+    }
+
+    /// Returns the servers that have been down since [`processes`](Self::processes) was called. Returns none if a
+    /// process has started or ended meanwhile, because disks may have changed their machines.
+    pub(crate) fn down_since(&self, before: &[(u64, bool)]) -> Vec<usize> {
+        let is_unchanged = self.processes() == before;
+        self.shape.servers().filter(|server| is_unchanged && !before[*server].1).collect()
+    }
+
+    /// Gives a bookie that does not run empty disks.
+    pub(crate) fn empty_disks(&mut self, bookie: usize) {
         for dir in self.shape.dirs(bookie) {
             self.replace_disk(bookie, dir, MemoryDisk::new());
         }
-        self.nodes[bookie].rejoin_empty = rejoin_empty;
         self.nodes[bookie].is_serving = Arc::default();
     }
 

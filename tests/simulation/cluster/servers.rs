@@ -32,11 +32,12 @@ pub(super) async fn run_metastore(
 /// Runs a bookie as [`run_metastore`] does, and says when it has begun to serve.
 pub(super) async fn run_bookie(
     config: inkfast_bookie::Config,
+    options: inkfast_bookie::Options,
     is_serving: Arc<AtomicBool>,
     mut stop: oneshot::Receiver<()>,
 ) -> ProcessEnd {
     let mut server = tokio::select! {
-        started = Bookie::start(config) => started.map_err(|error| error.to_string())?,
+        started = Bookie::start_with(config, options) => started.map_err(|error| error.to_string())?,
         Ok(()) = &mut stop => return Ok(()),
     };
     is_serving.store(true, Ordering::Relaxed);

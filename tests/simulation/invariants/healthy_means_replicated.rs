@@ -18,8 +18,9 @@ pub(crate) struct Disks {
 }
 
 impl Disks {
-    /// Reads all journals. No report can know what a fault destroys on the `exempt` machine.
-    pub(crate) fn read(cluster: &Cluster, exempt: Option<usize>) -> Self {
+    /// Reads all journals. No report can know what a fault destroys on the `exempt` machine. Those that are
+    /// `down` have no entries to offer.
+    pub(crate) fn read(cluster: &Cluster, exempt: Option<usize>, down: &[usize]) -> Self {
         let mut bookies = BTreeMap::new();
         for machine in cluster.shape.bookies().filter(|machine| Some(*machine) != exempt) {
             for dir in cluster.shape.dirs(machine) {
@@ -28,6 +29,7 @@ impl Disks {
                 let read =
                     doctor::entries_on(disk, &mut |ledger, entry| entries.push((ledger, entry)));
                 if let Ok(bookie) = read {
+                    entries.retain(|_| !down.contains(&machine));
                     bookies.entry(bookie).or_insert_with(Vec::new).extend(entries);
                 }
             }
@@ -36,7 +38,7 @@ impl Disks {
         Self { bookies, is_partial: exempt.is_some() }
     }
 
-    fn lacks(&self, bookie: BookieId, ledger: LedgerId, entry: EntryId) -> bool {
+    pub(super) fn lacks(&self, bookie: BookieId, ledger: LedgerId, entry: EntryId) -> bool {
         let lacks = |entries: &Vec<_>| entries.binary_search(&(ledger, entry)).is_err();
         self.bookies.get(&bookie).map_or(!self.is_partial, lacks)
     }
@@ -48,10 +50,8 @@ pub(crate) fn check(
     ledger: &LedgerMetadata,
     confirmed_end: EntryId,
 ) -> Result<(), String> {
-    let end = ledger.entry_count().map_or_else(|| ledger.last_fragment().first, EntryId::new);
-    for entry in (0..end.max(confirmed_end).get()).map(EntryId::new) {
-        for place in ledger.replication.write_set(entry.get()) {
-            let bookie = ledger.fragment_of(entry).ensemble[place];
+    for (entry, write_set) in write_sets(ledger, confirmed_end) {
+        for bookie in write_set {
             if disks.lacks(bookie, ledger.ledger, entry) {
                 let LedgerMetadata { ledger, state, fragments, .. } = ledger;
                 return Err(format!(
@@ -62,4 +62,16 @@ pub(crate) fn check(
         }
     }
     Ok(())
+}
+
+/// Returns the entries below `confirmed_end`, and any that the metadata proves, each with its bookies.
+pub(super) fn write_sets(
+    ledger: &LedgerMetadata,
+    confirmed_end: EntryId,
+) -> impl Iterator<Item = (EntryId, Vec<BookieId>)> {
+    let end = ledger.entry_count().map_or_else(|| ledger.last_fragment().first, EntryId::new);
+    (0..end.max(confirmed_end).get()).map(EntryId::new).map(|entry| {
+        let places = ledger.replication.write_set(entry.get());
+        (entry, places.map(|place| ledger.fragment_of(entry).ensemble[place]).collect())
+    })
 }

@@ -10,6 +10,8 @@ use super::{Operator, retry};
 
 /// How often the command reads the progress of a drain.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a decommissioned bookie has to come back.
+const REBOOT_TIME: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(operator: &mut Operator) {
     let machine = operator.plan.random.usize(operator.session.shape.bookies());
@@ -35,7 +37,14 @@ pub(super) async fn run(operator: &mut Operator) {
         wait_until_drained(&catalog, bookie).await;
     }
     retry(|| catalog.remove_bookie(bookie)).await;
-    operator.shell.run(move |cluster| cluster.empty_disks(machine, None)).await;
+    // The machine reboots before it is wiped.
+    operator.start(machine).await;
+    sleep(REBOOT_TIME).await;
+    if retry(|| catalog.bookies()).await.contains(&bookie) {
+        operator.session.oracle.violation(format!("the decommissioned bookie {bookie} is back"));
+    }
+    operator.stop(machine).await;
+    operator.shell.run(move |cluster| cluster.empty_disks(machine)).await;
     operator.start(machine).await;
     operator.session.oracle.count("bookies decommissioned");
 }

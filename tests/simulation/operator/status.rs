@@ -1,24 +1,49 @@
-//! `inkfast status`. Every healthy report is checked against the disks.
+//! `inkfast status` and `inkfast can-stop`. Every report that permits something is checked against the machines.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use inkfast::{EntryId, Error, LedgerId, LedgerMetadata};
+use inkfast::health::{Daemons, Health};
+use inkfast::{BookieId, EntryId, Error, LedgerId, LedgerMetadata};
 use inkfast_metastore::{Metastore, Scan, Version};
 use tokio::time::sleep;
 
 use super::Operator;
-use crate::invariants::healthy_means_replicated;
+use crate::cluster::Cluster;
+use crate::invariants::healthy_means_replicated::{self, Disks};
+use crate::invariants::permitted_stop_is_safe;
 use crate::world::elapsed;
 
-/// The manuals' `until inkfast status; do sleep 1; done`.
+/// How often `--wait` repeats a check.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time between two reports while the operator has nothing else to do.
 const WATCH_INTERVAL_MAX_MS: u64 = 8000;
 
+/// What the operator is told.
+#[derive(Default)]
+struct Report {
+    is_healthy: bool,
+    /// The daemons of which any one may be stopped, with their addresses.
+    bookies: BTreeMap<BookieId, String>,
+    members: BTreeSet<String>,
+}
+
 impl Operator {
     pub(super) async fn wait_until_healthy(&self) {
-        while !self.is_healthy().await {
+        while !self.report().await.is_healthy {
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Waits for a yes from `can-stop`, or for a healthy status: some quorums never allow a stop without an outage.
+    pub(super) async fn wait_until_stoppable(&self, server: usize) {
+        let host = self.shell.run(move |cluster| cluster.machine(server).address).await;
+        let is_there = |address: &String| address.starts_with(&format!("{host}:"));
+        loop {
+            let Report { is_healthy, bookies, members } = self.report().await;
+            if is_healthy || bookies.values().chain(&members).any(is_there) {
+                return;
+            }
             sleep(RETRY_INTERVAL).await;
         }
     }
@@ -31,37 +56,76 @@ impl Operator {
                 return;
             }
             sleep(interval).await;
-            self.is_healthy().await;
+            self.report().await;
         }
     }
 
-    async fn is_healthy(&self) -> bool {
-        match self.checked_status().await {
-            Err(error) if error.is_metastore_unavailable() => false,
+    async fn report(&self) -> Report {
+        match self.checked_report().await {
+            Err(error) if error.is_metastore_unavailable() => Report::default(),
             checked => checked.unwrap(),
         }
     }
 
-    async fn checked_status(&self) -> Result<bool, Error> {
+    async fn checked_report(&self) -> Result<Report, Error> {
+        let oracle = &self.session.oracle;
         let confirmed = self.confirmed_ends().await?;
         let began = self.store.scan(Scan::new("no such key")).await?.revision;
-        let status = self.session.client.replication_status().await?;
-        if !status.is_healthy() {
-            let lacking = status.under_replicated();
-            tracing::info!(target: "fault", ?lacking, "the operator is told: unhealthy");
-            return Ok(false);
+        let before = self.shell.run(|cluster| cluster.processes()).await;
+        let health = Health::read(&self.session.client, &self.store).await?;
+        let down = self.shell.run(move |cluster| cluster.down_since(&before)).await;
+        let report = self.ask_about_each(&health).await?;
+        tracing::info!(target: "fault", findings = ?health.findings, "the operator is told");
+        let down_members = down.iter().filter(|it| **it < self.session.shape.metastores);
+        let down_members: Vec<_> = down_members.copied().collect();
+        let addresses =
+            move |it: &mut Cluster| down_members.iter().map(|n| it.address(*n)).collect();
+        let down_members = self.shell.run(addresses).await;
+        let mut checks =
+            vec![permitted_stop_is_safe::check_members(&health, &report.members, &down_members)];
+        // Problems of the metastore do not make a report about the replicas less true.
+        let is_refilling = health.bookies.0.iter().any(|bookie| bookie.copies.is_refilling);
+        let is_replicated =
+            report.is_healthy || (health.under_replicated.is_empty() && !is_refilling);
+        if is_replicated || !report.bookies.is_empty() {
+            let exempt = self.plan.loses_data.then(|| self.session.shape.unlucky_bookie());
+            let disks = self.shell.run(move |cluster| Disks::read(cluster, exempt, &down)).await;
+            for ledger in self.ledgers_unchanged_since(began).await? {
+                let end = confirmed.get(&ledger.ledger).copied().unwrap_or(EntryId::FIRST);
+                checks.extend(
+                    is_replicated.then(|| healthy_means_replicated::check(&disks, &ledger, end)),
+                );
+                let stop = |it: &BookieId| permitted_stop_is_safe::check(&disks, &ledger, end, *it);
+                checks.extend(report.bookies.keys().map(stop));
+            }
+            oracle.add("healthy reports checked", is_replicated.into());
+            oracle.add("permitted stops checked", report.bookies.len());
         }
-        let exempt = self.plan.loses_data.then(|| self.session.shape.unlucky_bookie());
-        let read = move |cluster: &mut _| healthy_means_replicated::Disks::read(cluster, exempt);
-        let disks = self.shell.run(read).await;
-        for metadata in self.ledgers_unchanged_since(began).await? {
-            let end = confirmed.get(&metadata.ledger).copied().unwrap_or(EntryId::FIRST);
-            if let Err(violation) = healthy_means_replicated::check(&disks, &metadata, end) {
-                self.session.oracle.violation(violation);
+        checks
+            .into_iter()
+            .filter_map(Result::err)
+            .for_each(|violation| oracle.violation(violation));
+        Ok(report)
+    }
+
+    /// Runs `can-stop` for each daemon.
+    async fn ask_about_each(&self, health: &Health) -> Result<Report, Error> {
+        let catalog = self.session.client.catalog();
+        let mut report = Report { is_healthy: health.is_healthy(), ..Report::default() };
+        for member in &health.members.all {
+            let stopped = Daemons { members: [member.id].into(), ..Daemons::default() };
+            if health.objections(catalog, &stopped).await?.is_empty() {
+                report.members.insert(member.address.clone());
             }
         }
-        self.session.oracle.count("healthy reports checked");
-        Ok(true)
+        // If the cluster is healthy, the check of the status includes that of every stop.
+        for bookie in health.bookies.in_use().filter(|_| !health.is_healthy()) {
+            let stopped = Daemons { bookies: [bookie.id].into(), ..Daemons::default() };
+            if health.objections(catalog, &stopped).await?.is_empty() {
+                report.bookies.insert(bookie.id, bookie.name());
+            }
+        }
+        Ok(report)
     }
 
     /// Returns for each ledger that is written the entry after the last one that a client was told of.

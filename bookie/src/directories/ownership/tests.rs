@@ -71,9 +71,8 @@ fn lost_directory_is_replaced_only_by_an_empty_one_of_the_same_bookie() {
     let [a, b, empty] = [(); 3].map(|()| MemoryDisk::new());
     let two = journals(&[&a, &b]);
     let bookie = identity::load(&a, &PathBuf::new()).unwrap().unwrap().bookie.id;
-    let rejoin = |disks: &[&MemoryDisk], bookie| {
-        claim(check(given(disks), Some(bookie))?, CLUSTER, "b1")
-    };
+    let rejoin =
+        |disks: &[&MemoryDisk], bookie| claim(check(given(disks), Some(bookie))?, CLUSTER, "b1");
     let not_empty = error(rejoin(&[&a], bookie));
     assert!(not_empty.contains("directory is not empty"), "{not_empty}");
     let other = error(rejoin(&[&a, &empty], BookieId(Uuid::from_u128(5))));
@@ -150,8 +149,7 @@ fn bookie_starts_after_a_crash_while_directories_are_formatted() {
             for write in 1.. {
                 let [a, b, c] = [(); 3].map(|()| MemoryDisk::new());
                 let all = [&a, &b, &c];
-                let before =
-                    if formatted > 0 { journals(&all[..formatted]) } else { Vec::new() };
+                let before = if formatted > 0 { journals(&all[..formatted]) } else { Vec::new() };
                 all[failing].lose_power_at(write);
                 if claim_all(&all).is_ok_and(|claimed| claimed.unavailable.is_empty()) {
                     break;

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use inkfast::BookieId;
 use inkfast::config::parse_duration;
 use inkfast::health::Bookies;
-use inkfast::BookieId;
 use inkfast_catalog::{Catalog, Registration};
 use uuid::Uuid;
 

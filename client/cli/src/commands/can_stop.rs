@@ -99,7 +99,8 @@ impl CanStopArgs {
                     || it.place.addresses.iter().any(|address| matching.contains(address))
             });
             let members = members.iter();
-            let members = members.filter(|it| it.id.to_string() == *text || matching.contains(&it.address));
+            let members =
+                members.filter(|it| it.id.to_string() == *text || matching.contains(&it.address));
             if bookies.clone().count() + members.clone().count() == 0 {
                 let known: Vec<_> = known.iter().map(|address| address.as_str()).collect();
                 return Err(CommandError::Failed(format!(
@@ -156,7 +157,8 @@ mod tests {
             ("127.0.0.1:700", "127.0.0.1:7001", false),
             ("127.0.0.1", "127.0.0.11:7001", false),
         ] {
-            let includes = Address::resolve(wanted).await.includes(&Address::resolve(address).await);
+            let includes =
+                Address::resolve(wanted).await.includes(&Address::resolve(address).await);
             assert_eq!(includes, is_included, "{wanted} {address}");
         }
     }

@@ -59,7 +59,8 @@ impl<'a> Checkup<'a> {
             && let Ok(members) = Members::read(&self.store).await
         {
             let findings = members.findings().into_iter();
-            causes.extend(findings.filter(|it| it.severity == Severity::Unhealthy).map(|it| it.text));
+            causes
+                .extend(findings.filter(|it| it.severity == Severity::Unhealthy).map(|it| it.text));
         }
         causes.push(error.to_string());
         Err(causes)

@@ -15,6 +15,7 @@ use crate::output::print_line;
 mod bookie;
 mod cluster;
 mod metastore;
+mod rejoin;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum StartCommand {

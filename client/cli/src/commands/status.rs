@@ -73,7 +73,8 @@ impl StatusArgs {
                         write_line("\x1b[2J\x1b[H")?;
                     }
                     write_line(self.output.format(&view)?)?;
-                    let unhealthy = health.findings.iter().filter(|it| it.severity == Severity::Unhealthy);
+                    let unhealthy =
+                        health.findings.iter().filter(|it| it.severity == Severity::Unhealthy);
                     unhealthy.for_each(|finding| note(format_args!("error: {}", finding.text)));
                 }
                 Err(causes) if before.is_none() => return fail_with(causes),

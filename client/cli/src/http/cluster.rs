@@ -4,21 +4,24 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
+use inkfast::health::{Health, Readiness, Severity};
 use inkfast::{Budgets, Client, Deadlines};
 use inkfast_catalog::Catalog;
 use inkfast_metastore::{DEFAULT_TIMEOUT, RemoteMetastore};
-use inkfast_wire::{Endpoint, Identity, Net};
+use inkfast_wire::{Backoff, Endpoint, Identity, Net};
 use metrics::gauge;
-use tokio::sync::{Mutex, Semaphore};
-use tokio::time::{sleep, timeout};
+use tokio::sync::{Mutex, Semaphore, watch};
+use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use super::console::{Parameters, Query};
-use crate::commands::status;
+use crate::commands::status::ClusterView;
 use crate::error::CommandError;
 
-/// The timeout for reading the status.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout of a health evaluation, which may wait for an election and then for a disk that hangs.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a daemon that is ready is checked again.
+const READY_INTERVAL: Duration = Duration::from_secs(2);
 /// How often the metrics of the whole cluster are updated.
 const CLUSTER_INTERVAL: Duration = Duration::from_secs(15);
 /// The timeout of a query of the console. A list waits less for each log, so one log cannot fail it.
@@ -26,14 +29,18 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// How many queries of the console run at once. The others wait, each on its own connection.
 const QUERIES_MAX: usize = 4;
 
+type Evaluation = Result<Arc<Health>, String>;
+
 /// The cluster of a daemon that has started.
 pub(super) struct Cluster {
     metastore: Arc<RemoteMetastore>,
     client: Client,
     /// The certificate of the daemon.
     pub(super) identity: Identity,
-    /// Held by the request that reads the status.
-    reading_status: Mutex<()>,
+    /// The latest evaluation, and when it began. Locked during the next one.
+    health: Mutex<Option<(Instant, Evaluation)>>,
+    /// Why the daemon is not ready.
+    readiness: watch::Sender<Result<(), String>>,
     queries: Semaphore,
 }
 
@@ -50,30 +57,69 @@ impl Cluster {
             metastore,
             client,
             identity: identity.clone(),
-            reading_status: Mutex::default(),
+            health: Mutex::default(),
+            readiness: watch::Sender::new(Err("the first check is running".to_owned())),
             queries: Semaphore::new(QUERIES_MAX),
         })
     }
 
     /// Returns the body of `/status`.
     pub(super) async fn status(&self) -> Result<String, String> {
-        within(STATUS_TIMEOUT, async {
-            let _reading = self.reading_status.lock().await;
-            status::json(&self.metastore).await
-        })
-        .await
+        let view = ClusterView::new(&*self.health().await?);
+        serde_json::to_string_pretty(&view).map_err(|error| error.to_string())
+    }
+
+    /// Returns why the daemon was not ready at the last check.
+    pub(super) fn readiness(&self) -> Result<(), String> {
+        self.readiness.borrow().clone()
+    }
+
+    /// Checks the daemon's readiness, until it is dropped.
+    pub(super) async fn check_readiness(self: Arc<Self>, mut readiness: Readiness) {
+        let (mut backoff, mut was_ready) = (Backoff::from_millis(100, 2000), false);
+        loop {
+            let checked = readiness.check(&self.client, &self.metastore).await;
+            match (&checked, was_ready) {
+                (Ok(()), false) => tracing::info!("readiness check passed"),
+                (Err(why), true) => tracing::warn!(why, "readiness check failed"),
+                _ => {}
+            }
+            was_ready = checked.is_ok();
+            drop(self.readiness.send_replace(checked));
+            if was_ready {
+                backoff.reset();
+            }
+            sleep(if was_ready { READY_INTERVAL } else { backoff.next_delay() }).await;
+        }
     }
 
     /// Updates the metrics of the whole cluster, until it is dropped.
     pub(super) async fn measure_cluster(self: Arc<Self>) {
         loop {
-            if let Err(error) = within(STATUS_TIMEOUT, status::json(&self.metastore)).await {
-                tracing::debug!(%error, "cannot update the cluster metrics");
-                // The other gauges expire.
-                gauge!("inkfast_cluster_problems").set(1.0);
+            let next = sleep(CLUSTER_INTERVAL);
+            match self.health().await {
+                Ok(health) => publish(&health),
+                Err(error) => {
+                    tracing::debug!(%error, "cannot update the cluster metrics");
+                    // The other gauges expire.
+                    gauge!("inkfast_cluster_problems").set(1.0);
+                    gauge!("inkfast_cluster_unhealthy").set(1.0);
+                }
             }
-            sleep(CLUSTER_INTERVAL).await;
+            next.await;
         }
+    }
+
+    /// Returns an evaluation that began after this call. Concurrent callers share one.
+    async fn health(&self) -> Evaluation {
+        let called = Instant::now();
+        let mut latest = self.health.lock().await;
+        if let Some((_, evaluation)) = latest.as_ref().filter(|(began, _)| *began >= called) {
+            return evaluation.clone();
+        }
+        let began = Instant::now();
+        let health = within(HEALTH_TIMEOUT, Health::read(&self.client, &self.metastore)).await;
+        latest.insert((began, health.map(Arc::new))).1.clone()
     }
 
     /// Returns the JSON that the console asks for.
@@ -91,10 +137,24 @@ impl Cluster {
     }
 }
 
-async fn within(
+fn publish(health: &Health) {
+    let count =
+        |severity| health.findings.iter().filter(|it| it.severity == severity).count() as f64;
+    let [unhealthy, certificate, warning] =
+        [Severity::Unhealthy, Severity::Certificate, Severity::Warning].map(count);
+    gauge!("inkfast_cluster_unhealthy").set(unhealthy);
+    gauge!("inkfast_cluster_warnings").set(certificate + warning);
+    gauge!("inkfast_cluster_problems").set(unhealthy + certificate);
+    gauge!("inkfast_cluster_bookies").set(health.bookies.in_use().count() as f64);
+    gauge!("inkfast_cluster_writable_bookies").set(health.bookies.writable().count() as f64);
+    gauge!("inkfast_cluster_ledgers_lacking_copies").set(health.under_replicated.len() as f64);
+    gauge!("inkfast_cluster_missing_bytes").set(health.incomplete.values().sum::<u64>() as f64);
+}
+
+async fn within<T>(
     limit: Duration,
-    read: impl Future<Output = Result<String, impl Display>>,
-) -> Result<String, String> {
+    read: impl Future<Output = Result<T, impl Display>>,
+) -> Result<T, String> {
     let timed_out = |_| format!("the cluster did not respond within {limit:?}");
     timeout(limit, read).await.map_err(timed_out)?.map_err(|error| error.to_string())
 }

@@ -8,6 +8,7 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::header::{ALLOW, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, HeaderValue};
 use hyper::{Method, Request, StatusCode};
+use inkfast_wire::CertificateState;
 use metrics::gauge;
 
 use super::cluster::Cluster;
@@ -63,15 +64,19 @@ impl Routes {
 
     /// Decides `/readyz`. The error says why the daemon is not ready.
     fn readiness(&self) -> Result<(), String> {
-        self.cluster.get().map(drop).ok_or_else(|| STARTING.to_owned())
+        self.cluster.get().ok_or(STARTING)?.readiness()
     }
 
     /// Sets the gauges whose values are known without waiting, and returns all metrics.
     fn metrics(&self) -> String {
         gauge!("inkfast_ready").set(f64::from(u8::from(self.readiness().is_ok())));
         if let Some(cluster) = self.cluster.get() {
-            gauge!("inkfast_certificate_end_timestamp_seconds")
-                .set(cluster.identity.ends_at_ms() as f64 / 1000.0);
+            let CertificateState { ends_at_ms, renew_at_ms, rejected } =
+                cluster.identity.certificate_state();
+            gauge!("inkfast_certificate_end_timestamp_seconds").set(ends_at_ms as f64 / 1000.0);
+            gauge!("inkfast_certificate_renewal_timestamp_seconds")
+                .set(renew_at_ms.unwrap_or(ends_at_ms) as f64 / 1000.0);
+            gauge!("inkfast_certificate_rejected").set(f64::from(u8::from(rejected.is_some())));
         }
         self.metrics.render()
     }

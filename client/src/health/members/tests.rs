@@ -85,5 +85,8 @@ fn a_member_that_is_not_ready_is_unhealthy_and_two_voters_are_a_warning() {
 fn a_problem_of_several_members_is_reported_once() {
     let mut responses = responses("Lff");
     responses.iter_mut().for_each(|it| status(it).warnings.push("too far apart".to_owned()));
-    assert_eq!(Members::new(id(9), &responses).findings(), [Finding::unhealthy("too far apart".into())]);
+    assert_eq!(
+        Members::new(id(9), &responses).findings(),
+        [Finding::unhealthy("too far apart".into())]
+    );
 }

@@ -62,9 +62,7 @@ impl MetastoreService {
                         Err(error) => answer_frame(&Err(error)),
                     },
                     request => match self.answer(&caller, request).await {
-                        Ok(Answer::Status(status)) => {
-                            status_frame(status, self.consensus.not_ready())
-                        }
+                        Ok(Answer::Status(status)) => status_frame(self.report(status)),
                         outcome => answer_frame(&outcome),
                     },
                 }

@@ -4,16 +4,16 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use inkfast::BookieId;
 use inkfast::config::{parse_duration, read_duration, relative_to};
+use inkfast::health::Readiness;
 use inkfast_bookie::{Bookie, Config, MinFree, Options};
 use inkfast_disk::{Disks, parse_bytes};
 use inkfast_metastore::limits::LEASE_TTL_MAX;
 use inkfast_wire::{Net, Role};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
-use uuid::Uuid;
 
+use super::rejoin::LostBookie;
 use super::{StopSignals, http_config, name_or_names, print_ready, required, serve_http};
 use crate::commands::{addresses, check_text};
 use crate::config::{load_identity, read};
@@ -31,12 +31,13 @@ pub(crate) struct BookieSettings {
     #[arg(long, value_name = "DIR")]
     #[serde(deserialize_with = "path_or_paths")]
     dir: Vec<PathBuf>,
-    /// Rejoins as the bookie with this id, replacing its lost data directories with the empty ones
-    /// in --dir. The bookie refills them from other bookies. Use it only for the first start with a
-    /// new directory
-    #[arg(long, value_name = "ID")]
+    /// Rejoins as the bookie with this id or address, replacing its lost data directories with the
+    /// empty ones in --dir. Waits for the old lease to expire, and refills them from other bookies.
+    /// With the bookie's own advertised address, the option may stay in place: intact directories
+    /// start normally, and an address that no bookie has had starts a new bookie
+    #[arg(long, value_name = "ID-OR-ADDR", value_parser = LostBookie::parse)]
     #[serde(skip)]
-    rejoin_empty: Option<Uuid>,
+    rejoin_empty: Option<LostBookie>,
     /// Formats empty directories as a new bookie even if a bookie with the same name or address is
     /// down. By default this is refused, because that bookie's disk may just be unmounted
     #[arg(long)]
@@ -143,19 +144,27 @@ impl BookieSettings {
             None => options,
         };
         let http = http_config(self.http.as_ref(), &self.http_host, self.http_records)?;
+        let lost = self.rejoin_empty.clone();
         let config = self.config()?;
         let mut signals = StopSignals::new()?;
         let mut http = serve_http(http, config.advertise.iter().chain([&config.listen])).await?;
         let (metastore, identity) = (config.metastore.clone(), config.identity.clone());
+        let starting = async {
+            let (config, options) = match lost {
+                Some(lost) => lost.apply(config, options).await?,
+                None => (config, options),
+            };
+            Ok::<_, CommandError>(Bookie::start_with(config, options).await?)
+        };
         let mut bookie = tokio::select! {
-            started = Bookie::start_with(config, options) => started?,
+            started = starting => started?,
             () = signals.received() => {
                 tracing::info!("bookie stopped before it was ready");
                 return Ok(());
             }
         };
         if let Some(http) = &mut http {
-            http.on_ready(metastore, &identity, false)?;
+            http.on_ready(metastore, &identity, Readiness::of_bookie(bookie.id()), false)?;
         }
         print_ready(format_args!("ready bookie {} {}", bookie.address(), bookie.id()))?;
         tokio::select! {
@@ -174,7 +183,7 @@ impl BookieSettings {
         let metastore = addresses("--metastore", usable.unwrap_or(self.metastore))?;
         let metastore = (!metastore.is_empty()).then_some(metastore);
         Ok(Config {
-            rejoin_empty: self.rejoin_empty.map(BookieId),
+            rejoin_empty: None,
             min_free: self.min_free,
             memory_bytes: self.memory,
             scrub_rate: self.scrub_rate,

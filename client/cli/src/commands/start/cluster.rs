@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use inkfast::health::Readiness;
 use inkfast_testing::{Cluster, Options};
 
 use super::{StopSignals, print_ready};
@@ -45,7 +46,8 @@ impl ClusterArgs {
             () = signals.received() => return Ok(()),
         };
         let inkfast::Config { metastore, identity, .. } = cluster.config();
-        http.on_ready(metastore, &identity, true)?;
+        let readiness = Readiness::of_member(metastore.first().cloned().unwrap_or_default());
+        http.on_ready(metastore, &identity, readiness, true)?;
         print_usage(&cluster, is_temporary, http.address())?;
         tokio::select! {
             error = cluster.failed() => return Err(error.into()),

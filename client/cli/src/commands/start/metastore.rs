@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use inkfast::config::{parse_duration, read_duration, relative_to};
+use inkfast::health::Readiness;
 use inkfast_catalog::CatalogGuard;
 use inkfast_disk::{Disks, MinFree};
 use inkfast_metastore_server::{Config, LogLimits, MetastoreServer, Options};
@@ -118,8 +119,8 @@ impl MetastoreSettings {
             let address = advertise.unwrap_or_else(|| metastore.address().to_string());
             // The others help while this member's own name does not resolve to it yet.
             members.retain(|member| *member != address);
-            members.insert(0, address);
-            http.on_ready(members, &identity, true)?;
+            members.insert(0, address.clone());
+            http.on_ready(members, &identity, Readiness::of_member(address), true)?;
         }
         print_ready(format_args!("ready metastore {}", metastore.address()))?;
         tokio::select! {

@@ -75,7 +75,11 @@ impl ClusterView {
                 count: health.incomplete.len(),
                 missing_bytes: health.incomplete.values().sum(),
             },
-            missing_since_restore: health.missing_since_restore.iter().map(|it| it.to_string()).collect(),
+            missing_since_restore: health
+                .missing_since_restore
+                .iter()
+                .map(|it| it.to_string())
+                .collect(),
             problems: all_except(Severity::Warning),
             warnings: all_except(Severity::Unhealthy),
             repaired_per_second: None,
