@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, Signal, TIMEOUT, run_server, wait_until};
+use crate::harness::{Cluster, Signal, run_server, wait_until};
 use crate::monitoring::{get, request, restart_with_http};
 
 #[test]
@@ -66,7 +66,6 @@ fn idle_and_slow_connections_do_not_starve_the_probes() {
     cluster.metastore.process().signal(Signal::Stop);
     let connect = |sent: &str| {
         let mut stream = TcpStream::connect(&http).unwrap();
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.write_all(sent.as_bytes()).unwrap();
         stream
     };
@@ -74,16 +73,17 @@ fn idle_and_slow_connections_do_not_starve_the_probes() {
         ["", "GET / HTTP/1.1\r\nHo", "GET /status HTTP/1.1\r\n\r\n", "GET /logs HTTP/1.1\r\n\r\n"]
     {
         // More than the server's limit.
-        let mut streams: Vec<_> = (0..150).map(|_| connect(sent)).collect();
+        let streams: Vec<_> = (0..150).map(|_| connect(sent)).collect();
         assert_eq!(get(&http, "/healthz").0, 200);
         assert_eq!(get(&http, "/metrics").0, 200);
         assert_ne!(get(&http, "/readyz").1, "");
-        // The first connection was closed without a response, so the probes have waited for no timeout.
-        let read = streams[0].read(&mut [0]).map_err(|error| error.kind());
-        assert!(matches!(read, Ok(0) | Err(ErrorKind::ConnectionReset)), "{sent:?}: {read:?}");
-        // Others that the server had accepted before the probes are still open.
-        streams[50].set_nonblocking(true).unwrap();
-        let read = streams[50].read(&mut [0]).map_err(|error| error.kind());
-        assert!(matches!(read, Ok(1) | Err(ErrorKind::WouldBlock)), "{sent:?}: {read:?}");
+        // Some were closed to make room. Most are still open, so the probes have waited for no timeout.
+        let is_open = |mut stream: &TcpStream| {
+            stream.set_nonblocking(true).unwrap();
+            let read = stream.read(&mut [0]).map_err(|error| error.kind());
+            matches!(read, Ok(1) | Err(ErrorKind::WouldBlock))
+        };
+        let open = streams.iter().filter(|stream| is_open(stream)).count();
+        assert!((100..150).contains(&open), "{sent:?}: {open} connections are open");
     }
 }

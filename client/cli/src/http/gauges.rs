@@ -33,7 +33,7 @@ impl Gauges {
     }
 
     pub(super) fn register(&self, key: &Key) -> Gauge {
-        Gauge::from_arc(Arc::clone(self.values.lock().entry(key.clone()).or_default()))
+        Gauge::from_arc(Arc::<Value>::clone(self.values.lock().entry(key.clone()).or_default()))
     }
 
     /// Returns the recent values in the text format of Prometheus.
