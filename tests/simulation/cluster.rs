@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
-use inkfast::{BookieId, Budgets};
+use inkfast::Budgets;
 use inkfast_bookie::MinFree;
 use inkfast_catalog::CatalogGuard;
 use inkfast_disk::MemoryDisk;
@@ -101,6 +101,8 @@ struct Node {
     is_masked: bool,
     /// How often a process was started.
     starts: u64,
+    /// Whether a bookie has `--rejoin-empty` with its own address.
+    rejoins: bool,
 }
 
 /// The certificates' files, removed when the identities are loaded.
@@ -246,9 +248,8 @@ impl Cluster {
                     self.nodes[index].port = PORT + fastrand::u16(..2);
                 }
                 let config = self.bookie_config(index);
-                // As the manual's `--rejoin-empty ADDR`.
                 let options = inkfast_bookie::Options::default()
-                    .with_rejoins_in_place(self.shape.is_maintained);
+                    .with_rejoins_in_place(self.nodes[index].rejoins);
                 self.world.machines[index].start(run_bookie(config, options, is_serving, stopped));
             }
             Role::Admin => self.world.machines[index].start(pending()),
@@ -307,6 +308,7 @@ impl Cluster {
             start_at: elapsed(),
             is_masked: false,
             starts: 0,
+            rejoins: false,
         });
         self.world.add_machine(machine);
     }

@@ -108,7 +108,7 @@ impl Remote {
                 let _ = self.0.endpoint.resolve(address).await;
             }
         };
-        let _ = tokio::time::timeout(Duration::from_secs(15), lookups).await;
+        let _ = timeout(Duration::from_secs(15), lookups).await;
     }
 
     /// Returns whether the peer of the current connection has stopped acknowledging packets, as of

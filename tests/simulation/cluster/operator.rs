@@ -68,11 +68,12 @@ impl Cluster {
         self.shape.servers().filter(|server| is_unchanged && !before[*server].1).collect()
     }
 
-    /// Gives a bookie that does not run empty disks.
+    /// Gives a bookie that does not run empty disks, and `--rejoin-empty` from now on.
     pub(crate) fn empty_disks(&mut self, bookie: usize) {
         for dir in self.shape.dirs(bookie) {
             self.replace_disk(bookie, dir, MemoryDisk::new());
         }
+        self.nodes[bookie].rejoins = true;
         self.nodes[bookie].is_serving = Arc::default();
     }
 

@@ -27,18 +27,15 @@ fn lose_all_fences(is_rollback: bool) {
     scenario.append(ledger, 1).unwrap();
     let copies = machines.map(|machine| scenario.cluster.disk(machine, 0).copy());
     assert_eq!(scenario.recover(new, ledger), 1);
-    let client = scenario.client(new);
-    let metadata = scenario.begin(new, async move { client.ledger_metadata(ledger).await });
-    let bookies = scenario.finish(metadata).unwrap().last_fragment().ensemble.clone();
 
-    for ((machine, bookie), copy) in machines.into_iter().zip(bookies).zip(copies) {
+    for (machine, copy) in machines.into_iter().zip(copies) {
         scenario.run_for(STEP_SECONDS);
         scenario.cluster.kill(machine, None);
         if is_rollback {
             scenario.cluster.replace_disk(machine, 0, copy);
         } else {
             scenario.run_for(STEP_SECONDS);
-            scenario.cluster.empty_disks(machine, Some(bookie));
+            scenario.cluster.empty_disks(machine);
         }
         scenario.cluster.start(machine);
     }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use inkfast::health::Members;
 use inkfast_metastore::validation::check_address;
-use inkfast_metastore::{Error, Metastore as _, RemoteMetastore};
+use inkfast_metastore::{Error, RemoteMetastore};
 use uuid::Uuid;
 
 use super::reject_config;
