@@ -15,8 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 use uuid::Uuid;
 
-use super::jittered;
-use super::leader::{Leader, PROBE_DEADLINE, PROBE_INTERVAL, Refusals};
+use super::leader::{Leader, Refusals, probe_interval};
 use super::members::Member;
 use crate::status::{MemberReport, MemberStatus};
 
@@ -64,7 +63,8 @@ impl Leader {
         let mut unanswered = BTreeSet::new();
         let mut refusals = Refusals::default();
         let mut asked = 1;
-        let mut next = Instant::now();
+        let started_at = Instant::now();
+        let mut next = started_at;
         let mut end = None;
         loop {
             tokio::select! {
@@ -79,7 +79,7 @@ impl Leader {
                             });
                         }
                     }
-                    next = Instant::now() + if asked == 1 { HEAD_START } else { jittered(PROBE_INTERVAL) };
+                    next = Instant::now() + if asked == 1 { HEAD_START } else { probe_interval(started_at) };
                     asked = members.len();
                 }
                 () = sleep_until(end.unwrap_or(next)), if end.is_some() => {}
@@ -131,7 +131,7 @@ impl Leader {
 impl Member {
     /// Asks the member for its cluster, and which of the configured addresses belong to it.
     async fn claim(&self, configured: &BTreeSet<String>) -> Result<Claim, WireError> {
-        let (connection, MemberReport { status, .. }) = self.report(PROBE_DEADLINE).await?;
+        let (connection, MemberReport { status, .. }) = self.probe().await?;
         let addresses = status.members.iter().map(|member| member.address.clone());
         let addresses = addresses.chain([status.address.clone()]).collect();
         Ok(Claim {

@@ -23,10 +23,10 @@ use crate::status::MemberStatus;
 
 /// How long the leader may take for an answer before the search for another begins.
 const PROBE_AFTER: Duration = Duration::from_millis(400);
-/// The deadline of a member's status in the search.
-pub(super) const PROBE_DEADLINE: Duration = Duration::from_millis(400);
-/// The minimum interval between two polling rounds; the maximum is twice as long.
-pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval between two polling rounds, at the start of a search and after some seconds. Jitter makes it up to
+/// twice as long.
+const PROBE_INTERVAL: (Duration, Duration) =
+    (Duration::from_millis(100), Duration::from_millis(500));
 
 /// Finds the leader among the members.
 pub(super) struct Leader {
@@ -256,6 +256,7 @@ impl Leader {
         } else if !self.choose_cluster().await {
             return;
         }
+        let started_at = Instant::now();
         let mut next = self.search.lock().next;
         let mut statuses = JoinSet::new();
         let mut unanswered = BTreeSet::new();
@@ -263,12 +264,12 @@ impl Leader {
         loop {
             tokio::select! {
                 () = sleep_until(next) => {
-                    next = Instant::now() + jittered(PROBE_INTERVAL);
+                    next = Instant::now() + probe_interval(started_at);
                     self.search.lock().next = next;
                     for member in self.members.all() {
                         if unanswered.insert(member.address().to_owned()) {
                             statuses.spawn(async move {
-                                let answer = member.report(PROBE_DEADLINE).await;
+                                let answer = member.probe().await;
                                 (member, answer)
                             });
                         }
@@ -373,6 +374,12 @@ impl Refusals {
         let errors = members.iter().map(|member| self.errors.get(member.address()));
         errors.collect::<Option<Vec<_>>>()?.into_iter().find_map(WireError::denial)
     }
+}
+
+/// Returns the time until the next round of a search. It grows once a normal failover would be over.
+pub(super) fn probe_interval(search_started_at: Instant) -> Duration {
+    let (shortest, longest) = PROBE_INTERVAL;
+    jittered((search_started_at.elapsed() / 20).clamp(shortest, longest))
 }
 
 /// Returns whether the peer refuses our connections permanently. A busy member refuses them only

@@ -18,6 +18,9 @@ use crate::validation::check_address;
 /// The most members that are remembered in addition to the configured ones.
 const LEARNED_MAX: usize = 16;
 
+/// The shortest and the longest deadline of a member's status in a search.
+const PROBE_DEADLINE: (Duration, Duration) = (Duration::from_millis(400), Duration::from_secs(10));
+
 /// The known members: the configured ones, and others that they have named.
 pub(super) struct Members {
     endpoint: Endpoint,
@@ -37,6 +40,8 @@ pub(super) struct Member {
     remote: Remote,
     /// The last connection, which may be closed.
     connection: Mutex<Option<Connection>>,
+    /// Twice the time of the last [probe](Self::probe), within [`PROBE_DEADLINE`].
+    probe_deadline: Mutex<Duration>,
     /// The outcome of the last request, for error messages.
     last_outcome: Mutex<Cow<'static, str>>,
 }
@@ -142,6 +147,7 @@ impl Member {
             endpoint: endpoint.clone(),
             remote: Remote::new(endpoint, target),
             connection: Mutex::default(),
+            probe_deadline: Mutex::new(PROBE_DEADLINE.0),
             last_outcome: Mutex::new("not contacted yet".into()),
         })
     }
@@ -197,6 +203,15 @@ impl Member {
             status_from_frame(answer).map_err(|why| WireError::Malformed { why })?;
         let release = connection.release().map(str::to_owned);
         Ok((connection, MemberReport { status, release, not_ready }))
+    }
+
+    /// Like [`report`](Self::report), with a deadline that doubles until the member responds in time.
+    pub(super) async fn probe(&self) -> Result<(Connection, MemberReport), WireError> {
+        let (deadline, started_at) = (*self.probe_deadline.lock(), Instant::now());
+        let reported = self.report(deadline).await;
+        let (shortest, longest) = PROBE_DEADLINE;
+        *self.probe_deadline.lock() = (2 * started_at.elapsed()).clamp(shortest, longest);
+        reported
     }
 
     /// Remembers the outcome of a request, for error messages.

@@ -1,21 +1,16 @@
 //! Connects to a process that may have several addresses.
 
-use std::{net::SocketAddr, time::Duration};
+use std::time::Duration;
 
 use tokio::{
     task::JoinSet,
-    time::{Instant, interval, sleep_until, timeout_at},
+    time::{Instant, sleep_until, timeout_at},
 };
-use uuid::Uuid;
 
-use crate::{Connection, Endpoint, Error, Role, Target};
+use crate::{Connection, Endpoint, Error, Target, dialer::Dialer};
 
-/// How long connecting may take, over all addresses.
+/// How long a caller waits for a connection, over all addresses. The handshakes continue after that.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
-
-/// How long a handshake may take before another one starts in parallel. QUIC retransmits with
-/// exponential backoff, and so would notice the end of an outage late.
-const HANDSHAKE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long an address is tried alone before the next one is tried as well.
 const ADDRESS_HEAD_START: Duration = Duration::from_millis(200);
@@ -25,23 +20,27 @@ const ADDRESSES_MAX: usize = 8;
 
 /// Tries the target's addresses one after the other, a little apart, and returns the first
 /// connection. If all fail, returns the error that explains most.
-pub(crate) async fn connect(endpoint: &Endpoint, target: &Target) -> Result<Connection, Error> {
+pub(crate) async fn connect(
+    endpoint: &Endpoint,
+    target: &Target,
+    dialer: &Dialer,
+) -> Result<Connection, Error> {
     let deadline = Instant::now() + CONNECT_DEADLINE;
     let Target { role, instance, .. } = *target;
     let attempts = target.addresses.iter().cloned().map(|host_port| {
-        let endpoint = endpoint.clone();
+        let (endpoint, dialer) = (endpoint.clone(), dialer.clone());
         async move {
             let resolving = endpoint.resolve(&host_port);
             let addresses = with_deadline(deadline, &host_port, resolving).await?;
             first_connection(addresses.into_iter().map(|address| {
-                let connecting = repeat_handshake(endpoint.clone(), address, role, instance);
+                let connecting = dialer.clone().connect(endpoint.clone(), address, role, instance);
                 let host_port = host_port.clone();
                 async move { with_deadline(deadline, &host_port, connecting).await }
             }))
             .await
         }
     });
-    first_connection(attempts).await
+    first_connection(attempts).await.inspect(|_| dialer.clear())
 }
 
 /// Starts the attempts a little apart, and returns the first connection.
@@ -78,29 +77,6 @@ fn information(error: &Error) -> u8 {
         Error::Refused { .. } | Error::WrongPeer { .. } => 2,
         Error::TimedOut { .. } | Error::Unreachable { .. } => 0,
         _ => 1,
-    }
-}
-
-/// Begins a handshake with one address every 100 ms, and returns the outcome of the first that
-/// ends.
-async fn repeat_handshake(
-    endpoint: Endpoint,
-    address: SocketAddr,
-    role: Role,
-    instance: Option<Uuid>,
-) -> Result<Connection, Error> {
-    let mut handshakes = JoinSet::new();
-    let mut next = interval(HANDSHAKE_INTERVAL);
-    loop {
-        tokio::select! {
-            Some(outcome) = handshakes.join_next() => {
-                return outcome.unwrap_or_else(|_| Err(Error::lost("the handshake was cancelled")));
-            }
-            _ = next.tick() => {
-                let endpoint = endpoint.clone();
-                handshakes.spawn(async move { endpoint.connect(address, role, instance).await });
-            }
-        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! The first exchange on a connection: both sides check versions, cluster and instance.
 
-use std::{ops::RangeInclusive, sync::Arc};
+use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
 use quinn::Connecting;
 use rustls::pki_types::CertificateDer;
@@ -18,6 +18,9 @@ use crate::{
 /// The protocol versions that this release supports. A connection uses the highest version that
 /// both sides support: [`Peer::version`]. Released versions remain supported.
 pub const PROTOCOL_VERSIONS: RangeInclusive<u32> = 1..=2;
+
+/// How long TLS and the handshake may take together, on either side.
+pub(crate) const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
 
 const KIND_HELLO: u8 = 1;
 const KIND_WELCOME: u8 = 2;

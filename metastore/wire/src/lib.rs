@@ -66,8 +66,8 @@
 //!    `Hello`, and finishes its direction.
 //! 4. The server responds on that stream with a frame of kind 2 with the message `Welcome`, or
 //!    closes the connection with the application error code 1 and a reason in UTF-8. It does so
-//!    within 2 s of the first packet. The code is 2 if the server has too many connections; the
-//!    client may then retry later.
+//!    within 10 s of the first packet. The code is 2 if the server has too many connections, or the
+//!    `Hello` is late; the client may then retry later.
 //! 5. The client compares the `Welcome` with what it expects. If they differ, it closes the
 //!    connection with the code 1.
 //! 6. From now on the client opens bidirectional streams, and the service defines the frames on
@@ -120,7 +120,8 @@
 //! | connections of clients to a server; of each other role | 1024, or as configured; 1024 |
 //! | connections in the handshake: in all / from one address | 512 / 96 |
 //! | connections in the handshake, before addresses are validated by QUIC's Retry packets | 32 |
-//! | handshake on the server / connecting on the client | 2 s / 2 s |
+//! | handshake / a caller's wait for a connection | 10 s / 2 s |
+//! | backoff between handshakes with an address that does not respond | 0.1 to 3 s |
 //! | keep-alive packets of the client / idle timeout | 0.5 s / 6 s |
 //! | UDP payload, found by path MTU discovery | 1200 to 6500 bytes |
 //!
@@ -143,6 +144,7 @@ mod connect;
 mod connection;
 mod credentials;
 mod denial;
+mod dialer;
 mod endpoint;
 mod error;
 mod frame;

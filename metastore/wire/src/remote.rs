@@ -16,7 +16,8 @@ use tokio::{
 use uuid::Uuid;
 
 use crate::{
-    Backoff, Connection, Endpoint, Error, Frame, Role, connect::connect, silence::SilenceDetector,
+    Backoff, Connection, Endpoint, Error, Frame, Role, connect::connect, dialer::Dialer,
+    silence::SilenceDetector,
 };
 
 /// How often the connection is checked for silence.
@@ -51,6 +52,7 @@ pub struct Remote(Arc<Shared>);
 struct Shared {
     endpoint: Endpoint,
     target: Target,
+    dialer: Dialer,
     state: Mutex<State>,
     is_silent: AtomicBool,
 }
@@ -76,6 +78,7 @@ impl Remote {
         Self(Arc::new(Shared {
             endpoint: endpoint.clone(),
             target,
+            dialer: Dialer::default(),
             state: Mutex::new(state),
             is_silent: AtomicBool::new(false),
         }))
@@ -90,7 +93,7 @@ impl Remote {
     ///
     /// Connecting takes at most 2 s, after a backoff of up to 500 ms that grows with consecutive
     /// failures. All callers share one attempt and its outcome. The attempt continues if the future
-    /// is dropped.
+    /// is dropped. A handshake that takes longer continues too, and a later call gets its connection.
     pub async fn connection(&self) -> Result<Connection, Error> {
         let mut attempt = self.attempt();
         match attempt.wait_for(Option::is_some).await.as_deref() {
@@ -189,7 +192,7 @@ async fn maintain_connection(
     current: watch::Sender<Option<Outcome>>,
 ) {
     sleep_until(start).await;
-    let outcome = connect(&shared.endpoint, &shared.target).await;
+    let outcome = connect(&shared.endpoint, &shared.target, &shared.dialer).await;
     shared.schedule_next_attempt(&outcome);
     current.send_replace(Some(outcome));
     // The connection must close with the last remote, so this task holds none from now on.
@@ -202,6 +205,7 @@ async fn maintain_connection(
 /// Returns once the connection is closed or the last remote is dropped.
 async fn replace_when_silent(shared: Weak<Shared>, current: watch::Sender<Option<Outcome>>) {
     let mut detector = SilenceDetector::default();
+    let dialer = Dialer::default();
     loop {
         tokio::select! {
             () = sleep(SILENCE_CHECK_INTERVAL) => {}
@@ -215,10 +219,11 @@ async fn replace_when_silent(shared: Weak<Shared>, current: watch::Sender<Option
         let is_silent = detector.is_silent(&connection);
         shared.is_silent.store(is_silent, Ordering::Relaxed);
         if !is_silent {
+            dialer.clear();
             continue;
         }
         let outcome = tokio::select! {
-            outcome = connect(&shared.endpoint, &shared.target) => outcome,
+            outcome = connect(&shared.endpoint, &shared.target, &dialer) => outcome,
             _ = connection.closed() => return,
         };
         // The old connection may have recovered in the meantime: it is kept then, with all of its

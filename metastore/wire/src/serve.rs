@@ -16,15 +16,15 @@ use tokio::{
 use crate::{
     DEFAULT_MAX_CLIENTS, Endpoint, Error, Peer, Stream,
     admission::{ConnectionLimits, Handshake, Handshakes},
-    error::CLOSE_REFUSED,
-    handshake,
+    error::{CLOSE_BUSY, CLOSE_REFUSED},
+    handshake::{self, HANDSHAKE_DEADLINE},
     quic_config::{FIRST_STREAMS_MAX, STREAMS_MAX},
     refusals::{RefusalLog, certificate_refusal},
     validity::certificate_warning,
 };
 
-/// How long TLS and the handshake may take together.
-const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(2);
+/// How long a client may take for its hello after TLS, in addition to four round trips.
+const HELLO_DEADLINE: Duration = Duration::from_secs(2);
 
 /// How often a server checks how long its certificate is still valid.
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
@@ -173,15 +173,14 @@ async fn serve_connection<S: Service>(
     tracing::debug!(%address, peer = %peer.name, %error, "connection closed");
 }
 
-/// Completes TLS and the handshake under one deadline. [`Error::Refused`] means that one side does not accept
+/// Completes TLS and the handshake. [`Error::Refused`] means that one side does not accept
 /// the other one, and any other error that the client has given up.
 async fn accept(
     endpoint: &Endpoint,
     incoming: quinn::Incoming,
     limits: &ConnectionLimits,
 ) -> Result<(quinn::Connection, Arc<Peer>, OwnedSemaphorePermit), Error> {
-    let timed_out =
-        || Error::TimedOut { what: format!("the handshake (limit {HANDSHAKE_DEADLINE:?})") };
+    let timed_out = || Error::TimedOut { what: "the handshake".into() };
     let deadline = Instant::now() + HANDSHAKE_DEADLINE;
     let ended = |error| match certificate_refusal(&error) {
         Some(why) => Error::refused_here(why),
@@ -189,10 +188,13 @@ async fn accept(
     };
     let connecting = incoming.accept_with(endpoint.server_config()).map_err(ended)?;
     let quinn = timeout_at(deadline, connecting).await.map_err(|_| timed_out())?.map_err(ended)?;
+    // The round trip includes the time for which an overloaded machine leaves packets unread.
+    let deadline = deadline.min(Instant::now() + HELLO_DEADLINE + 4 * quinn.rtt());
     match timeout_at(deadline, handshake::accept(endpoint, &quinn, limits)).await {
         Ok(accepted) => accepted.map(|(peer, place)| (quinn, peer, place)),
         Err(_) => {
-            quinn.close(CLOSE_REFUSED, timed_out().to_string().as_bytes());
+            // Not a refusal: a client that all members refuse gives up.
+            quinn.close(CLOSE_BUSY, timed_out().to_string().as_bytes());
             Err(timed_out())
         }
     }

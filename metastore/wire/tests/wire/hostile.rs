@@ -77,7 +77,7 @@ async fn assert_disconnected(certs: &Certs, address: &str, bytes: Option<&[u8]>)
         stream.0.write_all(bytes).await.unwrap();
     }
     let (code, reason) = raw_closed(&connection).await;
-    assert_eq!(code, 1);
+    assert_eq!(code, 2, "a client that was only slow may retry");
     assert!(reason.contains("the handshake"), "{reason}");
     assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
 }

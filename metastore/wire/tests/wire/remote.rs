@@ -1,6 +1,7 @@
 //! Connecting to a process, and connecting again after an outage or a restart.
 
 use std::{
+    collections::BTreeSet,
     net::UdpSocket,
     sync::{Arc, Weak, mpsc::channel},
     time::Duration,
@@ -229,6 +230,23 @@ async fn attempts_that_time_out_are_repeated_without_long_pauses() {
         assert!(matches!(error, Error::TimedOut { .. }), "{error:?}");
         assert!(began.elapsed() <= Duration::from_millis(2060), "{:?}", began.elapsed());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn handshakes_with_a_silent_address_back_off() {
+    let certs = Certs::new("main");
+    let (socket, address) = dead_address();
+    socket.set_nonblocking(true).unwrap();
+    let remote = remote(&certs.client(), &address);
+    let (mut handshakes, mut datagram) = (BTreeSet::new(), [0; 2048]);
+    for _ in 0..10 {
+        remote.connection().await.unwrap_err();
+        while socket.recv(&mut datagram).is_ok() {
+            // The start of the destination connection id (RFC 9000, section 17.2).
+            handshakes.insert(datagram[6..14].to_vec());
+        }
+    }
+    assert!((9..=18).contains(&handshakes.len()), "{} in 20 s", handshakes.len());
 }
 
 #[tokio::test]

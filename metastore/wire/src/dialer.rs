@@ -1,0 +1,133 @@
+//! Repeats handshakes with an address until one of them completes.
+//!
+//! QUIC retransmits with a backoff that has no useful limit, and so would notice the end of an outage late. New
+//! handshakes therefore start alongside the earlier ones, which continue: the server may only be slow. They also
+//! outlive the connection attempt that started them, so that the next attempt gets their result.
+
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use tokio::{
+    sync::watch,
+    task::JoinSet,
+    time::{Instant, sleep_until, timeout},
+};
+use uuid::Uuid;
+
+use crate::{Backoff, Connection, Endpoint, Error, Role, handshake::HANDSHAKE_DEADLINE};
+
+/// The backoff between the starts of handshakes. Each one costs an overloaded server time. QUIC's retransmissions,
+/// which cost little, fall in between.
+const BACKOFF: Backoff = Backoff::from_millis(200, 3000);
+
+/// A handshake that is unreachable only after this long has run into QUIC's idle timeout. Later ones may succeed.
+const UNANSWERED: Duration = Duration::from_secs(2);
+
+type Outcome = Result<Connection, Error>;
+
+/// The handshakes of one [`Remote`](crate::Remote), by address. Clones share them, and the last one aborts them.
+#[derive(Clone, Default)]
+pub(crate) struct Dialer(Arc<Mutex<BTreeMap<SocketAddr, Dial>>>);
+
+/// The handshakes with one address.
+struct Dial {
+    /// It has a receiver for each caller that waits.
+    outcome: watch::Sender<Option<Outcome>>,
+    task: JoinSet<()>,
+}
+
+impl Dialer {
+    /// Returns the outcome of the first handshake with an address that ends. The caller sets the deadline.
+    pub(crate) async fn connect(
+        self,
+        endpoint: Endpoint,
+        address: SocketAddr,
+        role: Role,
+        instance: Option<Uuid>,
+    ) -> Outcome {
+        let mut outcome = {
+            let mut dials = self.0.lock();
+            dials.retain(|_, dial| dial.is_usable(&endpoint));
+            let dial = dials.entry(address).or_insert_with(|| {
+                let (outcome, mut task) = (watch::Sender::new(None), JoinSet::new());
+                task.spawn(repeat_handshake(endpoint, address, role, instance, outcome.clone()));
+                Dial { outcome, task }
+            });
+            dial.outcome.subscribe()
+        };
+        match outcome.wait_for(Option::is_some).await.as_deref() {
+            Ok(Some(outcome)) => outcome.clone(),
+            _ => Err(cancelled()),
+        }
+    }
+
+    /// Aborts all handshakes, and forgets their outcomes.
+    pub(crate) fn clear(&self) {
+        self.0.lock().clear();
+    }
+}
+
+impl Dial {
+    /// Returns whether the handshakes are in progress, or have led to a connection that is still good.
+    fn is_usable(&mut self, endpoint: &Endpoint) -> bool {
+        match &*self.outcome.borrow() {
+            // The task may have been dropped together with its runtime.
+            None => self.task.try_join_next().is_none(),
+            Some(Ok(connection)) => {
+                !connection.is_closed() && endpoint.check_origin(connection.origin()).is_ok()
+            }
+            Some(Err(_)) => false,
+        }
+    }
+}
+
+/// Starts handshakes as long as a caller waits, and publishes the outcome of the first that ends.
+async fn repeat_handshake(
+    endpoint: Endpoint,
+    address: SocketAddr,
+    role: Role,
+    instance: Option<Uuid>,
+    outcome: watch::Sender<Option<Outcome>>,
+) {
+    let mut handshakes = JoinSet::new();
+    handshakes.spawn(handshake(endpoint.clone(), address, role, instance));
+    let mut backoff = BACKOFF;
+    let mut next = Instant::now() + backoff.next_delay();
+    let ended = loop {
+        tokio::select! {
+            biased;
+            Some(ended) = handshakes.join_next() => {
+                if let Some(ended) = ended.unwrap_or_else(|_| Some(Err(cancelled()))) {
+                    break ended;
+                }
+            }
+            () = sleep_until(next) => {
+                next = Instant::now() + backoff.next_delay();
+                if !outcome.is_closed() {
+                    handshakes.spawn(handshake(endpoint.clone(), address, role, instance));
+                } else if handshakes.is_empty() {
+                    break Err(Error::TimedOut { what: format!("connecting to {address}") });
+                }
+            }
+        }
+    };
+    outcome.send_replace(Some(ended));
+}
+
+/// Makes one handshake. Returns none if the server does not respond in time.
+async fn handshake(
+    endpoint: Endpoint,
+    address: SocketAddr,
+    role: Role,
+    instance: Option<Uuid>,
+) -> Option<Outcome> {
+    let started_at = Instant::now();
+    match timeout(HANDSHAKE_DEADLINE, endpoint.connect(address, role, instance)).await.ok()? {
+        Err(Error::Unreachable { .. }) if started_at.elapsed() > UNANSWERED => None,
+        outcome => Some(outcome),
+    }
+}
+
+fn cancelled() -> Error {
+    Error::lost("the handshake was cancelled")
+}
