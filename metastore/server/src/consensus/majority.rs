@@ -14,7 +14,7 @@ use super::Consensus;
 use crate::proto::ReportRequest;
 use crate::raft::types::NodeId;
 
-/// How long a member may take to respond, with a new connection.
+/// How long a member may take to respond, with a new connection. Overload extends it like Raft's timeouts.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The backoff after a failed request: the connection may be from before a restart of the member.
 const PROBE_BACKOFF: Backoff = Backoff::from_millis(50, 100);
@@ -53,7 +53,7 @@ impl Consensus {
         members: &Members,
         is_enough: impl Fn(&Members) -> bool,
     ) -> Members {
-        let deadline = Instant::now() + PROBE_TIMEOUT;
+        let deadline = Instant::now() + PROBE_TIMEOUT * self.slowdown();
         let mut probes: FuturesUnordered<_> = members.iter().map(|id| self.probe(*id)).collect();
         let mut responding = Members::new();
         while !is_enough(&responding)
@@ -67,9 +67,9 @@ impl Consensus {
     /// Waits until a member responds, and returns it.
     async fn probe(&self, id: NodeId) -> NodeId {
         let (network, request) = (&self.0.network, ReportRequest::default());
-        let mut backoff = PROBE_BACKOFF;
+        let (mut backoff, deadline) = (PROBE_BACKOFF, PROBE_TIMEOUT * self.slowdown());
         while id.0 != self.0.id
-            && network.report(id.0, &network.address(id), &request, PROBE_TIMEOUT).await.is_err()
+            && network.report(id.0, &network.address(id), &request, deadline).await.is_err()
         {
             backoff.wait().await;
         }

@@ -1,9 +1,11 @@
 //! What the leader knows about the other members: their network latency and free disk space.
 //!
 //! The [timing](crate::raft::timing) explains why latency matters. A member's round trip is the
-//! fastest of several requests, so that a busy machine does not look like a distant one.
+//! fastest of several requests, without the time in which this process did not run, so that a busy
+//! machine does not look like a distant one.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +18,7 @@ use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use prost::Message;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use uuid::Uuid;
 
 use super::Consensus;
@@ -37,6 +39,8 @@ const MEASUREMENT_DEADLINE: Duration = Duration::from_secs(5);
 const REPORT_DEADLINE: Duration = Duration::from_secs(10);
 /// How many requests are made if none of them is fast enough.
 const REQUESTS: usize = 10;
+/// How often a measurement checks that this process runs.
+const STOPWATCH_STEP: Duration = Duration::from_millis(10);
 
 /// The other members, while this one leads.
 #[derive(Default)]
@@ -155,12 +159,9 @@ impl Network {
         let deadline = Instant::now() + MEASUREMENT_DEADLINE;
         let mut found = None;
         for _ in 0..REQUESTS {
-            let started_at = Instant::now();
-            let request = proto::ReportRequest::default();
-            let asked = self.report(id, address, &request, REQUEST_DEADLINE);
+            let asked = self.timed_report(id, address);
             let Ok(answer) = timeout_at(deadline, asked).await else { break };
-            let Ok(report) = answer else { continue };
-            let round_trip = started_at.elapsed();
+            let Ok((report, round_trip)) = answer else { continue };
             let limit = self.timing.round_trip().min(report.round_trip_max());
             let shortest = found.map_or(round_trip, |(before, _)| round_trip.min(before));
             found = Some((shortest, limit));
@@ -169,6 +170,26 @@ impl Network {
             }
         }
         found
+    }
+
+    /// Asks a member for its report, and returns the round trip too.
+    async fn timed_report(
+        &self,
+        id: Uuid,
+        address: &str,
+    ) -> Result<(proto::Report, Duration), String> {
+        let request = proto::ReportRequest::default();
+        let deadline = REQUEST_DEADLINE * self.clock.slowdown();
+        let mut asked = pin!(self.report(id, address, &request, deadline));
+        let mut round_trip = Duration::ZERO;
+        loop {
+            let step_began_at = Instant::now();
+            let answer = timeout(STOPWATCH_STEP, &mut asked).await;
+            round_trip += step_began_at.elapsed().min(2 * STOPWATCH_STEP);
+            if let Ok(answer) = answer {
+                return Ok((answer?, round_trip));
+            }
+        }
     }
 
     pub(super) async fn report(
@@ -242,12 +263,10 @@ pub(super) async fn ask_other_members(raft: Raft, network: Network, known: Arc<O
         let others = others_if_leading(&raft);
         known.0.lock().retain(|id, _| others.contains_key(id));
         join_all(others.iter().map(async |(id, address)| {
-            let started_at = Instant::now();
-            let request = proto::ReportRequest::default();
-            match network.report(*id, address, &request, REQUEST_DEADLINE).await {
-                Ok(report) => {
+            match network.timed_report(*id, address).await {
+                Ok((report, round_trip)) => {
                     let limit = network.timing.round_trip().min(report.round_trip_max());
-                    known.note(*id, address, started_at.elapsed(), limit, report.space());
+                    known.note(*id, address, round_trip, limit, report.space());
                 }
                 Err(_) => known.0.lock().entry(*id).or_default().answers = false,
             }

@@ -73,8 +73,10 @@ impl Slowdown {
     }
 
     fn set(&self, factor: u32) {
-        if self.clock.set_slowdown(factor) {
-            tracing::info!(factor, "Raft timeouts adjusted to the members' response times");
+        match (self.clock.set_slowdown(factor), factor) {
+            (1, 2..) => tracing::info!(factor, "members respond slowly, Raft timeouts extended"),
+            (2.., 1) => tracing::info!("Raft timeouts back to normal"),
+            _ => {}
         }
     }
 }

@@ -54,17 +54,19 @@ impl Clock {
         self.0.borrow().slowdown
     }
 
-    /// Sets the slowdown, also for the timeouts that are running. Returns whether it has changed.
-    pub(crate) fn set_slowdown(&self, slowdown: u32) -> bool {
+    /// Sets the slowdown, also for the timeouts that are running. Returns the one before.
+    pub(crate) fn set_slowdown(&self, slowdown: u32) -> u32 {
         let slowdown = slowdown.max(1);
+        let mut before = slowdown;
         self.0.send_if_modified(|rate| {
-            let changes = rate.slowdown != slowdown;
-            if changes {
+            before = rate.slowdown;
+            if before != slowdown {
                 let now = Instant::now();
                 *rate = Rate { changed_at: now, shown: rate.at(now), slowdown };
             }
-            changes
-        })
+            before != slowdown
+        });
+        before
     }
 
     /// Waits until the clock is slowed down.
