@@ -46,7 +46,7 @@ pub(crate) struct Start {
 /// Compares all directories with the metastore, raises their incarnations, and puts stale ones in
 /// limbo. The bookie must not serve before. After an error the call can be repeated.
 ///
-/// Returns none if another process has registered in the meantime.
+/// Returns none if another process has registered, or changed the state of a directory, in the meantime.
 pub(crate) async fn check(
     catalog: &Catalog,
     start: Start,
@@ -78,7 +78,11 @@ async fn check_one(
         incomplete_below: known.incomplete_below.max(directory.stored_limbo_end().await),
     };
     let record = async |state: &DirectoryState| {
-        catalog.start_directory(bookie, journal, version, state, registration).await
+        match catalog.start_directory(bookie, journal, version, state, registration).await {
+            // A process that shuts down publishes its last marks after it has deregistered.
+            Err(CatalogError::Conflict { .. }) => Ok(false),
+            recorded => recorded,
+        }
     };
     if is_behind || is_copy || directory.has_lost_limbo_end().await {
         // The ledgers that exist have lower ids.
@@ -324,6 +328,29 @@ mod tests {
         let start = Start { is_copy: true, ..START };
         check(&world.catalog, start, &directories).await.unwrap().unwrap();
         assert!(matches!(missing(&directories, 0).await, Refusal::Unknown(_)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_copy_starts_again_if_the_original_publishes_its_last_mark_meanwhile() {
+        let world = World::new().await;
+        let (directories, mut states) = world.start(5).await;
+        let original = directories.open_directories().next().unwrap();
+        let usable = vec![(
+            Directory { path: "copy".into(), disk: Arc::new(world.disk.copy()) },
+            Uuid::from_u128(9),
+        )];
+        let (executor, ids) = (Executor::Yielding, no_ledger_ids());
+        let copy =
+            LedgerDirectories::open(usable, vec![], None, DEFAULT_BYTES, executor, ids).await;
+        let (copy, start) = (copy.unwrap().directories, Start { is_copy: true, ..START });
+        let (checked, published) = tokio::join!(
+            biased;
+            check(&world.catalog, start, &copy),
+            publish_mark(&world.catalog, BOOKIE, original, &mut states[0]),
+        );
+        assert!(matches!(published, Ok(Published::Yes)));
+        assert!(checked.unwrap().is_none());
+        assert!(check(&world.catalog, start, &copy).await.unwrap().is_some());
     }
 
     #[tokio::test(start_paused = true)]
