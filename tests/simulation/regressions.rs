@@ -7,6 +7,7 @@ mod incomplete_round;
 mod lost_fence;
 mod metastore_leader;
 mod metastore_start;
+mod overload;
 mod returned_bookie;
 mod roll;
 mod stale_bookie;

@@ -19,7 +19,7 @@ use uuid::Uuid;
 use crate::cluster::{Cluster, Shape};
 use crate::oracle::{Event, Oracle};
 use crate::workloads::{self, Session, payload};
-use crate::world::{LinkFaults, elapsed};
+use crate::world::{LinkFaults, Pace, elapsed};
 
 /// The machine of the metastore, or of its first member.
 pub(crate) const METASTORE: usize = 0;
@@ -48,6 +48,15 @@ impl Scenario {
         metastores: usize,
         bookies: usize,
     ) -> (Self, [usize; CLIENTS]) {
+        Self::start_at(Pace::Full, metastores, bookies)
+    }
+
+    /// As [`start_with`](Self::start_with), with all machines at this pace.
+    pub(crate) fn start_at<const CLIENTS: usize>(
+        pace: Pace,
+        metastores: usize,
+        bookies: usize,
+    ) -> (Self, [usize; CLIENTS]) {
         let shape = Shape {
             metastores,
             bookies,
@@ -64,6 +73,7 @@ impl Scenario {
             sessions: BTreeMap::new(),
             writers: BTreeMap::new(),
         };
+        scenario.cluster.world.machines.iter_mut().for_each(|machine| machine.pace = pace);
         crate::trace::start();
         scenario.run_for(2);
         for machine in shape.clients() {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
+mod cpu;
 mod disks;
 mod machine;
 mod memory;

@@ -29,6 +29,8 @@ fn without_a_majority_requests_fail_and_writers_continue() {
         let address = cluster.members[dead[0]].address.to_string();
         impatient.run(&["metastore", command, &address]).expect_failure(1);
     }
+    // The survivor has not been acknowledged for seconds, and no longer claims to lead.
+    impatient.run(&["metastore", "status"]).expect_failure(1);
     load.keep_writing_for(Duration::from_secs(2));
 
     cluster.members[dead[0]].restart();

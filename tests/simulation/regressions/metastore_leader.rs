@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use inkfast::Replication;
+use inkfast::{Client, Replication};
 use inkfast_catalog::Catalog;
 use tokio::time::sleep;
 
@@ -37,6 +37,45 @@ fn a_leader_without_a_majority_answers_no_reads() {
 }
 
 #[test]
+fn members_without_a_majority_name_no_leader() {
+    simulate("regressions::metastore_leader::members_without_a_majority_name_no_leader", || {
+        let (mut scenario, [client]) = Scenario::start_with(5, 3);
+        let report = |scenario: &mut Scenario, member| {
+            let config = scenario.cluster.client_config(client);
+            let address = scenario.cluster.address(member);
+            let report = scenario.begin(client, async move {
+                metastore::connect(&config, vec![address.clone()]).report(&address).await
+            });
+            let report = scenario.finish(report).unwrap();
+            (report.status.leader.is_some(), report.not_ready)
+        };
+        scenario.run_for(20);
+        (0..5).for_each(|member| assert_eq!(report(&mut scenario, member), (true, None)));
+
+        // The leader keeps one follower.
+        (3..5).for_each(|member| scenario.cluster.kill(member, None));
+        (0..2).for_each(|member| scenario.cut(member, 2, true));
+        scenario.run_for(3);
+        let reasons = [
+            "no contact with a majority of the voters",
+            "the leader has no majority",
+            "no contact with a leader",
+        ];
+        for (member, why) in reasons.into_iter().enumerate() {
+            assert_eq!(report(&mut scenario, member), (false, Some(why.to_owned())));
+        }
+
+        // Longer than leases without a keep-alive.
+        scenario.run_for(20);
+        (0..2).for_each(|member| scenario.cut(member, 2, false));
+        let connected = scenario.client(client);
+        let looked = scenario.begin(client, assert_registered(connected));
+        scenario.finish(looked);
+        (0..3).for_each(|member| assert_eq!(report(&mut scenario, member), (true, None)));
+    });
+}
+
+#[test]
 fn leases_survive_a_change_of_the_leader() {
     simulate("regressions::metastore_leader::leases_survive_a_change_of_the_leader", || {
         let (mut scenario, [client]) = Scenario::start_with(3, 3);
@@ -44,13 +83,16 @@ fn leases_survive_a_change_of_the_leader() {
         scenario.run_for(20);
         scenario.cluster.kill(0, None);
         let connected = scenario.client(client);
-        let looked = scenario.begin(client, async move {
-            for _ in 0..100 {
-                let registrations = connected.catalog().registrations().await.unwrap();
-                assert_eq!(registrations.len(), 3, "a bookie has lost its registration");
-                sleep(Duration::from_millis(100)).await;
-            }
-        });
+        let looked = scenario.begin(client, assert_registered(connected));
         scenario.finish(looked);
     });
+}
+
+/// Checks for ten seconds that three bookies are registered.
+async fn assert_registered(client: Client) {
+    for _ in 0..100 {
+        let registrations = client.catalog().registrations().await.unwrap();
+        assert_eq!(registrations.len(), 3, "a bookie has lost its registration");
+        sleep(Duration::from_millis(100)).await;
+    }
 }

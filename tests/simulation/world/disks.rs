@@ -10,6 +10,7 @@ use std::time::Duration;
 use inkfast_disk::{Disk, DiskFactory, MemoryDisk, Unsynced};
 use parking_lot::{Mutex, MutexGuard};
 
+use super::cpu;
 use super::uncounted_disk::UncountedDisk;
 
 thread_local! {
@@ -26,6 +27,12 @@ pub(super) struct Slowness {
     factor: Option<u32>,
     /// How long each read takes in addition. There is no page cache.
     read_latency: Duration,
+}
+
+impl Slowness {
+    pub(super) fn at_least(self, factor: u32) -> Self {
+        Self { factor: self.factor.max(Some(factor)), ..self }
+    }
 }
 
 /// The disks of a machine, one for each directory. Clones share them.
@@ -103,6 +110,7 @@ pub(super) fn count_read() {
 /// smallest step of the clock.
 pub(super) fn next_delay() -> Duration {
     let Slowness { factor, read_latency } = SLOWNESS.get();
+    cpu::charge(cpu::DISK_OPERATION);
     let delay_ms = fastrand::u64(..8).saturating_sub(5);
     Duration::from_millis(delay_ms) * factor.unwrap_or(1) + read_latency * READS.take()
 }

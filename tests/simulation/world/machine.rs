@@ -14,6 +14,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 
 use super::TICK;
+use super::cpu::{self, Slice};
 use super::disks::{self, MachineDisks};
 use super::memory::{self, Owner};
 use super::network::Network;
@@ -43,6 +44,7 @@ pub(crate) struct Machine {
     pub(crate) suspended: Duration,
     /// The most memory that its processes had at the end of a tick.
     pub(crate) memory_bytes_max: usize,
+    slice: Slice,
     number: u8,
     network: Network,
     process: Option<Process>,
@@ -54,6 +56,8 @@ pub(crate) enum Pace {
     Full,
     /// In turns with others, which get nine times as much.
     Tenth,
+    /// On an overloaded [processor](cpu), with disks that are as slow.
+    Fiftieth,
     Suspended,
 }
 
@@ -100,6 +104,7 @@ impl Machine {
             wall_clock_ahead: 0,
             suspended: Duration::ZERO,
             memory_bytes_max: 0,
+            slice: Slice::default(),
             number,
             network: network.clone(),
             process: None,
@@ -173,6 +178,7 @@ impl Machine {
         let runs = match self.pace {
             Pace::Full => true,
             Pace::Tenth => now.as_millis() % SLOW_PERIOD_MS < SLOW_PERIOD_MS / 10,
+            Pace::Fiftieth => self.slice.is_running(now),
             Pace::Suspended => false,
         };
         if !runs || STALLS.with_borrow(|all| all.get(&self.name).is_some_and(|end| now < *end)) {
@@ -185,11 +191,20 @@ impl Machine {
         SUSPENDED.set(self.suspended);
         NAME.with_borrow_mut(|name| name.clone_from(&self.name));
         system::set_wall_clock_ahead(self.wall_clock_ahead);
-        disks::set_slowness(self.disks.slowness());
+        let is_slow = self.pace == Pace::Fiftieth;
+        disks::set_slowness(self.disks.slowness().at_least(if is_slow {
+            cpu::SLOWNESS
+        } else {
+            1
+        }));
         let owner = Owner::machine(self.number);
         let wait = process.runtime.block_on(poll_fn(|context| system::poll_idle(context)));
         process.timer_at = wait.map(|wait| now + wait);
         drop(owner);
+        let work = cpu::WAKE_UP + cpu::take_work();
+        if is_slow {
+            self.slice.spend(work);
+        }
         self.memory_bytes_max = self.memory_bytes_max.max(memory::live_bytes(self.number));
         if !process.main.is_finished() {
             return None;

@@ -1,5 +1,6 @@
 //! The sockets of a simulated machine, as quinn uses them.
 
+use std::collections::VecDeque;
 use std::fmt::{self, Debug, Formatter};
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
@@ -8,10 +9,15 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use inkfast_wire::SocketFactory;
+use parking_lot::Mutex;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 
+use super::cpu;
 use super::network::Network;
+
+/// How many steps of handshakes a socket remembers, to recognise retransmissions.
+const HANDSHAKES_REMEMBERED: usize = 512;
 
 /// Opens the sockets of one machine.
 pub(super) struct Sockets {
@@ -28,7 +34,11 @@ impl SocketFactory for Sockets {
             return Err(io::ErrorKind::AddrNotAvailable.into());
         }
         let address = self.network.bind(address)?;
-        Ok(Arc::new(Socket { network: self.network.clone(), address }))
+        Ok(Arc::new(Socket {
+            network: self.network.clone(),
+            address,
+            handshakes: Mutex::default(),
+        }))
     }
 
     fn resolve(&self, host_port: &str) -> io::Result<Vec<SocketAddr>> {
@@ -39,6 +49,24 @@ impl SocketFactory for Sockets {
 struct Socket {
     network: Network,
     address: SocketAddr,
+    /// The latest connection ids that were seen in handshakes.
+    handshakes: Mutex<VecDeque<u64>>,
+}
+
+impl Socket {
+    /// Counts the work for a received datagram. Only the packets of a handshake have a long header, and each of its
+    /// steps has another destination connection id (RFC 9000, sections 7.2 and 17.2).
+    fn charge_for(&self, datagram: &[u8]) {
+        cpu::charge(cpu::DATAGRAM);
+        let Some(id) = datagram.get(6..14).filter(|_| datagram[0] & 0x80 != 0) else { return };
+        let id = u64::from_le_bytes(id.try_into().unwrap());
+        let mut seen = self.handshakes.lock();
+        if !seen.contains(&id) {
+            seen.truncate(HANDSHAKES_REMEMBERED - 1);
+            seen.push_front(id);
+            cpu::charge(cpu::HANDSHAKE_STEP);
+        }
+    }
 }
 
 impl AsyncUdpSocket for Socket {
@@ -47,6 +75,7 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        cpu::charge(cpu::DATAGRAM);
         self.network.send(self.address, transmit);
         Ok(())
     }
@@ -62,6 +91,7 @@ impl AsyncUdpSocket for Socket {
             let Some(next) = self.network.receive(self.address, buffer, context.waker()) else {
                 break;
             };
+            self.charge_for(&buffer[..next.len]);
             *meta = next;
             count += 1;
         }
