@@ -6,11 +6,13 @@
 use std::convert::Infallible;
 use std::mem;
 use std::ops::Deref;
+use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join_all, select};
 use inkfast_disk::{Executor, MinFree, Space};
 use inkfast_protocol::gate::AddSource;
 use inkfast_protocol::{LedgerId, Refusal};
@@ -22,6 +24,7 @@ use uuid::Uuid;
 
 use crate::Error;
 use crate::memory_budget::MemoryBudget;
+use crate::metrics::UnavailableDirectories;
 use crate::store::maintenance::compaction::FreeSpace;
 use crate::store::{NewLedgerId, Store};
 
@@ -32,6 +35,7 @@ use open_directory::OpenDirectory;
 use ownership::Directory;
 
 mod assignment;
+mod disk_probe;
 pub(crate) mod free_space;
 mod health;
 pub(crate) mod identity;
@@ -125,6 +129,8 @@ impl LedgerDirectories {
         let open: Arc<[OpenDirectory]> = open.into();
         let by_operator = watch::Sender::new(false);
         let wanted = by_operator.subscribe();
+        let is_open = |dir: &Path| open.iter().any(|open| open.path() == dir);
+        let unwritable = UnavailableDirectories::new(&unavailable, is_open);
         let monitor = HealthMonitor::new(open.clone(), !unavailable.is_empty(), wanted, executor);
         monitor.measure_space().await;
         let read_only = monitor.read_only();
@@ -140,7 +146,9 @@ impl LedgerDirectories {
             space,
             _monitored: monitored,
         }));
-        let monitor = tokio::spawn(monitor.run(ended));
+        let monitor = tokio::spawn(async {
+            select(pin!(monitor.run(ended)), pin!(unwritable.publish())).await;
+        });
         Ok(OpenedDirectories { directories, store_tasks, monitor })
     }
 
@@ -241,14 +249,26 @@ impl LedgerDirectories {
 
     /// Returns warnings for the operator about directories that are full, corrupt or missing.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let mut warnings = self.0.unavailable.clone();
-        warnings.extend(self.0.open.iter().filter_map(OpenDirectory::warning));
+        let mut warnings = self.faults();
+        warnings.extend(self.0.open.iter().filter_map(OpenDirectory::space_warning));
+        warnings
+    }
+
+    /// Tests all disks with a write, and returns why replicas may be unavailable.
+    pub(crate) async fn probe(&self) -> Vec<String> {
+        let probed = join_all(self.0.open.iter().map(OpenDirectory::probe)).await;
+        self.faults().into_iter().chain(probed.into_iter().flatten()).collect()
+    }
+
+    fn faults(&self) -> Vec<String> {
+        let mut faults = self.0.unavailable.clone();
+        faults.extend(self.0.open.iter().filter_map(OpenDirectory::fault));
         if self.0.has_lost_copies.load(Ordering::Relaxed) {
             let why = "corrupt entries could not be repaired from other replicas yet; the \
                        bookie's log lists them";
-            warnings.push(why.to_owned());
+            faults.push(why.to_owned());
         }
-        warnings
+        faults
     }
 
     /// Records whether some corrupt entries could not be repaired from other replicas.

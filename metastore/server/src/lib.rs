@@ -89,7 +89,7 @@ use futures::future::{BoxFuture, FutureExt};
 use inkfast_disk::Disks;
 use inkfast_wire::{
     DEFAULT_MAX_CLIENTS, Endpoint, Identity, Net, Role, ServerConfig, check_listen_address,
-    serve_with,
+    loopback_warning, serve_with,
 };
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -110,7 +110,9 @@ mod storage;
 #[cfg(test)]
 mod test_support;
 
-pub use backup::{BackupSummary, RestoreSummary, backup_directory, recreate, restore};
+pub use backup::{
+    BackupSummary, RestoreSummary, backup_directory, check_backup, recreate, restore,
+};
 pub use error::Error;
 pub use options::{LogLimits, Options};
 pub use storage::state_table::StateWriter;
@@ -185,6 +187,10 @@ impl MetastoreServer {
 
     async fn start_member(config: Config, options: Options) -> Result<Self, Error> {
         check_listen_address(&config.net, &config.listen, config.advertise.is_some()).await?;
+        let advertised = config.advertise.as_slice();
+        if let Some(warning) = loopback_warning(&config.net, &config.listen, advertised).await {
+            tracing::warn!("{warning}");
+        }
         let executor = config.disks.executor();
         let Config { disks, dir, .. } = config.clone();
         let open = move || {

@@ -88,7 +88,7 @@ fn leases(scenario: &mut Scenario, client: usize) -> Vec<Option<LeaseId>> {
     let read = scenario.begin(client, async move {
         let store = metastore::connect(&config, config.metastore.clone());
         store.wait_until_available().await.unwrap();
-        store.scan(Scan::prefix("registrations/")).await.unwrap()
+        store.scan(Scan::new("registrations/")).await.unwrap()
     });
     scenario.finish(read).entries.iter().map(|entry| entry.lease).collect()
 }
