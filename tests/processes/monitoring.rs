@@ -103,7 +103,7 @@ fn a_bookie_is_ready_once_it_has_registered() {
     assert_eq!(get(&http, "/status").0, 503);
     cluster.metastore.restart();
     cluster.bookies[0] = bookie.wait_ready();
-    assert_eq!(get(&http, "/readyz").0, 200);
+    wait_until("the bookie is ready", || get(&http, "/readyz").0 == 200);
     assert_eq!(get(&http, "/status").0, 200);
 
     assert_eq!(get(&http, "/else").0, 404);

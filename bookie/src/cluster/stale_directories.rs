@@ -87,10 +87,15 @@ async fn check_one(
     if is_behind || is_copy || directory.has_lost_limbo_end().await {
         // The ledgers that exist have lower ids.
         let complete_from = catalog.next_ledger_id().await?;
-        tracing::error!(
-            dir = %directory.path().display(), %complete_from, incarnation, durable_batch, ?known, is_copy,
-            "stale data directory: entries of existing ledgers may be missing"
-        );
+        let dir = directory.path().display();
+        if incarnation == 0 && durable_batch == 0 {
+            tracing::info!(%dir, %complete_from, "empty data directory: refilling it from other bookies");
+        } else {
+            tracing::error!(
+                %dir, %complete_from, incarnation, durable_batch, ?known, is_copy,
+                "stale data directory: entries of existing ledgers may be missing"
+            );
+        }
         state.incomplete_below = Some(complete_from.get());
         // Before the directory gets an incarnation with which it would look like the newest.
         if !record(&state).await? {

@@ -236,7 +236,8 @@ fn the_status_names_the_bookies_that_are_missing_after_a_restore() {
     cluster.bookies[1].restart();
     cluster.cli.run(&["status"]).expect_success();
     // It has no ledgers, and may be away from now on.
-    cluster.bookies[1].kill();
+    cluster.bookies[1].process().signal(Signal::Terminate);
+    cluster.bookies[1].process.take().unwrap().wait().expect_success();
     cluster.cli.run(&["status"]).expect_success();
 }
 

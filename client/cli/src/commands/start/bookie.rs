@@ -171,6 +171,8 @@ impl BookieSettings {
             error = bookie.failed() => return Err(error.into()),
             () = signals.received() => {}
         }
+        // Readiness probes fail from now on.
+        drop(http);
         bookie.stop().await;
         Ok(())
     }

@@ -53,6 +53,8 @@ impl ClusterArgs {
             error = cluster.failed() => return Err(error.into()),
             () = signals.received() => {}
         }
+        // Readiness probes fail from now on.
+        drop(http);
         cluster.stop().await;
         Ok(())
     }

@@ -127,6 +127,8 @@ impl MetastoreSettings {
             error = metastore.failed() => return Err(error.into()),
             () = signals.received() => {}
         }
+        // Readiness probes fail from now on.
+        drop(http);
         metastore.stop().await;
         Ok(())
     }
