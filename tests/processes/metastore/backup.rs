@@ -10,7 +10,7 @@ use inkfast_catalog::Catalog;
 
 use crate::harness::{
     Cli, Cluster, Counters, Daemon, LedgerCreations, MetastoreCluster, Outcome, Process, STRIPED,
-    UNSTRIPED, assert_keeps_confirmed, assert_ledgers_exist, last_entry, lines, wait_until,
+    Signal, UNSTRIPED, assert_keeps_confirmed, assert_ledgers_exist, last_entry, lines, wait_until,
 };
 
 /// A restore raises all counters by this number, so that no id is used again.
