@@ -1,6 +1,6 @@
 //! The processor of a machine that runs at a fiftieth of its speed, as if 49 busy processes shared its core.
 //!
-//! The process gets time slices of 4 ms, and waits 49 times as long on average between them. Each wake-up, datagram
+//! The process gets time slices of 8 ms, and waits 49 times as long on average between them. Each wake-up, datagram
 //! and disk operation uses processor time. A process that finds more work than fits into a slice does it all, and
 //! then waits 49 times as long as that took, while more work queues up. So needless retries slow everything down.
 
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// How many times slower such a machine is, also its disks.
 pub(super) const SLOWNESS: u32 = 50;
-const SLICE: Duration = Duration::from_millis(4);
+const SLICE: Duration = Duration::from_millis(8);
 
 /// The processor time of each kind of work, at full speed. These are estimates.
 pub(super) const WAKE_UP: Duration = Duration::from_micros(20);
