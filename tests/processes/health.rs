@@ -120,6 +120,8 @@ fn can_stop_counts_all_daemons_of_a_host_and_refuses_unknown_ones() {
         [&answer["bookies"], &answer["members"]].map(|it| it.as_array().unwrap().len()),
         [3, 1]
     );
+    // The name in the bookies' certificate stands for their host too.
+    assert!(cluster.cli.run(&["can-stop", "bookie"]).expect_failure(1).contains("majority"));
     let known = cluster.bookies[0].address.to_string();
     let unknown = cluster.cli.run(&["can-stop", &known, "127.0.0.9"]).expect_failure(1);
     assert!(unknown.contains("127.0.0.9 is not a bookie") && unknown.contains(&known), "{unknown}");

@@ -54,7 +54,9 @@ pub(crate) async fn check(
 ) -> Result<Option<Vec<DirectoryState>>, crate::Error> {
     let mut states = Vec::new();
     for directory in directories.open_directories() {
-        let Some(state) = check_one(catalog, start, directory).await? else { return Ok(None) };
+        let Some(state) = check_one(catalog, start, directories, directory).await? else {
+            return Ok(None);
+        };
         states.push(state);
     }
     Ok(Some(states))
@@ -63,6 +65,7 @@ pub(crate) async fn check(
 async fn check_one(
     catalog: &Catalog,
     start: Start,
+    all: &LedgerDirectories,
     directory: &OpenDirectory,
 ) -> Result<Option<DirectoryState>, crate::Error> {
     let Start { bookie, process, registration, is_copy } = start;
@@ -84,6 +87,11 @@ async fn check_one(
             recorded => recorded,
         }
     };
+    if is_behind {
+        // This directory may have been replaced, and takes over again. Its replacement is stale from now on.
+        let open = all.open_directories().map(OpenDirectory::journal).collect();
+        catalog.replace_lost_directories(bookie, &open, &[]).await?;
+    }
     if is_behind || is_copy || directory.has_lost_limbo_end().await {
         // The ledgers that exist have lower ids.
         let complete_from = catalog.next_ledger_id().await?;
@@ -213,21 +221,22 @@ mod tests {
     struct World {
         catalog: Catalog,
         disk: Arc<MemoryDisk>,
+        journal: Uuid,
     }
 
     impl World {
         async fn new() -> Self {
-            let disk = Arc::new(MemoryDisk::new());
-            journal::create(&*disk, Uuid::from_u128(9)).unwrap();
+            let (disk, journal) = (Arc::new(MemoryDisk::new()), Uuid::from_u128(9));
+            journal::create(&*disk, journal).unwrap();
             let catalog = Catalog::new(Arc::new(MemoryMetastore::new()));
             catalog.next_ledger_id().await.unwrap();
-            Self { catalog, disk }
+            Self { catalog, disk, journal }
         }
 
         /// Opens the directory, and fences a ledger there, which writes to its journal.
         async fn start(&self, fenced: u64) -> (LedgerDirectories, Vec<DirectoryState>) {
             let disk = Arc::clone(&self.disk) as Arc<dyn Disk>;
-            let usable = vec![(Directory { path: "d".into(), disk }, Uuid::from_u128(9))];
+            let usable = vec![(Directory { path: "d".into(), disk }, self.journal)];
             let (executor, ids) = (Executor::Inline, no_ledger_ids());
             let opened =
                 LedgerDirectories::open(usable, vec![], None, DEFAULT_BYTES, executor, ids).await;
@@ -268,6 +277,23 @@ mod tests {
             assert!(matches!(missing(&directories, next - 1).await, Refusal::Unknown(_)));
             assert_eq!(missing(&directories, next).await, Refusal::Absent);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_replacement_is_in_limbo_again_after_the_replaced_directory_was_back() {
+        let original = World::new().await;
+        drop(original.start(5).await);
+        let (catalog, disk) = (original.catalog.clone(), Arc::new(MemoryDisk::new()));
+        let replacement = World { catalog, disk, journal: Uuid::from_u128(10) };
+        let World { catalog, disk, journal } = &replacement;
+        journal::create(&**disk, *journal).unwrap();
+        catalog.replace_lost_directories(BOOKIE, &[].into(), &[*journal]).await.unwrap();
+        drop(replacement.start(6).await);
+
+        drop(original.start(7).await);
+        let written = catalog.next_ledger_id().await.unwrap().get();
+        let (directories, _) = replacement.start(written + 9).await;
+        assert!(matches!(missing(&directories, written).await, Refusal::Unknown(_)));
     }
 
     #[tokio::test(start_paused = true)]

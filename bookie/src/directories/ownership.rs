@@ -302,7 +302,8 @@ fn missing_journals(formatted: &[(Directory, DirectoryIdentity)]) -> Vec<Error> 
         {
             let why = format!(
                 "the file '{}' lists another journal of this bookie, {journal}, whose directory \
-                 is not specified or is unusable",
+                 is not specified or is unusable; if it is lost, pass an empty directory in its place, with \
+                 --rejoin-empty",
                 identity::FILE
             );
             errors.push(Error::directory(&dir.path, why));

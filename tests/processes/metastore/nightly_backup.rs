@@ -45,6 +45,9 @@ fn a_backup_replaces_an_earlier_one_also_after_a_restore() {
     Process::start(cluster.home(), None, &restore).wait().expect_success();
     cluster.metastore.restart();
     assert!(back_up(&cluster, "nightly") != second, "the file was not replaced");
+    let files = fs::read_dir(cluster.home()).unwrap().map(|entry| entry.unwrap().path());
+    let kept = files.filter(|path| path.to_string_lossy().contains("nightly.before-restore-"));
+    assert!(kept.map(|path| fs::read(path).unwrap()).eq([second]), "the newer backup is lost");
 }
 
 #[test]

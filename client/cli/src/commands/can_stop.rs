@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use inkfast::Client;
-use inkfast::health::{Daemons, Health};
+use inkfast::health::{Bookie, Daemons, Health};
 use serde::Serialize;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
@@ -22,7 +22,8 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(6);
 
 #[derive(clap::Args)]
 pub(crate) struct CanStopArgs {
-    /// A daemon's advertised address, id or certificate name, or a host without a port for all its daemons
+    /// A daemon's advertised address or id. A host without a port, or the name in a bookie's certificate, stands
+    /// for all daemons on that host
     #[arg(value_name = "ADDR", required = true, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     daemons: Vec<String>,
     /// Repeats the check until the answer is yes, for at most this long, such as 10m
@@ -41,6 +42,8 @@ struct Answer {
     members: Vec<String>,
     /// Why they must not be stopped.
     reasons: Vec<String>,
+    /// The other bookies that run a release before 0.1.3, and so cannot verify their replicas.
+    unverified_bookies: Vec<String>,
 }
 
 /// An address or a host, with what its name resolves to.
@@ -73,9 +76,14 @@ impl CanStopArgs {
         let reasons = objections.unwrap_or_else(|error| vec![error.to_string()]);
         let bookies = health.bookies.0.iter().filter(|it| stopped.bookies.contains(&it.id));
         let members = health.members.all.iter().filter(|it| stopped.members.contains(&it.id));
+        let older =
+            health.bookies.0.iter().filter(|it| !it.is_down() && it.place.release.is_none());
+        let older =
+            older.filter(|it| !stopped.bookies.is_empty() && !stopped.bookies.contains(&it.id));
         Ok(Answer {
+            unverified_bookies: older.map(Bookie::name).collect(),
             can_stop: reasons.is_empty(),
-            bookies: bookies.map(|bookie| bookie.name()).collect(),
+            bookies: bookies.map(Bookie::name).collect(),
             members: members.map(|member| member.address.clone()).collect(),
             reasons,
         })
@@ -91,11 +99,16 @@ impl CanStopArgs {
         let (wanted, resolved) = resolved.split_at(self.daemons.len());
         let mut found = Daemons::default();
         for (text, wanted) in self.daemons.iter().zip(wanted) {
-            let matching = known.iter().zip(resolved).filter(|(_, it)| wanted.includes(it));
+            let addresses = || known.iter().zip(resolved);
+            let named = bookies.iter().filter(|it| it.place.certificate.as_ref() == Some(text));
+            let named: BTreeSet<_> = named.flat_map(|it| &it.place.addresses).collect();
+            let hosts = addresses().filter(|(text, _)| named.contains(**text));
+            let is_on_named_host = |it| hosts.clone().any(|(_, host)| host.has_host_of(it));
+            let matching =
+                addresses().filter(|(_, it)| wanted.includes(it) || is_on_named_host(it));
             let matching: BTreeSet<_> = matching.map(|(address, _)| *address).collect();
             let bookies = bookies.iter().filter(|it| {
                 it.id.to_string() == *text
-                    || it.place.certificate.as_ref() == Some(text)
                     || it.place.addresses.iter().any(|address| matching.contains(address))
             });
             let members = members.iter();
@@ -126,8 +139,11 @@ impl<'a> Address<'a> {
     }
 
     fn includes(&self, other: &Self) -> bool {
-        (self.port.is_none() || self.port == other.port)
-            && (self.host.eq_ignore_ascii_case(other.host) || !self.ips.is_disjoint(&other.ips))
+        (self.port.is_none() || self.port == other.port) && self.has_host_of(other)
+    }
+
+    fn has_host_of(&self, other: &Self) -> bool {
+        self.host.eq_ignore_ascii_case(other.host) || !self.ips.is_disjoint(&other.ips)
     }
 }
 
@@ -136,6 +152,12 @@ impl fmt::Display for Answer {
         let bookies = self.bookies.iter().map(|address| format!("bookie {address}"));
         let members = self.members.iter().map(|address| format!("metastore member {address}"));
         match (self.can_stop, bookies.chain(members).collect::<Vec<_>>().join(", ")) {
+            (true, daemons) if !self.unverified_bookies.is_empty() => write!(
+                f,
+                "yes: you can stop {daemons}\nWARNING: keep the disks: bookies before 0.1.3 cannot verify \
+                 their replicas ({})",
+                self.unverified_bookies.join(", ")
+            ),
             (true, daemons) => write!(f, "yes: you can stop {daemons}"),
             (false, daemons) if daemons.is_empty() => f.write_str("no: the cluster is unavailable"),
             (false, daemons) => write!(f, "no: do not stop {daemons}"),

@@ -48,6 +48,10 @@ pub(super) async fn decommission(
              killed, wait for its lease to expire"
         )));
     }
+    // A client may have chosen the bookie until its registration ended.
+    if !catalog.ledgers_of(bookie, None).await?.is_empty() {
+        watch_drain(bookie, config).await?;
+    }
     Ok(catalog.remove_bookie(bookie).await?)
 }
 

@@ -3,6 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use inkfast_metastore::state::LEAP;
 use inkfast_metastore::{Backup, RemoteMetastore};
 use inkfast_metastore_server::{BackupSummary, check_backup};
 use tokio::fs::{self, File};
@@ -62,7 +63,18 @@ async fn receive(backup: &mut Backup, part: &Path) -> Result<u64, CommandError> 
 
 async fn put_in_place(part: &Path, file: &Path) -> Result<(), CommandError> {
     if let Some(old) = existing(file).await? {
-        check_replacement(&old, &check_backup(part).await?).map_err(|why| refused(file, &why))?;
+        let new = check_backup(part).await?;
+        check_replacement(&old, &new).map_err(|why| refused(file, &why))?;
+        // The metastore was restored in between, perhaps from an older backup.
+        if new.revision.get() - old.revision.get() >= LEAP {
+            let mut kept = file.as_os_str().to_owned();
+            kept.push(format!(".before-restore-{}", old.revision));
+            fs::rename(file, &kept).await.map_err(|error| unwritable(file, &error))?;
+            print_line(format_args!(
+                "kept the backup from before the restore as {}",
+                kept.display()
+            ))?;
+        }
     }
     let unwritable = |error| unwritable(file, &error);
     fs::rename(part, file).await.map_err(unwritable)?;

@@ -33,8 +33,9 @@ pub(crate) struct BookieSettings {
     dir: Vec<PathBuf>,
     /// Rejoins as the bookie with this id or address, replacing its lost data directories with the
     /// empty ones in --dir. Waits for the old lease to expire, and refills them from other bookies.
-    /// With the bookie's own advertised address, the option may stay in place: intact directories
-    /// start normally, and an address that no bookie has had starts a new bookie
+    /// With the bookie's own advertised address, intact directories start normally, and an address
+    /// that no bookie has had starts a new bookie. If you leave it in place, the bookie also refills
+    /// the mount point of a disk that is only unmounted
     #[arg(long, value_name = "ID-OR-ADDR", value_parser = LostBookie::parse)]
     #[serde(skip)]
     rejoin_empty: Option<LostBookie>,
