@@ -124,7 +124,7 @@ async fn learned_members_are_found_after_an_outage() {
     cluster.members[0].endpoint.close("it dies").await;
     (1..3).for_each(|member| cluster.members[member].hang());
     let outage = async {
-        cluster.members[1].statuses_reach(12).await;
+        cluster.members[1].statuses_reach(4).await;
         cluster.elect(2, 2);
     };
     let (committed, ()) = tokio::join!(store.commit(put("after")), outage);

@@ -241,7 +241,8 @@ mod tests {
         let seconds = Duration::from_secs;
         let (clock, started_at) = (Clock::new(), Instant::now());
         let shown = clock.now();
-        let waiting = async { Runtime::timeout(seconds(3), std::future::pending::<()>()).await };
+        let waiting =
+            async move { Runtime::timeout(seconds(3), std::future::pending::<()>()).await };
         let waiting = clock.scope(async { Runtime::spawn(waiting).await });
         let slowing = async {
             sleep(seconds(1)).await;
