@@ -113,8 +113,9 @@ fn leader_warns_of_distant_members() {
         assert_eq!(leader.warnings(), Vec::<String>::new());
         network.state().round_trip = FAR;
         sleep(Duration::from_secs(15)).await;
-        // No answer to a heartbeat arrives in time.
-        assert!(leader.confirm().await.is_err());
+        // No answer to a heartbeat arrives within the normal timeout.
+        assert!(leader.slowdown() > 1);
+        leader.confirm().await.unwrap();
         let warnings = leader.warnings();
         assert_eq!(warnings.len(), 2, "{warnings:?}");
         let id = all[1].identity.id.to_string();
@@ -124,7 +125,7 @@ fn leader_warns_of_distant_members() {
         sleep(Duration::from_secs(15)).await;
         let leader = network.leader();
         leader.confirm().await.unwrap();
-        assert_eq!(leader.warnings(), Vec::<String>::new());
+        assert_eq!((leader.warnings(), leader.slowdown()), (Vec::<String>::new(), 1));
     });
 }
 
