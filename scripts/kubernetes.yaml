@@ -1,20 +1,7 @@
-# Three members of the metastore and four bookies. Create the certificates first, and keep ca.key elsewhere:
+# Three metastore members, four bookies, and a pod for the `inkfast` command.
 #
-#   inkfast certs create --dir certs
-#   kubectl create secret generic inkfast-certs --from-file=certs/ca.pem \
-#     --from-file=certs/metastore.pem --from-file=certs/metastore.key \
-#     --from-file=certs/bookie.pem --from-file=certs/bookie.key
-#   kubectl apply -f kubernetes.yaml
-#   kubectl patch configmap inkfast -p '{"data": {"found": "no"}}'   # when all pods are ready
-#
-# After the last command, a first member that has lost its volume joins the others and founds no second cluster.
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: inkfast
-data:
-  found: "yes"
----
+# Follow bookie/docs/kubernetes.md: you must push an image and enter its name below, create two secrets, and
+# bootstrap the metastore once. This file holds no state, so you can apply it again.
 apiVersion: v1
 kind: Service
 metadata:
@@ -22,25 +9,21 @@ metadata:
   labels: {app: inkfast-metastore}
 spec:
   clusterIP: None
-  # Members find each other before they are ready.
+  # A pod becomes ready only after it was reached by its name.
   publishNotReadyAddresses: true
   selector: {app: inkfast-metastore}
   ports:
     - {name: quic, port: 7000, protocol: UDP}
     - {name: http, port: 7180, protocol: TCP}
 ---
-apiVersion: v1
-kind: Service
+apiVersion: policy/v1
+kind: PodDisruptionBudget
 metadata:
-  name: inkfast-bookie
-  labels: {app: inkfast-bookie}
+  name: inkfast-metastore
 spec:
-  clusterIP: None
-  publishNotReadyAddresses: true
-  selector: {app: inkfast-bookie}
-  ports:
-    - {name: quic, port: 7001, protocol: UDP}
-    - {name: http, port: 7180, protocol: TCP}
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: inkfast-metastore}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -48,6 +31,7 @@ metadata:
   name: inkfast-metastore
 spec:
   serviceName: inkfast-metastore
+  # The start scripts list the members.
   replicas: 3
   podManagementPolicy: Parallel
   selector:
@@ -56,50 +40,87 @@ spec:
     metadata:
       labels: {app: inkfast-metastore}
     spec:
-      securityContext: {runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001}
+      automountServiceAccountToken: false
+      securityContext: {runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001, fsGroupChangePolicy: OnRootMismatch}
       affinity:
         podAntiAffinity:
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels: {app: inkfast-metastore}
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app: inkfast-metastore}
       containers:
         - name: metastore
-          image: inkfast
+          image: registry.example.com/inkfast:VERSION
           env:
-            - name: POD
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - name: FOUND
-              valueFrom: {configMapKeyRef: {name: inkfast, key: found}}
+            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
           command: [bash, -c]
           args:
             - |
-              others=$(for i in 0 1 2; do [ "$POD" = "inkfast-metastore-$i" ] ||
-                printf '%s,' "inkfast-metastore-$i.inkfast-metastore:7000"; done)
-              if [ "$POD" = inkfast-metastore-0 ] && [ "$FOUND" = yes ]; then others=; fi
-              exec inkfast start metastore --dir /var/lib/inkfast/metastore --certs /certs \
-                --listen 0.0.0.0:7000 --advertise "$POD.inkfast-metastore:7000" \
-                --http 0.0.0.0:7180 ${others:+--join "${others%,}"}
+              address=$POD.inkfast-metastore.$NAMESPACE.svc:7000
+              join=()
+              for member in inkfast-metastore-{0,1,2}.inkfast-metastore.$NAMESPACE.svc:7000; do
+                [ "$member" = "$address" ] || join+=(--join "$member")
+              done
+              # The operator creates this file once. A new volume lacks it, and so never bootstraps a second cluster.
+              if [ -e /var/lib/inkfast/bootstrap ]; then rm /var/lib/inkfast/bootstrap && join=(); fi
+              exec inkfast start metastore --dir /var/lib/inkfast/metastore --certs /etc/inkfast \
+                --listen 0.0.0.0:7000 --advertise "$address" --http 0.0.0.0:7180 "${join[@]}"
           ports:
             - {name: quic, containerPort: 7000, protocol: UDP}
             - {name: http, containerPort: 7180, protocol: TCP}
+          resources:
+            requests: {cpu: 250m, memory: 512Mi}
           livenessProbe:
             httpGet: {path: /healthz, port: http}
+            timeoutSeconds: 5
+            failureThreshold: 6
           readinessProbe:
             httpGet: {path: /readyz, port: http}
+            timeoutSeconds: 5
+            # Longer than DNS caches keep the pod's previous address. minReadySeconds would not do: many
+            # Kubernetes releases ignore it with podManagementPolicy: Parallel.
+            initialDelaySeconds: 35
           volumeMounts:
             - {name: data, mountPath: /var/lib/inkfast}
-            - {name: certs, mountPath: /certs, readOnly: true}
+            - {name: certs, mountPath: /etc/inkfast, readOnly: true}
       volumes:
         - name: certs
-          secret: {secretName: inkfast-certs}
+          secret:
+            secretName: inkfast-certs
+            defaultMode: 0440
+            items:
+              - {key: ca.pem, path: ca.pem}
+              - {key: metastore.pem, path: metastore.pem}
+              - {key: metastore.key, path: metastore.key}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
         accessModes: [ReadWriteOnce]
         resources: {requests: {storage: 10Gi}}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: inkfast-bookie
+  labels: {app: inkfast-bookie}
+spec:
+  clusterIP: None
+  # A pod becomes ready only after it was reached by its name.
+  publishNotReadyAddresses: true
+  selector: {app: inkfast-bookie}
+  ports:
+    - {name: quic, port: 7001, protocol: UDP}
+    - {name: http, port: 7180, protocol: TCP}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: inkfast-bookie
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: inkfast-bookie}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -107,7 +128,7 @@ metadata:
   name: inkfast-bookie
 spec:
   serviceName: inkfast-bookie
-  # One more than a record has copies, so that a lost one is replaced at once.
+  # One more than the replication factor, so that writers can replace a failed bookie at once.
   replicas: 4
   podManagementPolicy: Parallel
   selector:
@@ -116,43 +137,91 @@ spec:
     metadata:
       labels: {app: inkfast-bookie}
     spec:
-      securityContext: {runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001}
+      automountServiceAccountToken: false
+      securityContext: {runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001, fsGroupChangePolicy: OnRootMismatch}
       affinity:
         podAntiAffinity:
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels: {app: inkfast-bookie}
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app: inkfast-bookie}
       containers:
         - name: bookie
-          image: inkfast
+          image: registry.example.com/inkfast:VERSION
           env:
-            - name: POD
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
           command: [bash, -c]
           args:
             - |
-              metastore=$(printf '%s,' inkfast-metastore-{0,1,2}.inkfast-metastore:7000)
-              exec inkfast start bookie --dir /var/lib/inkfast/bookie --certs /certs \
-                --listen 0.0.0.0:7001 --advertise "$POD.inkfast-bookie:7001" \
-                --http 0.0.0.0:7180 --metastore "${metastore%,}"
+              address=$POD.inkfast-bookie.$NAMESPACE.svc:7001
+              # --rejoin-empty has an effect only on a replacement volume, which the bookie then refills.
+              exec inkfast start bookie --dir /var/lib/inkfast/bookie --certs /etc/inkfast \
+                --listen 0.0.0.0:7001 --advertise "$address" --http 0.0.0.0:7180 \
+                --rack "$NODE" --rejoin-empty "$address" \
+                --metastore=inkfast-metastore-{0,1,2}.inkfast-metastore.$NAMESPACE.svc:7000
           ports:
             - {name: quic, containerPort: 7001, protocol: UDP}
             - {name: http, containerPort: 7180, protocol: TCP}
+          resources:
+            requests: {cpu: "1", memory: 1Gi}
           livenessProbe:
             httpGet: {path: /healthz, port: http}
+            timeoutSeconds: 5
+            failureThreshold: 6
           readinessProbe:
             httpGet: {path: /readyz, port: http}
+            timeoutSeconds: 5
+            # Longer than DNS caches keep the pod's previous address. minReadySeconds would not do: many
+            # Kubernetes releases ignore it with podManagementPolicy: Parallel.
+            initialDelaySeconds: 35
           volumeMounts:
             - {name: data, mountPath: /var/lib/inkfast}
-            - {name: certs, mountPath: /certs, readOnly: true}
+            - {name: certs, mountPath: /etc/inkfast, readOnly: true}
       volumes:
         - name: certs
-          secret: {secretName: inkfast-certs}
+          secret:
+            secretName: inkfast-certs
+            defaultMode: 0440
+            items:
+              - {key: ca.pem, path: ca.pem}
+              - {key: bookie.pem, path: bookie.pem}
+              - {key: bookie.key, path: bookie.key}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
         accessModes: [ReadWriteOnce]
         resources: {requests: {storage: 100Gi}}
+---
+# For `kubectl exec deploy/inkfast-cli -- inkfast status`. An application mounts its certificate in the same way.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: inkfast-cli
+spec:
+  replicas: 1
+  selector:
+    matchLabels: {app: inkfast-cli}
+  template:
+    metadata:
+      labels: {app: inkfast-cli}
+    spec:
+      automountServiceAccountToken: false
+      securityContext: {runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001}
+      terminationGracePeriodSeconds: 1
+      containers:
+        - name: cli
+          image: registry.example.com/inkfast:VERSION
+          env:
+            - {name: INKFAST_CONFIG, value: /etc/inkfast/client.toml}
+          command: [sleep, infinity]
+          resources:
+            requests: {cpu: 10m, memory: 64Mi}
+          volumeMounts:
+            - {name: certs, mountPath: /etc/inkfast, readOnly: true}
+      volumes:
+        - name: certs
+          secret:
+            secretName: inkfast-client
+            defaultMode: 0440
