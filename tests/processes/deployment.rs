@@ -1,0 +1,66 @@
+//! The deployments that the manual describes, on hosts in network namespaces. The scenarios are the
+//! shell scripts in `deployment/`.
+
+use parking_lot::Mutex;
+use tempfile::TempDir;
+
+use crate::harness::Process;
+
+const RUN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/processes/deployment/run");
+
+/// A cluster uses about a third of a core, so at most two run at a time. Both queues take about as
+/// long.
+static QUEUES: [Mutex<()>; 2] = [Mutex::new(()), Mutex::new(())];
+
+fn run(queue: usize, scenario: &[&str]) {
+    let _turn = QUEUES[queue].lock();
+    let home = TempDir::new().unwrap();
+    let args = [&[RUN], scenario].concat();
+    let mut process =
+        Process::start_by(r#"exec bash "$1" "$0" "${@:2}""#, home.path(), None, &args);
+    // Each step has the whole timeout.
+    while let Some(step) = process.next_line() {
+        eprint!("{}", String::from_utf8_lossy(&step));
+    }
+    process.wait().expect_success();
+}
+
+#[test]
+fn procedures_stop_at_the_first_failing_step() {
+    run(0, &["failing_steps"]);
+}
+
+#[test]
+fn procedures_with_clean_stops_lose_no_record() {
+    run(1, &["procedures", "TERM"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn procedures_with_killed_daemons_lose_no_record() {
+    run(1, &["procedures", "KILL"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn wiping_machines_after_can_stop_loses_no_record() {
+    run(1, &["wipe", "can-stop"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn wiping_machines_after_status_loses_no_record() {
+    run(0, &["wipe", "status"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn consoles_and_alerts_follow_the_health_of_the_cluster() {
+    run(1, &["monitoring"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_kubernetes_manifest_survives_updates_and_lost_volumes() {
+    run(0, &["kubernetes"]);
+}

@@ -1,0 +1,45 @@
+# Follows bookie/docs/kubernetes.md under load, and then loses every volume. The writers run on the workstation, which
+# resolves names as a pod in another namespace does.
+source "$lib/steps.bash"
+source "$lib/manual.bash"
+source "$lib/network.bash"
+source "$lib/writers.bash"
+source "$lib/pods.bash"
+source "$lib/kubectl.bash"
+
+cp "$repository/scripts/kubernetes.yaml" .
+follow kubernetes.md Install 1
+for role in metastore bookie; do
+    keys=$(exec_in inkfast-$role-0 find /etc/inkfast -name '*.key' -printf '%f %m\n')
+    [ "$keys" = "$role.key 440" ] || fail "a $role pod has these keys and modes: $keys"
+done
+follow kubernetes.md Install 2
+export INKFAST_CONFIG=$secrets/inkfast-client/client.toml
+seq 1000 | inkfast log write orders
+start_writers
+
+follow kubernetes.md "Rolling update"
+expect_progress
+follow kubernetes.md "Replace a volume"
+
+step "kill a bookie, and keep its volume"
+destroy_host inkfast-bookie-3
+recreate_pods inkfast-bookie-3
+await_ready inkfast-bookie-3
+
+step "apply the manifest again"
+kubectl apply -f kubernetes.yaml
+# Each node fails with its volumes, as soon as the pods of the previous one are ready.
+for node in 0 1 2; do
+    step "lose the volumes of node $node"
+    lost=(inkfast-{metastore,bookie}-$node)
+    for pod in "${lost[@]}"; do
+        destroy_host "$pod"
+        rm -r "${volumes:?}/$pod"
+    done
+    recreate_pods "${lost[@]}"
+    await_ready "${lost[@]}"
+done
+verify_writers
+voters=$(inkfast metastore status | grep -c '\.svc:7000')
+[ "$voters" = 3 ] || fail "the metastore has $voters members"

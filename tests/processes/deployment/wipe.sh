@@ -1,0 +1,25 @@
+# A careless script kills whole machines in turn, and replaces each with an empty one. It does not wait for the new
+# daemons, and trusts only the command in the argument: can-stop or status.
+source "$lib/machines.bash"
+
+may_wipe() {
+    case $1 in
+    can-stop) inkfast can-stop "$2" --wait 80s ;;
+    status) inkfast status --wait 80s ;;
+    esac
+}
+
+deploy
+start_writers
+for _ in 1 ${INKFAST_LONG:+2 3 4 5}; do
+    for machine in n1 n2 n3; do
+        may_wipe "$1" $machine
+        destroy_host $machine
+        step "wiped $machine"
+        install_machine $machine
+        configure_machine $machine
+        ssh $machine "echo INKFAST_OPTIONS=--rejoin-empty=$machine:7001 >/run/inkfast-bookie.env"
+        ssh $machine systemctl start --no-block inkfast-metastore inkfast-bookie
+    done
+done
+verify_writers
