@@ -249,6 +249,12 @@ impl Store {
         self.ask(|reply| Command::Follow { ledger, reply }).await?
     }
 
+    /// Notes that the store has its entries of an open ledger up to `confirmed`, and that these are confirmed.
+    pub(crate) async fn note_refilled(&self, ledger: LedgerId, confirmed: EntryId) {
+        // A store that has stopped has no readers.
+        let _ = self.commands.send(Command::Refilled { ledger, confirmed }).await;
+    }
+
     /// Notes that the store may lack records of all ledgers below this id: entries that are not found
     /// are unknown.
     pub(crate) fn enter_limbo(&self, complete_from: LedgerId) {

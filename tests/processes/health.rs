@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::Value;
 
 use crate::harness::{Cluster, Daemon, Outcome, Signal, lines, run_server, wait_until};
-use crate::monitoring::{get, restart_with_http};
+use crate::monitoring::{address_in, get, restart_with_http};
 
 #[test]
 fn a_certificate_that_expires_soon_is_a_problem() {
@@ -80,6 +80,48 @@ fn an_idle_bookie_whose_disk_fails_is_unhealthy_and_not_ready() {
 }
 
 #[test]
+fn an_idle_member_whose_disk_fails_is_unhealthy() {
+    let cluster = Cluster::start(1);
+    let probe = cluster.home().join("metastore/.probe");
+    wait_until("the test write cannot succeed", || {
+        fs::remove_file(&probe).and_then(|()| fs::create_dir(&probe)).is_ok()
+    });
+    wait_until("the status names the disk", || {
+        cluster.cli.run(&["status"]).stderr.contains("not ready: its disk has failed a test write")
+    });
+    fs::remove_dir(probe).unwrap();
+    assert_eq!(status_json(&cluster, &["--wait", "1m"])["health"], "healthy");
+}
+
+#[test]
+fn a_new_bookie_is_not_ready_while_ledgers_are_under_replicated() {
+    let mut cluster = Cluster::start(3);
+    cluster.cli.write(&[], lines(0..10));
+    cluster.bookies[0].restart_with(&["--lease", "1h"]);
+    cluster.bookies[0].kill();
+    let metastore = cluster.metastore.address.to_string();
+    let args = ["bookie", "--dir", "new", "--metastore", &metastore, "--certs", "certs"];
+    let args = [&args[..], &["--min-free", "0", "--http", "127.0.0.1:0"]].concat();
+    let mut new = Daemon::spawn(cluster.home(), &args).wait_ready();
+    let http = address_in(&new.process().log());
+    wait_until("the new bookie says why", || get(&http, "/readyz").1.contains("under-replicated"));
+    cluster.bookies[0].restart();
+    wait_until("the new bookie is ready", || get(&http, "/readyz").0 == 200);
+}
+
+#[test]
+fn a_known_bookie_does_not_start_at_the_address_of_a_running_one() {
+    let mut cluster = Cluster::start_with_short_leases(2);
+    cluster.bookies[1].kill();
+    let (metastore, taken) = (cluster.metastore.address, cluster.bookies[0].address);
+    let (metastore, taken) = (metastore.to_string(), taken.to_string());
+    let args = ["bookie", "--dir", "bookie-1", "--metastore", &metastore, "--certs", "certs"];
+    let args = [&args[..], &["--advertise", &taken]].concat();
+    let refusal = run_server(cluster.home(), &args, "127.0.0.1:0").wait().expect_failure(2);
+    assert!(refusal.contains(&format!("is already running at {taken}")), "{refusal}");
+}
+
+#[test]
 fn can_stop_refuses_until_a_replaced_disk_is_refilled() {
     let mut cluster = Cluster::start_with_short_leases(3);
     let closed = cluster.cli.write(&[], lines(0..1000));
@@ -98,6 +140,8 @@ fn can_stop_refuses_until_a_replaced_disk_is_refilled() {
         assert_eq!(cluster.bookies[bookie].id, id);
     }
     let ledger = open.ledger.clone();
+    // The writer is idle, so no entry says that its last ones are confirmed.
+    wait_until("readers see all confirmed entries", || cluster.cli.read(&ledger) == lines(0..100));
     open.kill();
     assert_eq!(cluster.cli.recover(&ledger), 99);
     assert_eq!(

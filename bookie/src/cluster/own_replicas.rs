@@ -83,6 +83,9 @@ impl OwnReplicas {
             return Err(error);
         }
         let is_closed = known.value.entry_count().is_some();
+        if let Some(confirmed) = refill_end.and_then(EntryId::previous).filter(|_| !is_closed) {
+            store.note_refilled(ledger, confirmed).await;
+        }
         let must_record =
             holding.missing.is_some() || is_closed && !is_verified(known, holding.version);
         if must_record

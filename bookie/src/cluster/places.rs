@@ -11,12 +11,12 @@ use inkfast_wire::{Endpoint, Remote, Role, Target};
 
 use crate::Error;
 
-/// The name, addresses and directory of a bookie that is about to be formatted.
+/// The name, addresses and directory of a bookie that is about to start.
 pub(crate) struct NewPlace<'a> {
     pub(crate) catalog: &'a Catalog,
     /// Connects to other bookies.
     pub(crate) endpoint: &'a Endpoint,
-    /// One of its empty directories.
+    /// One of its directories.
     pub(crate) dir: &'a Path,
     /// The name in its certificate.
     pub(crate) name: &'a str,
@@ -28,15 +28,16 @@ impl NewPlace<'_> {
     /// Fails if another bookie is running at one of the addresses. With `is_away_checked`, also
     /// fails if a bookie with this name or address is down.
     pub(crate) async fn check(&self, is_away_checked: bool) -> Result<(), Error> {
-        self.check_running().await?;
+        self.check_running(None).await?;
         if is_away_checked { self.check_away().await } else { Ok(()) }
     }
 
-    /// Fails if a bookie runs at one of the addresses: clients would use only the new one.
-    async fn check_running(&self) -> Result<(), Error> {
+    /// Fails if a bookie other than `own` runs at one of the addresses: clients would reach only one of them.
+    pub(crate) async fn check_running(&self, own: Option<BookieId>) -> Result<(), Error> {
         for (bookie, found) in self.catalog.registrations().await? {
             let addresses = self.shared_addresses(&found);
-            if !addresses.is_empty()
+            if Some(bookie) != own
+                && !addresses.is_empty()
                 && is_running_at(self.endpoint, bookie, addresses.clone()).await
             {
                 let at = addresses.join(", ");

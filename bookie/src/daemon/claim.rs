@@ -91,13 +91,14 @@ async fn admit(
     if options.rejoins_in_place && checked.bookie().is_none() {
         checked.rejoined = rejoin::last_at(catalog, &addresses).await?;
     }
+    let place = NewPlace { catalog, endpoint, dir: &config.dirs[0], name, addresses };
     let Some(bookie) = checked.bookie() else {
-        let place = NewPlace { catalog, endpoint, dir: &config.dirs[0], name, addresses };
         return place.check(options.checks_place).await;
     };
     if catalog.is_decommissioned(bookie).await? {
         return Err(Error::decommissioned(&config.dirs[0], bookie));
     }
+    place.check_running(Some(bookie)).await?;
     if checked.renamed(name).is_some()
         && catalog.cookie(bookie).await?.is_none_or(|cookie| cookie.name != *name)
     {

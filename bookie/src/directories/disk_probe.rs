@@ -13,8 +13,6 @@ use tokio::time::{Instant, timeout_at};
 
 use super::identity;
 
-/// The file that is written. Earlier releases ignore hidden files.
-const FILE: &str = ".probe";
 /// How long an outcome is reused. Any client may ask for a probe.
 const REUSE_TIME: Duration = Duration::from_secs(1);
 
@@ -85,12 +83,7 @@ fn test_write(disk: &dyn Disk, identity_file: Option<u64>) -> io::Result<()> {
     if is_removed(disk, identity_file)? {
         return Err(io::Error::other("it was removed or replaced"));
     }
-    let file = match disk.open(FILE) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => disk.create(FILE)?,
-        opened => opened?,
-    };
-    file.write_at(0, b"\n")?;
-    file.sync_data()
+    inkfast_disk::test_write(disk)
 }
 
 fn is_removed(disk: &dyn Disk, identity_file: Option<u64>) -> io::Result<bool> {
@@ -103,7 +96,7 @@ fn is_removed(disk: &dyn Disk, identity_file: Option<u64>) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
-    use inkfast_disk::MemoryDisk;
+    use inkfast_disk::{MemoryDisk, PROBE_FILE};
     use tokio::time::advance;
 
     use super::*;
@@ -113,7 +106,7 @@ mod tests {
         let disk = MemoryDisk::new();
         let probe = DiskProbe::new(Arc::new(disk.clone()), Executor::Threads).await;
         assert_eq!(probe.run().await, Ok(()));
-        let hanging = disk.hang_syncs(FILE);
+        let hanging = disk.hang_syncs(PROBE_FILE);
         advance(REUSE_TIME).await;
         assert_eq!(probe.run().now_or_never(), None);
         assert!(!probe.has_failed(), "the write is not overdue yet");

@@ -64,6 +64,10 @@ pub(super) enum Command {
         ledger: LedgerId,
         reply: oneshot::Sender<Result<watch::Receiver<Progress>, Refusal>>,
     },
+    Refilled {
+        ledger: LedgerId,
+        confirmed: EntryId,
+    },
     Fail {
         reason: String,
     },

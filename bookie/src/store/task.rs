@@ -217,12 +217,22 @@ impl StoreTask {
                 Ok(()) => self.ask_gate(ledger, Reply::Delete(reply), Gate::on_delete),
                 Err(refusal) => drop(reply.send(Err(refusal))),
             },
+            Command::Refilled { ledger, confirmed } => self.on_refilled(ledger, confirmed).await,
             Command::Fail { reason } => self.fail(&reason),
             Command::Maintain(command) => {
                 let Self { maintenance, ledgers, index, journal, .. } = self;
                 maintenance.on_command(command, ledgers, index, journal).await;
                 self.checkpoint_if_due();
             }
+        }
+    }
+
+    async fn on_refilled(&mut self, ledger: LedgerId, confirmed: EntryId) {
+        if self.load(ledger).await.is_ok()
+            && let Some(found) = self.ledgers.get_mut(ledger).filter(|it| it.is_live())
+        {
+            found.gate.on_refilled(confirmed);
+            self.followers.notify(ledger, &self.ledgers);
         }
     }
 

@@ -247,6 +247,14 @@ impl Gate {
         }
     }
 
+    /// Signals that the bookie has fetched its entries up to `confirmed`, which is known to be confirmed.
+    ///
+    /// Otherwise readers would not see an idle writer's last entries once all disks were replaced: the entries
+    /// carry an older last add confirmed.
+    pub fn on_refilled(&mut self, confirmed: EntryId) {
+        self.last_add_confirmed = self.last_add_confirmed.max(Some(confirmed));
+    }
+
     /// Signals that a record is durable and readable.
     pub fn on_durable(&mut self, record: &Record) {
         match record {

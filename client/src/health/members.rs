@@ -80,22 +80,29 @@ impl Members {
         let term = statuses().map(|status| status.term).max().unwrap_or_default();
         let leader = statuses().find(|it| it.term == term && it.leader == Some(it.id));
         let latest = statuses().max_by_key(|it| (it.term, it.leader.is_some(), it.applied));
+        let listed = leader.or(latest).into_iter().flat_map(|status| &status.members);
         let member = |MemberInfo { id, address, voter }: &MemberInfo| {
-            let report = reports().find(|report| report.status.id == *id).cloned();
             let why = || match responses.iter().find(|(asked, _)| asked == address) {
                 Some((_, Ok(other))) => format!("member {} has its address", other.status.id),
                 Some((_, Err(error))) => error.clone(),
                 None => "no response".to_owned(),
             };
+            let report = reports().find(|report| report.status.id == *id).ok_or_else(why);
+            let report = report.cloned().and_then(|report| {
+                let own = &report.status.address;
+                match own != address && statuses().any(|it| it.id != *id && it.address == *own) {
+                    true => Err(format!("it advertises {own}, the address of another member")),
+                    false => Ok(report),
+                }
+            });
             Member {
                 id: *id,
                 // A member that has moved knows its new address before the others do.
                 address: report.as_ref().map_or(address, |it| &it.status.address).clone(),
                 is_voter: *voter,
-                report: report.ok_or_else(why),
+                report,
             }
         };
-        let listed = leader.or(latest).into_iter().flat_map(|status| &status.members);
         let mut all: Vec<_> = listed.map(member).collect();
         all.sort_by(|one, other| one.address.cmp(&other.address));
         let revision = leader.map(|it| it.revision);

@@ -55,11 +55,24 @@ impl Readiness {
 
 async fn check_replicas(client: &Client, bookie: BookieId) -> Result<(), String> {
     let mut status = client.replication_status().await.map_err(|error| error.to_string())?;
+    let under_replicated = status.under_replicated().len();
     let copies = status.bookies.remove(&bookie).unwrap_or_default();
     match copies.incomplete.len() {
         _ if !copies.is_available() => Err("the bookie's replicas could not be checked".to_owned()),
         0 if copies.is_refilling => Err("refilling a data directory".to_owned()),
+        // It may stand in for a bookie that was lost, whose replicas it has yet to get.
+        0 if under_replicated > 0 && is_new(client, bookie).await? => Err(format!(
+            "the bookie is new, and the cluster has {}",
+            counted(under_replicated, "under-replicated ledger")
+        )),
         0 => Ok(()),
         count => Err(format!("fetching the missing entries of {}", counted(count, "ledger"))),
     }
+}
+
+/// Returns whether this is the bookie's first start.
+async fn is_new(client: &Client, bookie: BookieId) -> Result<bool, String> {
+    let directories = client.catalog().directories_of(bookie).await;
+    let directories = directories.map_err(|error| error.to_string())?;
+    Ok(directories.iter().all(|(_, _, state)| state.incarnation <= 1))
 }

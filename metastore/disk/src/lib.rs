@@ -37,6 +37,20 @@ pub use overlay::Overlay;
 /// The alignment of [`DiskFile::write_blocks`]: a multiple of the common sector sizes.
 pub const BLOCK_BYTES: usize = 4096;
 
+/// The file that [`test_write`] writes. Earlier releases ignore it.
+pub const PROBE_FILE: &str = ".probe";
+
+/// Writes and syncs a byte. Without a write, an idle server would not notice that its disk fails or hangs. A full
+/// disk is no error.
+pub fn test_write(disk: &dyn Disk) -> io::Result<()> {
+    let file = match disk.open(PROBE_FILE) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => disk.create(PROBE_FILE),
+        opened => opened,
+    };
+    let written = file.and_then(|file| file.write_at(0, b"\n").and_then(|()| file.sync_data()));
+    written.or_else(|error| if is_shortage(&error) { Ok(()) } else { Err(error) })
+}
+
 /// A flat directory of files.
 ///
 /// All calls block. A directory change (create, remove, rename) is durable once `sync_names` has

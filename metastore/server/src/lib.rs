@@ -227,6 +227,7 @@ impl MetastoreServer {
         tasks.spawn(publisher.run());
         tasks.spawn(service.clone().expire_leases());
         tasks.spawn(service.clone().measure_free_space());
+        tasks.spawn(service.clone().probe_disk());
         tasks.spawn(service.clone().publish_metrics());
         let hints = config.join.clone();
         tasks.spawn(membership::announce(

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 pub(crate) mod authorization;
+mod disk_probe;
 mod disk_space;
 mod leases;
 mod senders;
@@ -59,6 +60,8 @@ pub(crate) struct MetastoreService {
     /// When a member did not know the newest version, or did not answer.
     version_failed_at: Arc<tokio::sync::Mutex<Option<Instant>>>,
     unknown_senders: UnknownSenders,
+    /// The outcome of the last test write, if it has failed or is overdue.
+    disk_fault: Arc<Mutex<Option<String>>>,
     /// Decides who may change which keys. Without it, every process may change all of them.
     pub(crate) guard: Option<&'static dyn Guard>,
     metrics: MemberMetrics,
@@ -111,6 +114,7 @@ impl MetastoreService {
             known_by_all: Arc::new(AtomicU32::new(1)),
             version_failed_at: Arc::default(),
             unknown_senders: UnknownSenders::default(),
+            disk_fault: Arc::default(),
             guard: None,
         };
         Ok((service, consensus))
@@ -232,7 +236,8 @@ impl MetastoreService {
 
     fn report(&self, status: MemberStatus) -> MemberReport {
         let certificate = self.local.certificate.as_ref().map(|it| it.certificate_state());
-        MemberReport { status, release: None, not_ready: self.consensus.not_ready(), certificate }
+        let not_ready = self.disk_fault.lock().clone().or_else(|| self.consensus.not_ready());
+        MemberReport { status, release: None, not_ready, certificate }
     }
 
     /// Adds the member at an address. `expected` is its id if the member itself sends the request.

@@ -18,12 +18,18 @@ pub(crate) struct Library {
     runtime: Runtime,
     certs: PathBuf,
     members: Vec<SocketAddr>,
+    /// The timeout of metastore requests.
+    timeout: Duration,
 }
 
 impl Library {
     pub(crate) fn new(certs: PathBuf, members: Vec<SocketAddr>) -> Self {
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        Self { runtime, certs, members }
+        Self { runtime, certs, members, timeout: DEFAULT_TIMEOUT }
+    }
+
+    pub(crate) fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
     }
 
     /// Blocks until the future is ready.
@@ -41,12 +47,14 @@ impl Library {
     /// Connects a new client.
     pub(crate) fn client(&self) -> Client {
         let members = self.members.iter().map(SocketAddr::to_string).collect();
-        self.run(Client::connect(Config::new(members, self.identity(Role::Client)))).unwrap()
+        let mut config = Config::new(members, self.identity(Role::Client));
+        config.deadlines = config.deadlines.with_metastore(self.timeout);
+        self.run(Client::connect(config)).unwrap()
     }
 
     /// Returns a client of the metastore that knows all members, and may write all keys.
     pub(crate) fn store(&self) -> Arc<dyn Metastore> {
-        self.store_of(&self.members, DEFAULT_TIMEOUT)
+        self.store_of(&self.members, self.timeout)
     }
 
     /// Returns a client of the metastore that knows only these members.

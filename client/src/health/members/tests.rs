@@ -61,6 +61,15 @@ fn only_a_responding_leader_of_the_latest_term_counts() {
 }
 
 #[test]
+fn a_member_that_advertises_the_address_of_another_keeps_its_listed_one() {
+    let mut responses = responses("Lff");
+    status(&mut responses[2]).address = "m:1".to_owned();
+    let members = Members::new(id(9), &responses);
+    assert_eq!(members.all.iter().map(Member::is_ready).collect::<Vec<_>>(), [true, true, false]);
+    assert!(members.findings()[0].text.contains("m:2 is unreachable: it advertises m:1"));
+}
+
+#[test]
 fn a_new_process_at_an_address_does_not_stand_in_for_the_member() {
     let mut responses = responses("Lff");
     status(&mut responses[2]).id = id(7);

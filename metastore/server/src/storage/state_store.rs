@@ -262,6 +262,12 @@ impl StateStore {
         }
     }
 
+    /// Writes and syncs a byte. It has no deadline, so a disk that hangs blocks one thread.
+    pub(crate) async fn test_write(&self) -> Result<(), StateError> {
+        let store = self.clone();
+        self.executor.run(move || store.with_disk(inkfast_disk::test_write)).await
+    }
+
     /// Runs blocking work on the store.
     pub(super) async fn run<T: Send + 'static>(
         &self,
