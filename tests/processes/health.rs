@@ -117,7 +117,7 @@ fn a_known_bookie_does_not_start_at_the_address_of_a_running_one() {
     let (metastore, taken) = (metastore.to_string(), taken.to_string());
     let args = ["bookie", "--dir", "bookie-1", "--metastore", &metastore, "--certs", "certs"];
     let args = [&args[..], &["--advertise", &taken]].concat();
-    let refusal = run_server(cluster.home(), &args, "127.0.0.1:0").wait().expect_failure(2);
+    let refusal = run_server(cluster.home(), &args, "127.0.0.1:0").wait().expect_failure(1);
     assert!(refusal.contains(&format!("is already running at {taken}")), "{refusal}");
 }
 
