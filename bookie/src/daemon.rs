@@ -93,12 +93,7 @@ impl Bookie {
     }
 
     async fn start_all(config: Config, options: Options) -> Result<Self, Error> {
-        check_listen_address(&config.net, &config.listen, !config.advertise.is_empty()).await?;
-        if let Some(warning) =
-            loopback_warning(&config.net, &config.listen, &config.advertise).await
-        {
-            tracing::warn!("{warning}");
-        }
+        check_addresses(&config).await?;
         let process = Uuid::new_v4();
         let metastore = Endpoint::client(&config.net, &config.identity, process, None)?;
         let remote = RemoteMetastore::new(&metastore, config.metastore.clone(), DEFAULT_TIMEOUT);
@@ -340,6 +335,15 @@ fn start_maintenance(
         }
     }
     tasks
+}
+
+/// Fails if others cannot use the bookie's addresses, and warns if only its own machine can.
+async fn check_addresses(config: &Config) -> Result<(), Error> {
+    check_listen_address(&config.net, &config.listen, !config.advertise.is_empty()).await?;
+    if let Some(warning) = loopback_warning(&config.net, &config.listen, &config.advertise).await {
+        tracing::warn!("{warning}");
+    }
+    Ok(())
 }
 
 /// Returns the client that reads and copies the entries of other bookies.

@@ -50,7 +50,9 @@ impl DiskProbe {
     /// Returns whether the last test write has failed or is overdue.
     pub(super) fn has_failed(&self) -> bool {
         self.last.lock().clone().is_some_and(|TestWrite { began, outcome }| {
-            outcome.now_or_never().map_or(began.elapsed() >= DISK_PROBE_TIMEOUT, |it| it.is_err())
+            outcome
+                .now_or_never()
+                .map_or_else(|| began.elapsed() >= DISK_PROBE_TIMEOUT, |it| it.is_err())
         })
     }
 

@@ -158,7 +158,10 @@ impl Member {
 
 /// Returns why a member is not ready. Earlier releases report only whether they know a leader.
 pub(super) fn not_ready(report: &MemberReport) -> Option<&str> {
-    report.not_ready.as_deref().or(report.status.leader.is_none().then_some("no leader is known"))
+    report
+        .not_ready
+        .as_deref()
+        .or_else(|| report.status.leader.is_none().then_some("no leader is known"))
 }
 
 #[cfg(test)]

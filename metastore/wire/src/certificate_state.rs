@@ -57,7 +57,8 @@ impl CertificateState {
         if self.is_expired(now_ms) {
             return Some(format!("expired on {date}: renew it"));
         }
-        let due_ms = self.renew_at_ms.unwrap_or(self.ends_at_ms.saturating_sub(RENEWAL_MS_MAX));
+        let due_ms =
+            self.renew_at_ms.unwrap_or_else(|| self.ends_at_ms.saturating_sub(RENEWAL_MS_MAX));
         (now_ms >= due_ms).then(|| format!("expires on {date}: renew it"))
     }
 }

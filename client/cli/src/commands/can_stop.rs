@@ -64,7 +64,8 @@ impl CanStopArgs {
             if answer.can_stop || !wait.pause(&answer.reasons).await {
                 // A closed pipe must not turn a no into a success.
                 let printed = self.output.print(&answer);
-                return fail_with(answer.reasons).and(printed.map_err(Into::into));
+                fail_with(answer.reasons)?;
+                return Ok(printed?);
             }
         }
     }

@@ -52,7 +52,8 @@ impl StatusArgs {
             if problems.is_empty() || !wait.pause(&problems).await {
                 // A closed pipe must not hide a problem.
                 let printed = view.map_or(Ok(()), |view| self.output.print(&view));
-                return fail_with(problems).and(printed.map_err(Into::into));
+                fail_with(problems)?;
+                return Ok(printed?);
             }
         }
     }
