@@ -3,6 +3,7 @@
 //! rolled-back directories.
 
 pub(crate) mod garbage_collection;
+pub(crate) mod mirror;
 pub(crate) mod own_replicas;
 pub(crate) mod places;
 pub(crate) mod predecessor;

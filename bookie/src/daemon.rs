@@ -25,7 +25,7 @@ use crate::cluster::own_replicas::OwnReplicas;
 use crate::cluster::registration::Registrar;
 use crate::cluster::repair::Repairs;
 use crate::cluster::{
-    garbage_collection, replica_checks, retention, stale_directories, unneeded_copies,
+    garbage_collection, mirror, replica_checks, retention, stale_directories, unneeded_copies,
 };
 use crate::directories::identity::BookieIdentity;
 use crate::directories::ownership::ClaimedDirectories;
@@ -43,6 +43,7 @@ pub use config::{Config, Options};
 mod claim;
 mod config;
 mod rejoin;
+mod standby;
 
 /// The roles whose processes may open streams to a bookie. Metastore members may only read.
 const ROLES: &[Role] = &[Role::Client, Role::Bookie, Role::Metastore, Role::Admin];
@@ -120,9 +121,9 @@ impl Bookie {
             start_maintenance(&directories, catalog.clone(), bookie.id, config.scrub_rate);
         let client = repair_client(&metastore, &catalog, &config.identity);
         maintenance.extend(start_repairs(&directories, client, &writers, bookie.id, process));
-        let (access, max_clients) = (catalog.clone(), options.max_clients);
+        let (access, limit, stores) = (catalog.clone(), options.max_clients, directories.clone());
         let service =
-            serve_clients(endpoint.clone(), directories.clone(), writers, access, max_clients);
+            serve_clients(endpoint.clone(), metastore.clone(), stores, writers, access, limit);
         let registrar = Registrar {
             metastore: remote,
             bookie: bookie.id,
@@ -215,13 +216,15 @@ impl Bookie {
 /// Serves clients, subject to the ACLs.
 async fn serve_clients(
     endpoint: Endpoint,
+    metastore: Endpoint,
     directories: LedgerDirectories,
     writers: Writers,
     catalog: Catalog,
     max_clients: usize,
 ) {
     let (access, follow) = LedgerAccess::load(catalog).await;
-    let service = BookieService::new(directories, access).with_writers(writers);
+    let service =
+        BookieService::new(directories, access).with_writers(writers).with_metastore(metastore);
     tokio::select! {
         () = serve_with(endpoint, service, max_clients) => {}
         () = follow => {}
@@ -325,8 +328,12 @@ fn start_maintenance(
     bookie: BookieId,
     scrub_rate: Option<u64>,
 ) -> Vec<Task> {
+    let mirror = Task::new(
+        "catalog mirror",
+        tokio::spawn(mirror::run(catalog.clone(), directories.clone())),
+    );
     let collection = garbage_collection::run(catalog, bookie, directories.clone());
-    let mut tasks = vec![Task::new("garbage collection", tokio::spawn(collection))];
+    let mut tasks = vec![mirror, Task::new("garbage collection", tokio::spawn(collection))];
     for (store, free_space) in directories.stores_with_free_space() {
         let compaction = compaction::run(store.clone(), free_space);
         tasks.push(Task::new("compaction", tokio::spawn(compaction)));

@@ -17,7 +17,7 @@ use inkfast_disk::{Executor, MinFree, Space};
 use inkfast_protocol::gate::AddSource;
 use inkfast_protocol::{LedgerId, Refusal};
 use parking_lot::Mutex;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use uuid::Uuid;
@@ -40,6 +40,7 @@ pub(crate) mod free_space;
 mod health;
 pub(crate) mod identity;
 mod incarnation;
+pub(crate) mod mirror_file;
 mod numbers;
 pub(crate) mod open_directory;
 pub(crate) mod ownership;
@@ -60,6 +61,10 @@ struct Shared {
     unavailable: Vec<String>,
     /// Whether some corrupt entries could not be repaired from other replicas.
     has_lost_copies: AtomicBool,
+    /// The revision of the mirror of the catalog, while that is kept up to date.
+    mirrored: watch::Sender<Option<u64>>,
+    /// Ends the mirror's pause between two writes.
+    mirror_awaited: Notify,
     assignments: Mutex<Assignments>,
     /// Whether an operator wants the bookie to refuse writers.
     by_operator: watch::Sender<bool>,
@@ -140,6 +145,8 @@ impl LedgerDirectories {
             open,
             unavailable: unavailable.iter().map(ToString::to_string).collect(),
             has_lost_copies: AtomicBool::new(false),
+            mirrored: watch::Sender::default(),
+            mirror_awaited: Notify::new(),
             assignments: Mutex::default(),
             by_operator,
             read_only,
@@ -269,6 +276,40 @@ impl LedgerDirectories {
             faults.push(why.to_owned());
         }
         faults
+    }
+
+    /// Returns whether the directories have every entry that the bookie has acknowledged, as far as they know.
+    pub(crate) async fn has_all_entries(&self) -> bool {
+        let complete = join_all(self.0.open.iter().map(OpenDirectory::has_all_entries)).await;
+        !self.has_unavailable() && !complete.contains(&false)
+    }
+
+    /// Waits until the mirror of the catalog has a revision, unless it is not kept up to date.
+    pub(crate) async fn until_mirrored(&self, revision: u64) {
+        let is_done = |mirrored: &Option<u64>| {
+            let is_behind = mirrored.is_some_and(|mirrored| mirrored < revision);
+            if is_behind {
+                self.0.mirror_awaited.notify_one();
+            }
+            !is_behind
+        };
+        // The sender is `self`.
+        let _ = self.0.mirrored.subscribe().wait_for(is_done).await;
+    }
+
+    /// Returns when someone waits for the mirror.
+    pub(crate) async fn mirror_awaited(&self) {
+        self.0.mirror_awaited.notified().await;
+    }
+
+    /// Returns whether the mirror is kept up to date.
+    pub(crate) fn has_mirror(&self) -> bool {
+        self.0.mirrored.borrow().is_some()
+    }
+
+    /// Sets the revision of the mirror, and returns the one before.
+    pub(crate) fn set_mirrored(&self, revision: Option<u64>) -> Option<u64> {
+        self.0.mirrored.send_replace(revision)
     }
 
     /// Records whether some corrupt entries could not be repaired from other replicas.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use inkfast_catalog::access::Right;
 use inkfast_protocol::messages::{Fence, FenceStatus, kind};
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
-use inkfast_wire::{Frame, FrameBatch, FrameSender, Peer, Role, Service, Stream};
+use inkfast_wire::{Endpoint, Frame, FrameBatch, FrameSender, Peer, Role, Service, Stream};
 use prost::Message;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -28,6 +28,7 @@ mod outcomes;
 mod probe;
 mod read;
 mod replicas;
+mod restore;
 mod tail;
 pub(crate) mod writers;
 
@@ -48,6 +49,10 @@ pub(crate) struct BookieService {
     access: LedgerAccess,
     /// For entries, from before they are read until they are sent.
     unsent: Arc<Semaphore>,
+    /// Whether the bookie still waits for the metastore, and serves only a restore.
+    is_standby: bool,
+    /// The endpoint of the bookie's connections to the metastore.
+    metastore: Option<Endpoint>,
 }
 
 impl Service for BookieService {
@@ -59,11 +64,20 @@ impl Service for BookieService {
         let bookie = Self { access: self.access.of(&peer.name), ..self.clone() };
         let served = match stream.receiver.next().await {
             Ok(Some(frame)) => match frame.kind {
+                kind::SURVEY | kind::READ_MIRROR | kind::INSPECT
+                    if peer.name.role == Role::Admin =>
+                {
+                    bookie.serve_restore(&frame, stream).await
+                }
+                kind::LIST_HOLDINGS => bookie.serve_holdings(&frame, stream).await,
+                _ if self.is_standby => {
+                    let why = "the bookie is starting, and waits for the metastore".to_owned();
+                    refuse(&mut stream.sender, Refusal::Unknown(why)).await
+                }
                 kind::OPEN_SESSION => bookie.serve_adds(frame, stream).await,
                 kind::READ => bookie.serve_reads(frame, stream).await,
                 kind::FENCE => bookie.serve_fence(&frame, stream).await,
                 kind::OPEN_TAIL => bookie.serve_tail(&frame, stream).await,
-                kind::LIST_HOLDINGS => bookie.serve_holdings(&frame, stream).await,
                 kind::CHECK_REPLICAS => bookie.serve_replicas(&frame, stream).await,
                 kind::GET_LOAD => bookie.serve_load(stream).await,
                 kind::PROBE => bookie.serve_probe(stream).await,
@@ -96,12 +110,22 @@ impl BookieService {
     pub(crate) fn new(directories: LedgerDirectories, access: LedgerAccess) -> Self {
         let unsent = Arc::new(Semaphore::new(UNSENT_BYTES_MAX));
         let (writers, clients) = Default::default();
-        Self { directories, writers, clients, access, unsent }
+        Self { directories, writers, clients, access, unsent, is_standby: false, metastore: None }
+    }
+
+    /// Returns the service of a bookie that waits for the metastore. It knows no ACLs, so only admins may connect.
+    pub(crate) fn standby(directories: LedgerDirectories) -> Self {
+        Self { is_standby: true, ..Self::new(directories, LedgerAccess::default()) }
     }
 
     /// Sets the writers, which the bookie's repairs also look at.
     pub(crate) fn with_writers(self, writers: Writers) -> Self {
         Self { writers, ..self }
+    }
+
+    /// Sets the endpoint that is to refuse the old members of the metastore once a restore has begun.
+    pub(crate) fn with_metastore(self, endpoint: Endpoint) -> Self {
+        Self { metastore: Some(endpoint), ..self }
     }
 
     async fn serve_fence(&self, request: &Frame, mut stream: Stream) -> Served {

@@ -101,7 +101,7 @@ async fn probe(connections: &Connections, bookie: BookieId, copies: &mut BookieC
     let (began, mut backoff) = (Instant::now(), RECHECK_BACKOFF);
     loop {
         match connections.probe(bookie, registration).await {
-            Ok(faults) => return copies.faults = faults,
+            Ok(it) => return (copies.faults, copies.has_mirror) = (it.faults, it.has_mirror),
             Err(_) if began.elapsed() < LAG_MAX => backoff.wait().await,
             Err(refusal) => return copies.unresponsive = Some(refusal),
         }

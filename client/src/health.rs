@@ -95,6 +95,7 @@ impl Health {
         findings.extend(health.bookies.findings(unix_time_ms(), repair_delay_s));
         findings.extend(health.of_incomplete(catalog).await.map(Finding::unhealthy));
         findings.extend(of_logs?.into_iter().chain(of_clocks?).map(Finding::warning));
+        findings.extend(warnings::of_retention(catalog).await?.map(Finding::warning));
         findings.sort_by_key(|finding| finding.severity);
         health.findings = findings;
         Ok(health)
@@ -104,7 +105,7 @@ impl Health {
         let missing: Vec<_> = self.missing_since_restore.iter().map(ToString::to_string).collect();
         (!missing.is_empty()).then(|| {
             format!(
-                "the metastore was restored, and existing logs cannot be taken over until these \
+                "the metastore was restored, and logs with a possible gap cannot be taken over until these \
                  bookies have registered: {}; start them, or run `inkfast bookie decommission ID` if they \
                  are lost",
                 missing.join(", ")

@@ -184,8 +184,6 @@ mod directives;
 mod error;
 #[doc(hidden)]
 pub mod health;
-#[doc(hidden)]
-pub mod inventory;
 mod items;
 mod log;
 mod metrics;
@@ -198,6 +196,8 @@ mod recover;
 #[doc(hidden)]
 pub mod repair;
 pub mod replicated_service;
+#[doc(hidden)]
+pub mod restore;
 mod runtime;
 #[cfg(test)]
 mod test_ledger;

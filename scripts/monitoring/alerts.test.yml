@@ -292,6 +292,27 @@ tests:
       - eval_time: 7m
         alertname: InkfastCertificateRejected
         exp_alerts: []
+  - name: scheduled backups fail for a while
+    interval: 1m
+    input_series:
+      - series: 'inkfast_backup_age_seconds{instance="m1"}'
+        values: 0+60x131 0
+      - series: 'inkfast_backup_interval_seconds{instance="m1"}'
+        values: 3600x132
+    alert_rule_test:
+      - eval_time: 130m
+        alertname: InkfastBackupOverdue
+        exp_alerts: []
+      - eval_time: 131m
+        alertname: InkfastBackupOverdue
+        exp_alerts:
+          - exp_labels: {instance: m1}
+            exp_annotations:
+              summary: The newest backup of m1 is 2h 11m 0s old
+              description: The member's log gives the reason. Check that its --backup-dir is writable and has space.
+      - eval_time: 132m
+        alertname: InkfastBackupOverdue
+        exp_alerts: []
   - name: a process is suspended for half of the time
     interval: 1m
     input_series:

@@ -91,6 +91,11 @@ groups:
           description: >
             The server's log gives the reason. Replace the files, and check them with `inkfast certs show`,
             before the server restarts.
+      - alert: InkfastBackupOverdue
+        expr: inkfast_backup_age_seconds > 2 * inkfast_backup_interval_seconds + 600
+        annotations:
+          summary: "The newest backup of {{ $labels.instance }} is {{ $value | humanizeDuration }} old"
+          description: The member's log gives the reason. Check that its --backup-dir is writable and has space.
       - alert: InkfastServerStops
         expr: rate(inkfast_suspended_seconds[5m]) > 0.2
         for: 2m

@@ -10,6 +10,7 @@ mod membership;
 mod nightly_backup;
 mod partitions;
 mod rejected_changes;
+mod restore;
 mod serving;
 mod watches_and_leases;
 mod wiped_members;

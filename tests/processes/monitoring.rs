@@ -69,7 +69,9 @@ fn a_cluster_exports_every_metric_of_the_alerts_and_of_the_dashboard() {
     for name in metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
         assert!(metrics.contains(&format!("# HELP {name} ")), "{name} has no help text");
     }
-    let of_programs = |name: &String| name.starts_with("inkfast_client_");
+    // A test of scheduled backups checks their metrics.
+    let of_programs =
+        |name: &String| name.starts_with("inkfast_client_") || name.starts_with("inkfast_backup_");
     let exported = metric_names(&metrics);
     let used = metric_names(include_str!("../../scripts/monitoring/alerts.yml"));
     let used = used

@@ -28,6 +28,8 @@ const ROUND: Duration = Duration::from_secs(3600);
 const LATE_MAX: Duration = Duration::from_secs(1800);
 /// The timeout for asking a store which ledgers it has.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a deletion waits for the mirror of the catalog.
+const MIRROR_TIMEOUT: Duration = Duration::from_secs(3);
 /// How many ledgers are collected at once.
 const LEDGERS_MAX: usize = 256;
 const _: () = assert!(2 * LEDGERS_MAX <= TRANSACTION_OPERATIONS_MAX);
@@ -125,11 +127,20 @@ impl Collector {
     async fn collect(&self, deleted: &[DeletedLedger]) -> Result<(), String> {
         for deleted in deleted.chunks(LEDGERS_MAX) {
             let due = self.due(deleted).await;
+            self.wait_for_mirror(&due).await;
             let confirmed = self.catalog.confirm_deletions(&due).await;
             let confirmed = confirmed.map_err(|error| error.to_string())?;
             self.delete(confirmed).await.map_err(|refusal| refusal.to_string())?;
         }
         Ok(())
+    }
+
+    /// Waits until the mirror of the catalog has these deletions. A tombstone alone does not tell a restore whether
+    /// a log was trimmed or deleted. A mirror that fails must not keep a full disk from being freed.
+    async fn wait_for_mirror(&self, deleted: &[DeletedLedger]) {
+        if let Some(needed) = deleted.iter().map(|deleted| deleted.version.get()).max() {
+            let _ = timeout(MIRROR_TIMEOUT, self.directories.until_mirrored(needed)).await;
+        }
     }
 
     /// Returns the deletions that this bookie has not carried out: it has live records of the

@@ -13,7 +13,7 @@ use inkfast_wire::Endpoint;
 use uuid::Uuid;
 
 use super::config::{Config, Options};
-use super::rejoin;
+use super::{rejoin, standby};
 use crate::Error;
 use crate::cluster::places::NewPlace;
 use crate::cluster::predecessor::Predecessor;
@@ -48,7 +48,8 @@ pub(super) async fn claim_directories(
         Ok::<_, Error>((checked.generation(), checked))
     };
     let (generation, mut checked) = executor.run(check).await?;
-    find_metastore(config, endpoint, metastore, checked.cluster(), generation).await?;
+    let finding = find_metastore(config, endpoint, metastore, checked.cluster(), generation);
+    standby::serve_until(config, &checked, endpoint, finding).await?;
     let cluster = loop {
         match metastore.cluster().await {
             Ok(cluster) => break cluster,
@@ -235,7 +236,7 @@ async fn wait_if_unavailable(
 
 /// Writes the cookie of a bookie that has none in the metastore.
 async fn add_cookie(catalog: &Catalog, id: BookieId, name: &str) -> Result<(), inkfast::Error> {
-    if catalog.cookie(id).await?.is_some() {
+    if catalog.cookie(id).await?.is_some_and(|cookie| cookie.has_name()) {
         return Ok(());
     }
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

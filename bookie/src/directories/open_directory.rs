@@ -2,9 +2,10 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use inkfast_disk::{Executor, MinFree, SpaceLevel};
+use inkfast_disk::{Disk, Executor, MinFree, SpaceLevel};
 use inkfast_protocol::{LedgerId, Refusal};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
@@ -78,6 +79,25 @@ impl OpenDirectory {
 
     pub(crate) const fn journal(&self) -> Uuid {
         self.journal
+    }
+
+    /// Runs blocking work on the directory.
+    pub(crate) async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(Arc<dyn Disk>) -> T + Send + 'static,
+    ) -> T {
+        let disk = self.directory.disk.clone();
+        self.executor.run(move || work(disk)).await
+    }
+
+    /// Returns false if the directory knows that it may have lost entries. One that has never served may replace
+    /// a lost one.
+    pub(super) async fn has_all_entries(&self) -> bool {
+        let is_intact = self.store.gap().borrow().is_none() && self.store.limbo_end().is_none();
+        is_intact
+            && self.stored_limbo_end().await.is_none()
+            && !self.has_lost_limbo_end().await
+            && self.incarnation().await.is_ok_and(|starts| starts > 0)
     }
 
     /// Returns how often the bookie has started with the directory, as far as the directory knows.
@@ -167,7 +187,7 @@ impl OpenDirectory {
     }
 
     /// Returns whether writers are refused here.
-    pub(super) fn is_read_only(&self) -> bool {
+    pub(crate) fn is_read_only(&self) -> bool {
         *self.store.read_only().borrow() || self.is_low_on_space()
     }
 

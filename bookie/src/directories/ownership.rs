@@ -61,6 +61,21 @@ impl CheckedDirectories {
         self.formatted.first().map(|(_, identity)| identity.bookie.id).or(self.rejoined)
     }
 
+    /// Returns the identity of the bookie, unless no directory is formatted.
+    pub(crate) fn identity(&self) -> Option<&BookieIdentity> {
+        self.formatted.first().map(|(_, identity)| &identity.bookie)
+    }
+
+    /// Returns the formatted directories, each with its journal.
+    pub(crate) fn usable(&self) -> Vec<(Directory, Uuid)> {
+        self.formatted.iter().map(|(dir, identity)| (dir.clone(), identity.journal)).collect()
+    }
+
+    /// Returns an error for each of the bookie's journals that is not among them.
+    pub(crate) fn missing(&self) -> Vec<Error> {
+        missing_journals(&self.formatted)
+    }
+
     /// Returns the cluster of the directories that are formatted already; none if there is no such directory.
     pub(crate) fn cluster(&self) -> Option<Uuid> {
         self.formatted.first().map(|(_, identity)| identity.bookie.cluster)

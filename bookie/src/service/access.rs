@@ -104,6 +104,11 @@ impl LedgerAccess {
         Ok(())
     }
 
+    /// Returns the catalog that the rules come from.
+    pub(super) fn catalog(&self) -> Option<&Catalog> {
+        self.rules.as_ref().map(|rules| &rules.catalog)
+    }
+
     /// Reports changes of the rules from now on.
     pub(super) fn changes(&self) -> RuleChanges {
         let rules = self.rules.as_ref().filter(|_| self.client.is_some());

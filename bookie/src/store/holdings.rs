@@ -32,11 +32,25 @@ impl Store {
                     writer: writer.map(|writer| writer.0.as_bytes().to_vec()),
                     fragment: fragment.and_then(|it| FragmentDescriptor::decode(it).ok()),
                     last: stored.last.map(EntryId::get),
+                    last_add_confirmed: stored.last_add_confirmed.map(EntryId::get),
                     sample: sample.iter().map(|(entry, _)| entry.get()).collect(),
                 });
             }
             Ok(holdings)
         };
         self.query(self.index()?, find).await
+    }
+
+    /// Returns up to `max` entries of a ledger from one on. It has those that [`holdings`](Self::holdings) has seen.
+    pub(crate) async fn indexed_entries(
+        &self,
+        ledger: LedgerId,
+        from: EntryId,
+        max: usize,
+    ) -> Result<Vec<u64>, Refusal> {
+        let found = self
+            .query(self.index()?, move |index| index.locations(ledger, from.previous(), max))
+            .await?;
+        Ok(found.iter().map(|(entry, _)| entry.get()).collect())
     }
 }

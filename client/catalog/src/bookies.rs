@@ -10,6 +10,16 @@ use crate::store::bookie_in;
 use crate::value::Value;
 use crate::{Catalog, CatalogError, Cookie, Key, Kind, Registration};
 
+impl Cookie {
+    /// The name of a bookie that a restore of the metastore has found only in ensembles.
+    pub(crate) const UNKNOWN_NAME: &str = "lost";
+
+    /// Returns whether the name is that of the bookie's certificate. Otherwise the bookie sets it when it returns.
+    pub fn has_name(&self) -> bool {
+        self.name != Self::UNKNOWN_NAME || self.formatted_at_ms != 0
+    }
+}
+
 impl Catalog {
     /// Stores the cookie of a bookie that was just formatted.
     pub async fn add_cookie(&self, bookie: BookieId, cookie: &Cookie) -> Result<(), CatalogError> {

@@ -25,6 +25,7 @@ use crate::ledgers::LEDGER_IDS;
 use crate::repair::decommissioned;
 use crate::value::Value;
 use crate::{Cookie, Key, Registration};
+pub use audit::{describe_acl, describe_limits};
 use ledgers::LedgerChanges;
 
 mod audit;
@@ -217,7 +218,7 @@ impl<'a> Change<'a> {
             return Err(Objection::Refused(decommissioned(id)));
         }
         let own = &self.caller.name;
-        let cookie = self.stored::<Cookie>(&Key::Cookie(id))?;
+        let cookie = self.stored::<Cookie>(&Key::Cookie(id))?.filter(Cookie::has_name);
         if let Some(Cookie { name, .. }) = cookie.filter(|cookie| cookie.name != *own) {
             return Err(Objection::Refused(format!(
                 "bookie {id} has the certificate '{name}', but the caller has '{own}': if it was renamed, \

@@ -148,6 +148,8 @@ keys! {
     RepairSettings = "settings/repair" => RepairSettings, All, No, No;
     /// the first ledger id since the metastore was [restored](crate::restored).
     FirstLedger = "restored/first-ledger" => LedgerId, All, No, No;
+    /// exists from a restore until an admin resumes retention.
+    RetentionPaused = "restored/retention-paused" => (), All, No, No;
 }
 
 /// Who may read and write the keys of a kind. Admins may do everything.
@@ -353,6 +355,7 @@ mod tests {
             (Key::Access("*".into()), "access/*"),
             (Key::RepairSettings, "settings/repair"),
             (Key::FirstLedger, "restored/first-ledger"),
+            (Key::RetentionPaused, "restored/retention-paused"),
         ];
         assert_eq!(keys.iter().map(|(key, _)| key.kind()).collect::<Vec<_>>(), Kind::ALL);
         for (key, text) in keys {

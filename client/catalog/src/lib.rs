@@ -47,13 +47,14 @@ mod key;
 pub mod leaders;
 mod ledgers;
 pub mod logs;
+pub mod mirror;
 pub mod processes;
 #[rustfmt::skip]
 #[expect(unreachable_pub, reason = "it is generated")]
 mod proto;
-pub mod rebuilt;
 pub mod repair;
 pub mod replication_status;
+pub mod restore;
 pub mod restored;
 pub mod retention;
 pub mod rolls;

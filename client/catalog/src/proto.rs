@@ -181,3 +181,21 @@ pub struct RollRequest {
     #[prost(uint64, tag = "2")]
     pub ledger: u64,
 }
+/// A part of a bookie's mirror of the catalog.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MirrorBatch {
+    /// The revision of the catalog that the mirror has after this batch, or 0 if its keys are not consistent yet.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// The keys that were scanned or have changed.
+    #[prost(message, repeated, tag = "2")]
+    pub rows: ::prost::alloc::vec::Vec<MirrorRow>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MirrorRow {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// Absent if the key was deleted.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub value: ::core::option::Option<::prost::bytes::Bytes>,
+}

@@ -35,6 +35,8 @@ pub struct BookieCopies {
     pub unresponsive: Option<Refusal>,
     /// The faults of its data directories that the bookie has reported, if it was asked.
     pub faults: Vec<String>,
+    /// Whether the bookie has responded that it keeps a [mirror](crate::mirror) of the catalog.
+    pub has_mirror: bool,
     /// Whether the bookie has responded that it still refills a data directory.
     pub is_refilling: bool,
     holdings: BTreeMap<LedgerId, Holding>,

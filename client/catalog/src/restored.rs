@@ -23,12 +23,7 @@ use crate::{Catalog, CatalogError, Key, Kind};
 /// Fences the writers of all ledgers that exist or ever did, in a state that no metastore serves
 /// yet. The caller has moved its sequences past all ids that were given out.
 pub fn fence_writers(rows: &mut impl RowsMut) -> Result<(), StateError> {
-    let next_id = Operation::NextSequence { name: LEDGER_IDS.to_owned(), count: 0 };
-    let first = apply(rows, next_id)?.sequence().map_err(state_error)?.start;
-    let first = LedgerId::new(first)
-        .ok_or_else(|| StateError("the cluster has run out of ledger ids".to_owned()))?;
-    let record = Transaction::new().put(Key::FirstLedger, encode_number(first.get()));
-    apply(rows, Operation::Commit(record))?;
+    begin_generation(rows)?;
     rewrite(rows, Kind::Ledger, |found| {
         let ledger = LedgerMetadata::of(found)?;
         let is_open = ledger.state == LedgerState::Open;
@@ -39,6 +34,23 @@ pub fn fence_writers(rows: &mut impl RowsMut) -> Result<(), StateError> {
     rewrite(rows, Kind::Log, |found| {
         Ok(Some(LogMetadata { restored: true, ..LogMetadata::of(found)? }.encode()?))
     })
+}
+
+/// Records the first ledger id of a restored metastore. Pauses retention, because its policies and cursors may be
+/// older than those that were in force.
+pub(crate) fn begin_generation(rows: &mut impl RowsMut) -> Result<(), StateError> {
+    let next_id = Operation::NextSequence { name: LEDGER_IDS.to_owned(), count: 0 };
+    let first = apply(rows, next_id)?.sequence().map_err(state_error)?.start;
+    let first = LedgerId::new(first)
+        .ok_or_else(|| StateError("the cluster has run out of ledger ids".to_owned()))?;
+    let mut record = Transaction::new().put(Key::FirstLedger, encode_number(first.get()));
+    if !state::scan(rows, &Scan { limit: 1, ..Scan::new(Kind::Retention.prefix()) })?
+        .entries
+        .is_empty()
+    {
+        record = record.put(Key::RetentionPaused, Vec::new());
+    }
+    apply(rows, Operation::Commit(record)).map(drop)
 }
 
 /// Replaces the value of each key of a kind for which `change` returns one.
@@ -67,6 +79,16 @@ impl Catalog {
     /// never was. The writers of all ledgers with lower ids are fenced.
     pub async fn first_ledger_since_restore(&self) -> Result<Option<LedgerId>, CatalogError> {
         self.get(Key::FirstLedger).await
+    }
+
+    /// Returns whether retention policies delete nothing, because the metastore was restored.
+    pub async fn is_retention_paused(&self) -> Result<bool, CatalogError> {
+        Ok(self.get::<()>(Key::RetentionPaused).await?.is_some())
+    }
+
+    /// Lets retention policies delete records again.
+    pub async fn resume_retention(&self) -> Result<(), CatalogError> {
+        self.commit(Transaction::new().delete(Key::RetentionPaused)).await.map(drop)
     }
 
     /// Returns the newest generation of the metastore that this process knows.

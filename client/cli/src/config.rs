@@ -53,9 +53,9 @@ pub(crate) fn metastore(user: User, file: Option<&Path>) -> Result<RemoteMetasto
     Ok(RemoteMetastore::new(&endpoint_of(&net, &identity)?, metastore, deadlines.metastore))
 }
 
-/// Returns an endpoint with the client's certificate.
-pub(crate) fn endpoint(file: Option<&Path>) -> Result<Endpoint, CommandError> {
-    let Config { identity, net, .. } = required(User::Client, file)?;
+/// Returns an endpoint with a user's certificate.
+pub(crate) fn endpoint(user: User, file: Option<&Path>) -> Result<Endpoint, CommandError> {
+    let Config { identity, net, .. } = required(user, file)?;
     endpoint_of(&net, &identity)
 }
 

@@ -28,6 +28,12 @@
 //! | 20 | replicas progress | bookie | [`ReplicasProgress`] |
 //! | 21 | probe | client | [`Probe`]; the bookie responds with 22, or with 5 if its release is too old |
 //! | 22 | probe result | bookie | [`ProbeResult`] |
+//! | 23 | survey | admin | [`Survey`]; the bookie responds with 24, or with 5 if its release is too old |
+//! | 24 | survey result | bookie | [`SurveyResult`] |
+//! | 25 | read mirror | admin | [`ReadMirror`]; the bookie responds with any number of 26 |
+//! | 26 | mirror batch | bookie | a batch of its mirror of the catalog |
+//! | 27 | inspect | admin | [`Inspect`]; the bookie responds with 28 or 5 |
+//! | 28 | inspection | bookie | [`Inspection`] |
 //!
 //! # Add streams
 //! An add stream multiplexes all adds from one client to one bookie. With many ledgers that each have few
@@ -71,14 +77,16 @@ use std::time::Duration;
 use crate::{LedgerId, Refusal};
 
 pub use crate::proto::{
-    CheckReplicas, Fence, FenceStatus, FragmentDescriptor, GetLoad, Holding, Holdings,
-    ListHoldings, Load, Missing, OpenSession, OpenTail, Probe, ProbeResult, Read, Refused,
-    ReplicaProgress, ReplicaSpan, ReplicaSpans, ReplicasProgress, SessionRefused,
+    CheckReplicas, Fence, FenceStatus, FragmentDescriptor, GetLoad, Holding, Holdings, Inspect,
+    Inspection, LedgerLabel, ListHoldings, Load, Missing, OpenSession, OpenTail, Probe,
+    ProbeResult, Read, ReadMirror, Refused, ReplicaProgress, ReplicaSpan, ReplicaSpans,
+    ReplicasProgress, SegmentLabel, SessionRefused, Survey, SurveyResult,
 };
 pub use append::{Added, SESSIONS_MAX, decode_session, encode_session};
 pub use read::READ_ENTRIES_MAX;
 
 mod append;
+mod label;
 mod read;
 mod replicas;
 mod tail;
@@ -134,6 +142,18 @@ pub mod kind {
     pub const PROBE: u8 = 21;
     /// Reports the outcome of that test.
     pub const PROBE_RESULT: u8 = 22;
+    /// Asks what the bookie can contribute to a restore of the metastore.
+    pub const SURVEY: u8 = 23;
+    /// Reports that.
+    pub const SURVEY_RESULT: u8 = 24;
+    /// Requests the bookie's mirror of the catalog.
+    pub const READ_MIRROR: u8 = 25;
+    /// Carries a batch of that mirror.
+    pub const MIRROR_BATCH: u8 = 26;
+    /// Asks which entries of a ledger the bookie stores.
+    pub const INSPECT: u8 = 27;
+    /// Lists these entries.
+    pub const INSPECTION: u8 = 28;
 }
 
 /// Encodes the body of a [`kind::CONFIRMED`] or [`kind::CREDIT`] frame.

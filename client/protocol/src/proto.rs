@@ -84,6 +84,47 @@ pub struct FragmentDescriptor {
     /// The total payload size of all entries before the fragment, in bytes.
     #[prost(uint64, tag = "6")]
     pub length_before: u64,
+    /// Writers of earlier releases omit it, and bookies of earlier releases drop it.
+    #[prost(message, optional, tag = "7")]
+    pub label: ::core::option::Option<LedgerLabel>,
+}
+/// What a restore of the metastore needs to know about a ledger, besides its fragments.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LedgerLabel {
+    /// The namespace in which the ledger is listed.
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    /// The certificate name of the client that created the ledger.
+    #[prost(string, tag = "2")]
+    pub owner: ::prost::alloc::string::String,
+    /// Unix time in milliseconds, by that client's clock.
+    #[prost(uint64, tag = "3")]
+    pub created_at_ms: u64,
+    /// Set if the ledger is a segment of a log.
+    #[prost(message, optional, tag = "4")]
+    pub segment: ::core::option::Option<SegmentLabel>,
+}
+/// The place of a ledger in its log.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SegmentLabel {
+    /// The name of the log.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The id of the log.
+    #[prost(uint64, tag = "2")]
+    pub log: u64,
+    /// The ledger of the segment before, if the log had one.
+    #[prost(uint64, optional, tag = "3")]
+    pub previous: ::core::option::Option<u64>,
+    /// The position of the ledger's first entry.
+    #[prost(uint64, tag = "4")]
+    pub first: u64,
+    /// The epoch of the ledger's writer.
+    #[prost(uint64, tag = "5")]
+    pub epoch: u64,
+    /// Whether positions were skipped before this segment.
+    #[prost(bool, tag = "6")]
+    pub gap: bool,
 }
 /// Requests entries. The bookie responds to each in order, with the entry or with Refused.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -225,6 +266,9 @@ pub struct Holding {
     /// The ids of the lowest entries on the bookie's disk, at most 64.
     #[prost(uint64, repeated, tag = "6")]
     pub sample: ::prost::alloc::vec::Vec<u64>,
+    /// The highest last add confirmed that the bookie knows. Earlier releases omit it.
+    #[prost(uint64, optional, tag = "7")]
+    pub last_add_confirmed: ::core::option::Option<u64>,
 }
 /// Requests the bookie's load counters. The bookie responds with Load.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -325,6 +369,57 @@ pub struct ProbeResult {
     /// Why replicas on the bookie may be unavailable, in sentences: disks that hang, have failed or are missing.
     #[prost(string, repeated, tag = "1")]
     pub faults: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the bookie keeps a mirror of the catalog, from which a lost metastore can be restored.
+    #[prost(bool, tag = "2")]
+    pub has_mirror: bool,
+}
+/// Asks what the bookie can contribute to a restore of the metastore. Only admins may ask. The bookie responds with
+/// SurveyResult.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Survey {
+    /// If set, the bookie first fences the writers of all ledgers with lower ids, until it restarts.
+    #[prost(uint64, optional, tag = "1")]
+    pub fence_below: ::core::option::Option<u64>,
+}
+/// What a bookie can contribute to a restore.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SurveyResult {
+    /// Whether a metastore has just responded to the bookie.
+    #[prost(bool, tag = "1")]
+    pub has_metastore: bool,
+    /// Whether the bookie has every entry that it has acknowledged, as far as it knows.
+    #[prost(bool, tag = "2")]
+    pub is_complete: bool,
+    /// The revision of the bookie's mirror of the catalog, or 0 if it has none.
+    #[prost(uint64, tag = "3")]
+    pub mirror_revision: u64,
+}
+/// Requests the bookie's mirror of the catalog. Only admins may ask. The bookie responds with a frame for each batch,
+/// and finishes the stream.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadMirror {}
+/// Asks which entries of a ledger the bookie stores. Only admins may ask. The bookie responds with Inspection.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Inspect {
+    /// The ledger's id.
+    #[prost(uint64, tag = "1")]
+    pub ledger: u64,
+    /// If set, the response lists entries from this one on.
+    #[prost(uint64, optional, tag = "2")]
+    pub from: ::core::option::Option<u64>,
+    /// If set, the response has the ledger's length up to this entry.
+    #[prost(uint64, optional, tag = "3")]
+    pub measure: ::core::option::Option<u64>,
+}
+/// The entries of a ledger on one bookie.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Inspection {
+    /// The ids of the next entries, in ascending order. Empty after the last one.
+    #[prost(uint64, repeated, tag = "1")]
+    pub entries: ::prost::alloc::vec::Vec<u64>,
+    /// The total payload size up to and including the measured entry, in bytes.
+    #[prost(uint64, optional, tag = "2")]
+    pub length: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LedgerMetadata {

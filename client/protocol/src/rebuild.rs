@@ -3,17 +3,21 @@
 //! Each bookie stores the first fragment that the writer sent to it. A bookie that received its replica
 //! from a repair has no fragment, and is matched by the entries that it stores.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use uuid::Uuid;
 
-use crate::messages::Holding;
+use crate::messages::{Holding, LedgerLabel};
 use crate::{
     BookieId, EntryId, Fragment, LedgerId, LedgerMetadata, LedgerState, Replication, WriterId,
 };
 
-/// A placeholder for the ledger's owner, which cannot be reconstructed.
+pub use closing::{Closing, End, set_length};
+
+mod closing;
+
+/// A placeholder for the owner of a ledger without a label.
 const OWNER: &str = "rebuilt";
 
 /// Reconstructs a ledger's metadata from what each bookie stores. The ledger is marked as in recovery,
@@ -21,41 +25,73 @@ const OWNER: &str = "rebuilt";
 ///
 /// Returns `None` if no surviving bookie received the ledger directly from its writer.
 pub fn rebuild(ledger: LedgerId, holdings: &BTreeMap<BookieId, Holding>) -> Option<LedgerMetadata> {
-    let mut known = None;
-    let mut fragments = BTreeMap::<EntryId, Fragment>::new();
-    for holding in holdings.values() {
-        let writer = holding.writer.as_deref().and_then(|writer| Uuid::from_slice(writer).ok());
-        let Some(writer) = writer else { continue };
-        let descriptor = holding.fragment.as_ref().and_then(|fragment| fragment.parse());
-        let Some((replication, fragment)) = descriptor else { continue };
-        known.get_or_insert((WriterId(writer), replication));
-        // An ensemble that was replaced before it had a confirmed entry may have the same first one.
-        let copies = |fragment: &Fragment| {
-            let range = fragment.first..=EntryId::MAX;
-            fragment.ensemble.iter().filter(|bookie| has_any(holdings, **bookie, &range)).count()
-        };
-        let present = fragments.entry(fragment.first).or_insert_with(|| fragment.clone());
-        if copies(&fragment) > copies(present) {
-            *present = fragment;
+    let (writer, replication, first) = described(holdings).min_by_key(|(.., it)| it.first)?;
+    // If all bookies of the first fragment were replaced, their successors are found below.
+    let mut metadata = LedgerMetadata {
+        owner: OWNER.to_owned(),
+        state: LedgerState::InRecovery,
+        ..LedgerMetadata::new(ledger, writer, replication, first.ensemble)
+    };
+    roll_forward(&mut metadata, holdings);
+    follow_moves(&mut metadata, holdings);
+    let labelled = label(holdings).map(|label| LedgerMetadata {
+        namespace: label.namespace.clone(),
+        owner: label.owner.clone(),
+        created_at_ms: label.created_at_ms,
+        log: label.link(ledger).map(|(name, _)| name.to_owned()),
+        ..metadata.clone()
+    });
+    // Bookies store what writers send, valid or not.
+    labelled.into_iter().chain([metadata]).find(|metadata| metadata.encode().is_ok())
+}
+
+/// Returns the label that the writer has given a ledger.
+pub fn label(holdings: &BTreeMap<BookieId, Holding>) -> Option<&LedgerLabel> {
+    holdings.values().find_map(|holding| holding.fragment.as_ref()?.label.as_ref())
+}
+
+/// Adds the fragments that the writer has begun since this metadata, unless the ledger is closed.
+pub fn roll_forward(metadata: &mut LedgerMetadata, holdings: &BTreeMap<BookieId, Holding>) {
+    let (known, is_open) = (metadata.last_fragment().first, metadata.entry_count().is_none());
+    let copies = |fragment: &Fragment| {
+        let range = fragment.first..=EntryId::MAX;
+        fragment.ensemble.iter().filter(|bookie| has_any(holdings, **bookie, &range)).count()
+    };
+    for (_, replication, fragment) in described(holdings) {
+        if !is_open || replication != metadata.replication || fragment.first < known {
+            continue;
+        }
+        let fragments = &mut metadata.fragments;
+        match fragments.binary_search_by_key(&fragment.first, |it| it.first) {
+            // An ensemble that was replaced before it had a confirmed entry has the same first one.
+            Ok(index) if copies(&fragment) > copies(&fragments[index]) => {
+                fragments[index] = fragment
+            }
+            Ok(_) => {}
+            Err(index) => fragments.insert(index, fragment),
         }
     }
-    let (writer, replication) = known?;
-    let mut fragments: Vec<Fragment> = fragments.into_values().collect();
-    if fragments[0].first != EntryId::FIRST {
-        // All bookies of the first one were replaced. Their successors are found below.
-        let first = Fragment { first: EntryId::FIRST, length_before: 0, ..fragments[0].clone() };
-        fragments.insert(0, first);
-    }
+}
+
+/// Replaces the bookies whose replicas were moved to others since this metadata, by repairs or drains.
+pub fn follow_moves(metadata: &mut LedgerMetadata, holdings: &BTreeMap<BookieId, Holding>) {
+    let LedgerMetadata { fragments, replication, .. } = metadata;
     for index in 0..fragments.len() {
         let next = fragments.get(index + 1).and_then(|next| next.first.previous());
         let range = fragments[index].first..=next.unwrap_or(EntryId::MAX);
-        replace_missing(&mut fragments[index].ensemble, &range, replication, holdings);
+        replace_missing(&mut fragments[index].ensemble, &range, *replication, holdings);
     }
-    Some(LedgerMetadata {
-        owner: OWNER.to_owned(),
-        state: LedgerState::InRecovery,
-        fragments,
-        ..LedgerMetadata::new(ledger, writer, replication, Vec::new())
+}
+
+/// Returns the valid fragments that the bookies have got from the writer.
+fn described(
+    holdings: &BTreeMap<BookieId, Holding>,
+) -> impl Iterator<Item = (WriterId, Replication, Fragment)> {
+    holdings.values().filter_map(|holding| {
+        let writer = Uuid::from_slice(holding.writer.as_deref()?).ok()?;
+        let (replication, fragment) = holding.fragment.as_ref()?.parse()?;
+        let is_distinct = BTreeSet::from_iter(&fragment.ensemble).len() == fragment.ensemble.len();
+        is_distinct.then_some((WriterId(writer), replication, fragment))
     })
 }
 
@@ -125,6 +161,7 @@ mod tests {
                 .map(|(replication, fragment)| FragmentDescriptor::new(replication, &fragment)),
             last: sample.last().copied(),
             sample,
+            last_add_confirmed: None,
         }
     }
 

@@ -16,9 +16,11 @@ impl Connections {
         &self,
         bookie: BookieId,
         registration: &Registration,
-    ) -> Result<Vec<String>, Refusal> {
+    ) -> Result<ProbeResult, Refusal> {
+        let registered =
+            || ProbeResult { faults: registration.warnings.clone(), has_mirror: false };
         if self.is_refused_by(registration) {
-            return Ok(registration.warnings.clone());
+            return Ok(registered());
         }
         let remote = self.remote(bookie, registration.clone());
         remote.remote.await_lookups().await;
@@ -28,17 +30,17 @@ impl Connections {
         connection.close("the probe has ended");
         let response = response.map_err(unreachable)?;
         if response.kind == kind::PROBE_RESULT {
-            return Ok(response.decode::<ProbeResult>().map_err(unreachable)?.faults);
+            return response.decode().map_err(unreachable);
         }
         match refusal(&response) {
             // A bookie of an earlier release has registered what it knows.
-            Refusal::BadRequest(_) => Ok(registration.warnings.clone()),
+            Refusal::BadRequest(_) => Ok(registered()),
             refusal => Err(refusal),
         }
     }
 
     /// Probes a bookie at its last known registration, also while the metastore is unavailable.
-    pub(crate) async fn probe_registered(&self, bookie: BookieId) -> Result<Vec<String>, Refusal> {
+    pub(crate) async fn probe_registered(&self, bookie: BookieId) -> Result<ProbeResult, Refusal> {
         self.probe(bookie, &self.registration(bookie).await?).await
     }
 

@@ -39,7 +39,8 @@ impl Readiness {
             }
             Daemon::Bookie { id, has_caught_up } => {
                 let probed = client.bookies().connections().probe_registered(*id).await;
-                let faults = probed.map_err(|why| format!("the health probe failed: {why}"))?;
+                let faults =
+                    probed.map_err(|why| format!("the health probe failed: {why}"))?.faults;
                 if !faults.is_empty() {
                     return Err(faults.join("; "));
                 }

@@ -19,6 +19,13 @@ pub(super) async fn of_logs(catalog: &Catalog) -> Result<Vec<String>, Error> {
     Ok(catalog.logs_with_segments(WARNING_SEGMENTS).await?.into_iter().map(warning).collect())
 }
 
+/// Returns a warning while retention is paused.
+pub(super) async fn of_retention(catalog: &Catalog) -> Result<Option<String>, Error> {
+    let warning = "retention is paused since the metastore was restored: review the policies with `inkfast log \
+                   list`, then run `inkfast metastore resume-retention`";
+    Ok(catalog.is_retention_paused().await?.then(|| warning.to_owned()))
+}
+
 /// Returns a warning if the clocks of the bookies disagree.
 pub(super) async fn of_clocks(client: &Client) -> Result<Option<String>, Error> {
     let clocks = client.bookie_clocks().await?;

@@ -268,6 +268,12 @@ impl Visit {
         // This reads the cursors, after the policy.
         let expiry = segments.expiry(log, policy, clocks).await?;
         let known = &segments.log;
+        // A restore changes the version of the policy, on which the deletion is conditional.
+        if expiry.delete_before > known.value.first()
+            && log.client.catalog().is_retention_paused().await?
+        {
+            return Ok(expiry.held_by);
+        }
         if let Some(last) =
             segments.last.as_ref().filter(|_| expiry.delete_before > known.value.last().first)
         {

@@ -92,7 +92,13 @@ impl LogWriter {
         let confirmations = Confirmations::new(known.value.last().first, unknown);
         let strict_racks = log.options.strict_racks;
         let (bookies, catalog) = (log.client.bookies(), log.client.catalog().clone());
-        let ledger = NewLedger { created, away, strict_racks, confirmations };
+        let ledger = NewLedger {
+            created,
+            away,
+            strict_racks,
+            confirmations,
+            link: Some(known.value.link()),
+        };
         let writer = LedgerWriter::start_with(bookies, catalog, ledger);
         let rolling = Arc::default();
         let task = LogTask::new(log.clone(), known, writer.driver(), Arc::clone(&rolling));

@@ -6,6 +6,7 @@ use std::mem;
 use std::sync::{Arc, Weak};
 
 use inkfast_catalog::away::AwayBookie;
+use inkfast_protocol::log::Link;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::writer::{ByPlace, WriteError, Writer, WriterAction};
@@ -74,6 +75,8 @@ struct RollState {
     wake: Arc<Notify>,
     /// The log is rolled when its ledger has this many bytes; none for a single ledger.
     ledger_bytes: Option<u64>,
+    /// The place of the ledger in its log, which its bookies store.
+    link: Option<Link>,
     /// The bookies for which the log was rolled because they refused its ledger, each with its process.
     rolled_for: BTreeMap<BookieId, String>,
 }
@@ -93,6 +96,8 @@ pub(crate) struct NewLedger {
     pub(crate) away: Vec<AwayBookie>,
     pub(crate) strict_racks: bool,
     pub(crate) confirmations: Confirmations,
+    /// The place of the ledger in its log, if it is a segment.
+    pub(crate) link: Option<Link>,
 }
 
 /// A request of the writer to the metastore.
@@ -114,7 +119,7 @@ impl WriterDriver {
     /// Makes the driver of a ledger that was just created.
     pub(super) fn new(
         bookies: &Bookies,
-        NewLedger { created, away, strict_racks, confirmations }: NewLedger,
+        NewLedger { created, away, strict_racks, confirmations, link }: NewLedger,
         timers: Timers,
         metadata_requests: mpsc::Sender<MetadataRequest>,
     ) -> Arc<Mutex<Self>> {
@@ -140,7 +145,7 @@ impl WriterDriver {
                 must_choose: false,
                 failure: None,
                 closed: None,
-                log: RollState::default(),
+                log: RollState { link, ..RollState::default() },
                 changed: Arc::default(),
                 failed: Arc::default(),
                 this: this.clone(),

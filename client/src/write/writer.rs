@@ -72,7 +72,11 @@ impl LedgerWriter {
         let ledger = created.value.ledger;
         let closed = move |_| Err(Error::Closed(format!("ledger {ledger}")));
         let confirmations = Confirmations::new(0, closed);
-        Self::start_with(bookies, catalog, NewLedger { created, away, strict_racks, confirmations })
+        Self::start_with(
+            bookies,
+            catalog,
+            NewLedger { created, away, strict_racks, confirmations, link: None },
+        )
     }
 
     pub(crate) fn start_with(bookies: &Bookies, catalog: Catalog, ledger: NewLedger) -> Self {

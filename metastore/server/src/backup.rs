@@ -21,12 +21,13 @@ use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::ops::RangeInclusive;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use inkfast_disk::Disk;
+use inkfast_disk::{Disk, Disks};
 use inkfast_metastore::state::{Rows, StateError};
-use inkfast_metastore::{Version, state};
+use inkfast_metastore::{KeyValue, Version, state};
 use prost::Message;
 use redb::{Database, Durability};
 use uuid::Uuid;
@@ -138,7 +139,8 @@ pub async fn backup_directory(dir: &Path, file: &Path) -> Result<BackupSummary, 
 /// Reads a whole backup, and returns its summary. Fails if the file is not a complete and intact backup.
 pub async fn check_backup(file: &Path) -> Result<BackupSummary, Error> {
     let path = file.to_owned();
-    blocking(move || check::summary(&path).map_err(|why| Error::Backup { path, why })).await
+    blocking(move || check::summary(&path, &mut drop).map_err(|why| Error::Backup { path, why }))
+        .await
 }
 
 /// Restores a backup into a missing or empty directory, as the only member of its cluster.
@@ -170,22 +172,47 @@ pub async fn recreate(
 ) -> Result<RestoreSummary, Error> {
     let dir = dir.to_owned();
     let create = move || {
-        let last = LogId { leader_id: CommittedLeaderId::new(1), index: 1 };
-        let meta = SnapshotMeta { last_log_id: Some(last), ..SnapshotMeta::default() };
-        let load = |disk: &dyn Disk| Ok((state_store::create(disk, NEW_STATE)?, 0));
-        create_from(
-            Header { cluster, last, meta },
-            &dir,
-            first_number(SystemTime::now())?,
-            load,
-            fill,
-        )
+        prepare_member(&Disks::Os, &dir)?.create(cluster, first_number(SystemTime::now())?, fill)
     };
     blocking(create).await
 }
 
+/// A missing or empty directory for the first member of a cluster whose metastore was lost. It is locked.
+#[doc(hidden)]
+pub struct NewMember(Arc<dyn Disk>);
+
+/// Opens the directory of a new first member. Blocks.
+#[doc(hidden)]
+pub fn prepare_member(disks: &Disks, dir: &Path) -> Result<NewMember, Error> {
+    directory::open_empty(disks, dir).map(NewMember)
+}
+
+impl NewMember {
+    /// Creates the member as [`recreate`] does. It issues no number below `first_number`. Blocks.
+    pub fn create(
+        self,
+        cluster: Uuid,
+        first_number: u64,
+        fill: impl FnOnce(&mut StateWriter<'_>) -> Result<(), StateError>,
+    ) -> Result<RestoreSummary, Error> {
+        let last = LogId { leader_id: CommittedLeaderId::new(1), index: 1 };
+        let meta = SnapshotMeta { last_log_id: Some(last), ..SnapshotMeta::default() };
+        let load = |disk: &dyn Disk| Ok((state_store::create(disk, NEW_STATE)?, 0));
+        create_from(Header { cluster, last, meta }, self, first_number, load, fill)
+    }
+}
+
+/// Reads a whole backup, and returns its summary and its keys. Blocks.
+#[doc(hidden)]
+pub fn read_backup(file: &Path) -> Result<(BackupSummary, Vec<KeyValue>), Error> {
+    let mut entries = Vec::new();
+    let summary = check::summary(file, &mut |entry| entries.push(entry));
+    Ok((summary.map_err(|why| Error::Backup { path: file.into(), why })?, entries))
+}
+
 /// Returns the lowest number that may be issued after a restore at this time.
-fn first_number(now: SystemTime) -> Result<u64, Error> {
+#[doc(hidden)]
+pub fn first_number(now: SystemTime) -> Result<u64, Error> {
     let since = now.duration_since(UNIX_EPOCH + FIRST_RESTORE).map_err(|_| Error::Clock)?;
     Ok(u64::try_from(since.as_millis()).unwrap_or(u64::MAX).saturating_mul(NUMBERS_PER_MS))
 }
@@ -277,18 +304,17 @@ fn restore_from(
         let rows = writer.totals().rows;
         Ok((writer.finish().map_err(|error| failed(error.0))?, rows))
     };
-    create_from(header, dir, first_number, load, amend)
+    create_from(header, prepare_member(&Disks::Os, dir)?, first_number, load, amend)
 }
 
 /// Creates a member from a state that `load` puts into a new file, with the number of its rows.
 fn create_from(
     header: Header,
-    dir: &Path,
+    NewMember(disk): NewMember,
     first_number: u64,
     load: impl FnOnce(&dyn Disk) -> Result<(Database, u64), Error>,
     amend: impl FnOnce(&mut StateWriter<'_>) -> Result<(), StateError>,
 ) -> Result<RestoreSummary, Error> {
-    let disk = directory::open_empty(dir)?;
     let create = || {
         let (database, rows) = load(&*disk)?;
         let Header { cluster, last, meta } = header;

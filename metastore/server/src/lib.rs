@@ -113,6 +113,8 @@ mod test_support;
 pub use backup::{
     BackupSummary, RestoreSummary, backup_directory, check_backup, recreate, restore,
 };
+#[doc(hidden)]
+pub use backup::{NewMember, first_number, prepare_member, read_backup};
 pub use error::Error;
 pub use options::{LogLimits, Options};
 pub use storage::state_table::StateWriter;

@@ -61,6 +61,14 @@ fn open_writers_and_readers_learn_that_their_ledger_was_deleted() {
     for ledger in &ledgers {
         wait_until("the deletion is noticed", || ledger.is_reported_deleted(&library));
     }
+    // A reader may learn of the deletion from the metastore, before the bookies do.
+    for bookie in &mut cluster.bookies[..2] {
+        wait_until("the bookie has collected all ledgers", || {
+            let log = bookie.process().log();
+            let counts = log.lines().filter_map(|it| it.split_once("deleted ledgers ledgers="));
+            counts.map(|(_, count)| count.parse::<usize>().unwrap()).sum::<usize>() == ledgers.len()
+        });
+    }
     library.run(at_once.assert_deleted());
 
     for bookie in &mut cluster.bookies[..2] {

@@ -15,6 +15,9 @@ use crate::service::bad_request;
 use crate::service::writers::{Session, Writers};
 use crate::store::AddRequest;
 
+/// More bytes than the names in a label can have.
+const LABEL_BYTES_MAX: usize = 2048;
+
 /// The store that a session adds to.
 pub(super) struct Destination {
     store: LedgerStore,
@@ -75,6 +78,13 @@ impl AddSession {
                 if fragment.ensemble.len() > ENSEMBLE_MAX || !fragment.ensemble.iter().all(is_uuid)
                 {
                     return Err(bad_request("the fragment's ensemble is not a list of bookies"));
+                }
+                if fragment
+                    .label
+                    .as_ref()
+                    .is_some_and(|label| label.encoded_len() > LABEL_BYTES_MAX)
+                {
+                    return Err(bad_request("the ledger's label is too large"));
                 }
                 let fragment = FragmentDescriptor::encode_to_vec(&fragment).into();
                 AddSource::Writer { id, fragment }

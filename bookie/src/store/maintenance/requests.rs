@@ -21,7 +21,8 @@ impl Store {
     /// Refuses the writers of all ledgers below this id as fenced, until the store is closed. When
     /// it returns, all that they added before is answered.
     pub(crate) async fn fence_writers_below(&self, first: LedgerId) -> Result<(), Refusal> {
-        if self.writers_fenced_below.swap(first.get(), Ordering::Relaxed) == first.get() {
+        // The bound only grows: a metastore from an earlier restore must not confirm what a later one lacks.
+        if self.writers_fenced_below.fetch_max(first.get(), Ordering::Relaxed) >= first.get() {
             return Ok(());
         }
         // The task takes this command after all adds that it admitted, and replies when everything

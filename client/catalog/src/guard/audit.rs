@@ -48,7 +48,8 @@ impl Change<'_> {
             Some(LogChange::Delete) => Some(format!("delete log {name}")),
             Some(LogChange::Trim(first)) => {
                 let policy = self.policy(name)?.filter(|_| self.caller.role == Role::Bookie);
-                let cause = policy.map(|it| format!(" by its retention policy ({})", limits(&it)));
+                let cause =
+                    policy.map(|it| format!(" by its retention policy ({})", describe_limits(&it)));
                 Some(format!("trim log {name} to position {first}{}", cause.unwrap_or_default()))
             }
             _ => None,
@@ -60,11 +61,16 @@ impl Change<'_> {
             return Ok(None);
         }
         let before = self.stored::<LogRetention>(key)?;
-        let was = before.as_ref().map(|it| format!(", was ({})", limits(it))).unwrap_or_default();
+        let was = before
+            .as_ref()
+            .map(|it| format!(", was ({})", describe_limits(it)))
+            .unwrap_or_default();
         Ok(match written::<LogRetention>(write) {
-            Some(it) => {
-                Some(format!("set the retention policy of log {} ({}){was}", it.log, limits(&it)))
-            }
+            Some(it) => Some(format!(
+                "set the retention policy of log {} ({}){was}",
+                it.log,
+                describe_limits(&it)
+            )),
             None => before.map(|it| format!("remove the retention policy of log {}{was}", it.log)),
         })
     }
@@ -92,7 +98,10 @@ impl Change<'_> {
     }
 }
 
-fn limits(LogRetention { age_ms, bytes, ignores_cursors, .. }: &LogRetention) -> String {
+/// Describes the limits of a retention policy.
+pub fn describe_limits(
+    LogRetention { age_ms, bytes, ignores_cursors, .. }: &LogRetention,
+) -> String {
     let limits = [
         age_ms.map(|age_ms| format!("age {age_ms} ms")),
         bytes.map(|bytes| format!("{bytes} bytes")),
@@ -101,7 +110,8 @@ fn limits(LogRetention { age_ms, bytes, ignores_cursors, .. }: &LogRetention) ->
     limits.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
-fn describe_acl(client: &str, access: Option<ClientAccess>) -> String {
+/// Describes the ACL of a client.
+pub fn describe_acl(client: &str, access: Option<ClientAccess>) -> String {
     let ClientAccess { grants, is_blocked, needs_grants } = access.unwrap_or_default();
     let default = if needs_grants { "deny by default" } else { "allow by default" };
     let flags = [(client == ALL_CLIENTS).then_some(default), is_blocked.then_some("blocked")];

@@ -1,8 +1,10 @@
 //! `inkfast metastore`: Raft membership, backup and restore.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use inkfast::health::Members;
+use inkfast_catalog::Catalog;
 use inkfast_metastore::validation::check_address;
 use inkfast_metastore::{Error, RemoteMetastore};
 use uuid::Uuid;
@@ -13,8 +15,8 @@ use crate::error::CommandError;
 use crate::output::{Output, print_line};
 pub(super) use view::StatusView;
 
-mod backup;
-mod offline;
+pub(super) mod backup;
+mod restore;
 mod view;
 
 /// How often a transfer of the leadership is tried.
@@ -60,48 +62,57 @@ pub(crate) enum MetastoreCommand {
         #[arg(long)]
         dir: Option<PathBuf>,
     },
-    /// Restores a backup into the data directory of a new first member
+    /// Restores a lost metastore from a backup and the bookies, into the data directory of a new first member
     ///
-    /// Start that member, and let the others join it. The cluster keeps its id, but changes made
-    /// after the backup are lost. Ledger ids are never reused. All writers are fenced: take over
-    /// the logs again, and recover open ledgers.
+    /// With --bookies, every confirmed record comes back, however old the backup is. Without it, all changes
+    /// after the backup are lost. Start the new member, and let the others join it. The cluster keeps its id, all
+    /// writers are fenced, and retention is paused.
     Restore {
         /// The backup file
         file: PathBuf,
-        /// The new member's data directory, which must be empty or not exist
-        #[arg(long)]
-        dir: PathBuf,
+        /// The addresses of bookies, separated by commas. The others are found at their last addresses. Needs the
+        /// client configuration with admin.pem
+        #[arg(long, value_delimiter = ',', value_name = "ADDR")]
+        bookies: Vec<String>,
+        #[command(flatten)]
+        args: restore::RestoreArgs,
     },
-    /// Rebuilds a lost metastore from the bookies, into the data directory of a new first member
+    /// Restores a lost metastore from the bookies alone, into the data directory of a new first member
     ///
-    /// Use it only if all members' directories and all backups are lost. All bookies must be
-    /// running. Start the new member at the old address, and then close the ledgers with `inkfast
-    /// ledger recover --all`.
-    ///
-    /// Log names, namespaces, owners, custom metadata, empty ledgers, ACLs and blocks are lost.
+    /// The same as `restore --bookies` without a backup. The bookies' mirrors of the metadata include ACLs,
+    /// policies and cursors.
     Rebuild {
-        /// The new member's data directory, which must be empty or not exist
-        #[arg(long)]
-        dir: PathBuf,
-        /// The addresses of all bookies, separated by commas
+        /// The addresses of bookies, separated by commas. List all of them if any runs a release before 0.1.3
         #[arg(long, value_delimiter = ',', required = true, value_name = "ADDR")]
         bookies: Vec<String>,
+        #[command(flatten)]
+        args: restore::RestoreArgs,
     },
+    /// Lets retention policies delete records again after a restore
+    ///
+    /// Review the policies and cursors first: they may be older than those that were in force.
+    ResumeRetention,
 }
 
 impl MetastoreCommand {
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         match self {
-            Self::Restore { file, dir } => {
-                reject_config(config, "metastore restore")?;
-                offline::restore(&file, &dir).await
+            Self::Restore { file, bookies, args } if bookies.is_empty() => {
+                args.without_bookies(&file, config).await
             }
-            Self::Rebuild { dir, bookies } => {
-                offline::rebuild(&dir, &bookies, &config::endpoint(config)?).await
+            Self::Restore { file, bookies, args } => {
+                args.with_bookies(Some(&file), bookies, config).await
+            }
+            Self::Rebuild { bookies, args } => args.with_bookies(None, bookies, config).await,
+            Self::ResumeRetention => {
+                Catalog::new(Arc::new(config::metastore(User::Admin, config)?))
+                    .resume_retention()
+                    .await?;
+                Ok(print_line("retention is resumed")?)
             }
             Self::Backup { file, dir: Some(dir) } => {
                 reject_config(config, "metastore backup --dir")?;
-                offline::back_up(&dir, &file).await
+                backup::of_directory(&dir, &file).await
             }
             Self::Backup { file, dir: None } => {
                 backup::existing(&file).await?;

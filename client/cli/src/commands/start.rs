@@ -12,6 +12,7 @@ use crate::error::CommandError;
 use crate::http::{Hosts, HttpConfig, HttpServer, RecordAccess};
 use crate::output::print_line;
 
+mod backups;
 mod bookie;
 mod cluster;
 mod metastore;

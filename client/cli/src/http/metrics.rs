@@ -115,6 +115,11 @@ fn describe_cluster() {
 
 fn describe_process() {
     describe_gauge!("inkfast_build_info", "Always 1, with the label version");
+    describe_gauge!(
+        "inkfast_backup_age_seconds",
+        "Age of the newest backup in a member's --backup-dir, or of the process if there is none"
+    );
+    describe_gauge!("inkfast_backup_interval_seconds", "The member's --backup-interval");
     describe_gauge!("inkfast_ready", "1 if /readyz responds with 200, else 0");
     describe_gauge!(
         "inkfast_certificate_end_timestamp_seconds",

@@ -36,6 +36,7 @@ impl FragmentDescriptor {
             first: fragment.first.get(),
             length_before: fragment.length_before,
             ensemble: fragment.ensemble.iter().map(|bookie| bookie.0.as_bytes().to_vec()).collect(),
+            label: None,
         }
     }
 

@@ -114,6 +114,7 @@ impl WriterDriver {
         self.sessions = ByPlace::from_elem(None, places);
         self.metadata_requests = metadata_requests;
         self.confirmations.continue_at(segment.log.value.last().first);
+        self.log.link = Some(segment.log.value.link());
         self.timers.on_next_ledger();
         (self.log.roll, self.log.obstacle) = (None, None);
         let failed = failed_places(&self.bookies, &segment.ledger.value, away);

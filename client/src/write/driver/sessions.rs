@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use inkfast_protocol::messages::{FragmentDescriptor, OpenSession};
+use inkfast_protocol::log::Link;
+use inkfast_protocol::messages::{FragmentDescriptor, LedgerLabel, OpenSession};
 use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::{BookieId, EntryId, LedgerMetadata, Tenure};
 
@@ -39,7 +40,8 @@ impl WriterDriver {
                 driver.lock().on_add_event(place, tenure, bookie, event);
             }
         });
-        let request = session_request(metadata, EntryId::after(self.last_add_confirmed()));
+        let request =
+            session_request(metadata, self.log.link, EntryId::after(self.last_add_confirmed()));
         let owner = Footprint::of_weak(&self.this);
         let session = AddSession { request, queue: &self.send_queue, place, on_event, owner };
         self.bookies.open_session(bookie, session);
@@ -104,9 +106,15 @@ impl WriterDriver {
     }
 }
 
-fn session_request(metadata: &LedgerMetadata, resumes_at: EntryId) -> OpenSession {
+fn session_request(
+    metadata: &LedgerMetadata,
+    link: Option<Link>,
+    resumes_at: EntryId,
+) -> OpenSession {
     let fragment = metadata.last_fragment();
-    let descriptor = FragmentDescriptor::new(metadata.replication, fragment);
+    let label = Some(LedgerLabel::new(metadata, link));
+    let descriptor =
+        FragmentDescriptor { label, ..FragmentDescriptor::new(metadata.replication, fragment) };
     OpenSession {
         session: 0,
         ledger: metadata.ledger.get(),

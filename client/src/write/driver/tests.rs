@@ -34,7 +34,8 @@ async fn late_answers_of_a_replaced_session_confirm_nothing() {
     let (requests, _requested) = mpsc::channel(1);
     let timers = Timers::new(bookies.clone(), wake, false);
     let confirmations = Confirmations::new(0, |_| Ok(()));
-    let ledger = NewLedger { created, away: Vec::new(), strict_racks: false, confirmations };
+    let ledger =
+        NewLedger { created, away: Vec::new(), strict_racks: false, confirmations, link: None };
     let driver = WriterDriver::new(&bookies, ledger, timers, requests);
     let permit = bookies.in_flight_budget().acquire(8).await.unwrap();
     let mut driver = driver.lock();

@@ -5,14 +5,17 @@ use std::path::Path;
 
 use bytes::Bytes;
 use inkfast_metastore::state::{Rows, StateError};
-use inkfast_metastore::{Version, state};
+use inkfast_metastore::{KeyValue, Scan, Version, state};
 use prost::Message;
 
 use super::{BackupSummary, Header, Records};
 use crate::proto::{Chunk, Totals};
 
-/// Reads all chunks of a backup. The error says what is wrong with the file.
-pub(super) fn summary(path: &Path) -> Result<BackupSummary, String> {
+/// Reads all chunks of a backup, and visits its keys. The error says what is wrong with the file.
+pub(super) fn summary(
+    path: &Path,
+    visit: &mut dyn FnMut(KeyValue),
+) -> Result<BackupSummary, String> {
     let (Header { cluster, last, .. }, mut records) = Records::open(path)?;
     let mut totals = Totals::default();
     let mut revision = Version::new(0);
@@ -22,6 +25,13 @@ pub(super) fn summary(path: &Path) -> Result<BackupSummary, String> {
         chunk.rows.iter().for_each(|row| totals.count(row));
         // One chunk has the row with the revision. In the others, it reads as 0.
         revision = revision.max(state::revision(&chunk).map_err(|error| error.0)?);
+        let mut scan = Some(Scan::new(""));
+        while let Some(next) = scan {
+            let page = state::scan(&chunk, &next).map_err(|error| error.0)?;
+            let after = page.entries.last().filter(|_| page.more).map(|last| last.key.clone());
+            scan = after.map(|after| Scan { after: Some(after), ..next });
+            page.entries.into_iter().for_each(&mut *visit);
+        }
         if let Some(end) = chunk.end {
             break end;
         }

@@ -80,6 +80,8 @@ impl Caller {
             Request::MoveMember { address, id } => (format!("move a member to {address}"), *id),
             Request::RemoveMember(id) => (format!("remove member {id}"), None),
             Request::TransferLeader(id) => (format!("make member {id} the leader"), None),
+            // A member has all that a backup contains.
+            Request::Backup if self.name.role == Role::Metastore => return Ok(None),
             Request::Backup => ("back up the metastore".to_owned(), None),
             _ => return Ok(None),
         };

@@ -57,8 +57,8 @@ fn open_if(
 
 /// Opens a directory as [`open`] does, for a member that is restored there. Fails if it has a member
 /// already.
-pub(crate) fn open_empty(path: &Path) -> Result<Arc<dyn Disk>, Error> {
-    let disk = open(&Disks::Os, path)?;
+pub(crate) fn open_empty(disks: &Disks, path: &Path) -> Result<Arc<dyn Disk>, Error> {
+    let disk = open(disks, path)?;
     if has_member(&*disk)? {
         let why = format!("{LOG:?} already exists; use an empty directory");
         return Err(Error::Directory { path: path.into(), why });

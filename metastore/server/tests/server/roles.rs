@@ -32,11 +32,15 @@ async fn operate(store: &RemoteMetastore, member: Uuid) -> Vec<Option<String>> {
 }
 
 #[tokio::test]
-async fn only_admins_change_the_members_and_take_backups() {
+async fn only_admins_change_the_members_and_clients_take_no_backup() {
     let node = TestNode::new();
     let server = node.start().await;
     for role in [Role::Client, Role::Metastore] {
-        for error in operate(&store(&node.endpoint_of(role), &server), server.id()).await {
+        let mut errors = operate(&store(&node.endpoint_of(role), &server), server.id()).await;
+        if role == Role::Metastore {
+            assert_eq!(errors.pop(), Some(None), "a member writes scheduled backups");
+        }
+        for error in errors {
             let error = error.expect("it is refused");
             assert!(error.contains("only the role admin may"), "{role}: {error}");
             assert!(error.contains(&format!("has the role {role}")), "{error}");

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use inkfast_metastore::state::LEAP;
 use inkfast_metastore::{Backup, RemoteMetastore};
-use inkfast_metastore_server::{BackupSummary, check_backup};
+use inkfast_metastore_server::{BackupSummary, backup_directory, check_backup};
 use tokio::fs::{self, File};
 use tokio::io::AsyncWriteExt;
 use uuid::Uuid;
@@ -44,6 +44,31 @@ pub(super) async fn run(store: &RemoteMetastore, file: &Path) -> Result<(), Comm
     Ok(print_line(format_args!("backup {} {} bytes", file.display(), written?))?)
 }
 
+/// Writes a backup to `part`, which it replaces, and renames it to the name that its summary gets. Returns its path.
+pub(crate) async fn write_named(
+    store: &RemoteMetastore,
+    part: &Path,
+    name: impl FnOnce(&BackupSummary) -> String,
+) -> Result<PathBuf, CommandError> {
+    // If it stays, creating it fails.
+    let _ = fs::remove_file(part).await;
+    receive(&mut store.backup().await.map_err(request_error)?, part).await?;
+    let file = part.with_file_name(name(&check_backup(part).await?));
+    rename_durably(part, &file).await.map(|()| file)
+}
+
+/// Backs up the directory of a stopped member.
+pub(super) async fn of_directory(dir: &Path, file: &Path) -> Result<(), CommandError> {
+    let summary = backup_directory(dir, file).await?;
+    print_line(format_args!(
+        "backup {} {} rows, revision {}",
+        file.display(),
+        summary.rows,
+        summary.revision
+    ))?;
+    Ok(print_line(format_args!("log ends at term {}, entry {}", summary.term, summary.entry))?)
+}
+
 /// Writes the whole backup to disk and returns its size in bytes.
 async fn receive(backup: &mut Backup, part: &Path) -> Result<u64, CommandError> {
     let unwritable = |error| unwritable(part, &error);
@@ -76,13 +101,16 @@ async fn put_in_place(part: &Path, file: &Path) -> Result<(), CommandError> {
             ))?;
         }
     }
+    rename_durably(part, file).await
+}
+
+async fn rename_durably(part: &Path, file: &Path) -> Result<(), CommandError> {
     let unwritable = |error| unwritable(file, &error);
     fs::rename(part, file).await.map_err(unwritable)?;
     let dir = match file.parent() {
         Some(dir) if !dir.as_os_str().is_empty() => dir,
         _ => Path::new("."),
     };
-    // Makes the rename durable.
     File::open(dir).await.map_err(unwritable)?.sync_all().await.map_err(unwritable)
 }
 

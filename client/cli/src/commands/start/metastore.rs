@@ -1,6 +1,6 @@
 //! `inkfast start metastore`.
 
-use std::num::NonZeroU32;
+use std::num::{NonZeroU32, NonZeroUsize};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -8,11 +8,15 @@ use inkfast::config::{parse_duration, read_duration, relative_to};
 use inkfast::health::Readiness;
 use inkfast_catalog::CatalogGuard;
 use inkfast_disk::{Disks, MinFree};
+use inkfast_metastore::{DEFAULT_TIMEOUT, RemoteMetastore};
 use inkfast_metastore_server::{Config, LogLimits, MetastoreServer, Options};
-use inkfast_wire::{Net, Role};
+use inkfast_wire::{Endpoint, Net, Role};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
+use tokio::task::JoinSet;
+use uuid::Uuid;
 
+use super::backups::{self, Schedule};
 use super::bookie::bytes_or_percent;
 use super::{StopSignals, http_config, name_or_names, print_ready, required, serve_http};
 use crate::commands::addresses;
@@ -71,6 +75,16 @@ pub(crate) struct MetastoreSettings {
     /// regardless of ACLs
     #[arg(long)]
     http_records: bool,
+    /// The directory to which this member writes scheduled backups, preferably on another disk
+    #[arg(long, value_name = "DIR")]
+    backup_dir: Option<PathBuf>,
+    /// The time between scheduled backups, at least 1s [default: 1h]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    #[serde(deserialize_with = "backup_interval_in_file")]
+    backup_interval: Option<Duration>,
+    /// How many scheduled backups are kept [default: 24]
+    #[arg(long, value_name = "N")]
+    backup_keep: Option<NonZeroUsize>,
 }
 
 impl MetastoreSettings {
@@ -91,6 +105,11 @@ impl MetastoreSettings {
             http: self.http.or(file.http),
             http_host: if self.http_host.is_empty() { file.http_host } else { self.http_host },
             http_records: self.http_records || file.http_records,
+            backup_dir: self
+                .backup_dir
+                .or_else(|| file.backup_dir.map(|dir| relative_to(path, dir))),
+            backup_interval: self.backup_interval.or(file.backup_interval),
+            backup_keep: self.backup_keep.or(file.backup_keep),
         })
     }
 
@@ -103,6 +122,7 @@ impl MetastoreSettings {
             None => options,
         };
         let http = http_config(self.http.as_ref(), &self.http_host, self.http_records)?;
+        let schedule = self.schedule()?;
         let config = self.config()?;
         let mut signals = StopSignals::new()?;
         let mut http = serve_http(http, config.advertise.iter().chain([&config.listen])).await?;
@@ -115,11 +135,18 @@ impl MetastoreSettings {
                 return Ok(());
             }
         };
+        let address = advertise.unwrap_or_else(|| metastore.address().to_string());
+        // The others help while this member's own name does not resolve to it yet.
+        members.retain(|member| *member != address);
+        members.insert(0, address.clone());
+        let mut backups = JoinSet::new();
+        if let Some(schedule) = schedule {
+            let endpoint = Endpoint::client(&Net::Os, &identity, Uuid::new_v4(), None);
+            let endpoint = endpoint.map_err(inkfast::Error::from)?;
+            let store = RemoteMetastore::new(&endpoint, members.clone(), DEFAULT_TIMEOUT);
+            backups.spawn(schedule.run(store, address.clone()));
+        }
         if let Some(http) = &mut http {
-            let address = advertise.unwrap_or_else(|| metastore.address().to_string());
-            // The others help while this member's own name does not resolve to it yet.
-            members.retain(|member| *member != address);
-            members.insert(0, address.clone());
             http.on_ready(members, &identity, Readiness::of_member(address), true)?;
         }
         print_ready(format_args!("ready metastore {}", metastore.address()))?;
@@ -128,9 +155,26 @@ impl MetastoreSettings {
             () = signals.received() => {}
         }
         // Readiness probes fail from now on.
-        drop(http);
+        drop((http, backups));
         metastore.stop().await;
         Ok(())
+    }
+
+    fn schedule(&self) -> Result<Option<Schedule>, CommandError> {
+        let usage = |why: &str| Err(CommandError::Usage(why.to_owned()));
+        let interval = self.backup_interval.unwrap_or(backups::DEFAULT_INTERVAL);
+        let kept = self.backup_keep.map_or(backups::DEFAULT_KEPT, NonZeroUsize::get);
+        match &self.backup_dir {
+            None if self.backup_interval.is_none() && self.backup_keep.is_none() => Ok(None),
+            None => usage("--backup-interval and --backup-keep need --backup-dir"),
+            Some(_) if interval < Duration::from_secs(1) => {
+                usage("--backup-interval must be at least 1s")
+            }
+            Some(dir) if self.dir.as_ref().is_some_and(|data| dir.starts_with(data)) => usage(
+                "--backup-dir must be outside the data directory, with which it would be lost",
+            ),
+            Some(dir) => Schedule::new(dir.clone(), interval, kept).map(Some),
+        }
     }
 
     fn config(self) -> Result<Config, CommandError> {
@@ -156,6 +200,12 @@ fn round_trip(text: &str) -> Result<Duration, String> {
 fn round_trip_in_file<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
     let checked = check_round_trip(read_duration("round_trip", from)?);
     checked.map(Some).map_err(|error| D::Error::custom(format!("`round_trip`: {error}")))
+}
+
+fn backup_interval_in_file<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Option<Duration>, D::Error> {
+    read_duration("backup_interval", from).map(Some)
 }
 
 fn check_round_trip(longest: Duration) -> Result<Duration, String> {

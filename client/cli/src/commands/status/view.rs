@@ -22,6 +22,8 @@ pub(crate) struct ClusterView {
     incomplete_ledgers: IncompleteLedgers,
     /// The ids of the bookies that have not registered since the metastore was restored from a backup.
     missing_since_restore: Vec<String>,
+    /// How many bookies keep a mirror of the metadata, from which a lost metastore can be restored.
+    metadata_mirrors: usize,
     /// Why `inkfast status` exits with 1, most severe first. Includes the warnings about certificates.
     problems: Vec<String>,
     /// What needs attention, although it does not make the cluster unhealthy.
@@ -80,6 +82,7 @@ impl ClusterView {
                 .iter()
                 .map(|it| it.to_string())
                 .collect(),
+            metadata_mirrors: health.bookies.0.iter().filter(|it| it.copies.has_mirror).count(),
             problems: all_except(Severity::Warning),
             warnings: all_except(Severity::Unhealthy),
             repaired_per_second: None,
@@ -122,6 +125,14 @@ impl fmt::Display for ClusterView {
             let left = lacking as f64 / rate;
             write!(f, "\nrepairing {rate:.0} ledgers/s, {left:.0} s left")?;
         }
-        write!(f, "\n\nhealth    {}", self.health)
+        match self.metadata_mirrors {
+            0 => write!(f, "\n\nmirrors   none yet: only a backup protects the metadata")?,
+            count => write!(
+                f,
+                "\n\nmirrors   the metadata can be restored from {}",
+                counted(count, "bookie")
+            )?,
+        }
+        write!(f, "\nhealth    {}", self.health)
     }
 }

@@ -18,7 +18,7 @@ fn directory_is_locked_while_it_is_open() {
     opened.create(LOG).unwrap();
     drop(opened);
     assert!(has_member(&*open(&path).unwrap()).unwrap());
-    assert!(open_empty(&path).is_err());
+    assert!(open_empty(&Disks::Os, &path).is_err());
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn directory_of_another_program_is_refused_and_not_changed() {
     let dir = TempDir::new().unwrap();
     for (name, word) in [("notes.txt", "notes.txt"), (STATE, "log.redb")] {
         fs::write(dir.path().join(name), "foreign").unwrap();
-        let refused = [open(dir.path()), open_empty(dir.path())];
+        let refused = [open(dir.path()), open_empty(&Disks::Os, dir.path())];
         for refused in refused.map(|refused| refused.map(drop).unwrap_err()) {
             assert!(matches!(refused, Error::Directory { .. }), "{refused}");
             assert!(refused.to_string().contains(word), "{refused}");
@@ -57,5 +57,5 @@ fn directory_with_certificates_counts_as_empty() {
     fs::write(dir.path().join("metastore.key"), "").unwrap();
     // A volume may show its snapshots there.
     fs::create_dir(dir.path().join(".snapshot")).unwrap();
-    assert!(open_empty(dir.path()).is_ok());
+    assert!(open_empty(&Disks::Os, dir.path()).is_ok());
 }

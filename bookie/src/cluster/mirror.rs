@@ -1,0 +1,58 @@
+//! Keeps the bookie's [mirror](inkfast_catalog::mirror) of the catalog up to date.
+
+use std::time::Duration;
+
+use inkfast_catalog::Catalog;
+use inkfast_wire::Backoff;
+use prost::Message;
+use tokio::time::timeout;
+
+use crate::directories::LedgerDirectories;
+use crate::directories::mirror_file::MirrorWriter;
+
+/// The usual time between two writes, which share the disk with the journal.
+const WRITE_INTERVAL: Duration = Duration::from_millis(200);
+/// After a batch of this size, more changes may be waiting, and are written at once.
+const BACKLOG_BYTES: usize = 8 << 10;
+
+/// Mirrors the catalog for as long as the bookie runs.
+pub(crate) async fn run(catalog: Catalog, directories: LedgerDirectories) {
+    let mut backoff = Backoff::from_millis(1000, 30_000);
+    loop {
+        match write_one(&catalog, &directories).await {
+            Ok(()) => backoff.reset(),
+            Err(why) => {
+                if directories.set_mirrored(None).is_some() {
+                    tracing::warn!(why, "cannot mirror the catalog, retrying");
+                }
+                backoff.wait().await;
+            }
+        }
+    }
+}
+
+/// Writes a mirror until another one has to begin.
+async fn write_one(catalog: &Catalog, directories: &LedgerDirectories) -> Result<(), String> {
+    // Also while space is low: that is when operators add bookies, which a restore must know.
+    let directory = directories.open_directories().min_by_key(|it| it.is_read_only());
+    let directory = directory.ok_or("no data directory is usable")?;
+    let failed = |error| format!("cannot write to {}: {error}", directory.path().display());
+    let mut writer = directory.on_disk(MirrorWriter::create).await.map_err(failed)?;
+    let mut feed = catalog.mirror();
+    while !writer.is_bloated()
+        && let Some(batch) = feed.next().await.map_err(|error| error.to_string())?
+    {
+        let (revision, is_small) = (batch.revision, batch.encoded_len() < BACKLOG_BYTES);
+        writer = directory
+            .on_disk(move |_| writer.append(&batch).map(|()| writer))
+            .await
+            .map_err(failed)?;
+        if revision > 0 {
+            directories.set_mirrored(Some(revision));
+        }
+        if revision > 0 && is_small {
+            let _ = timeout(WRITE_INTERVAL, directories.mirror_awaited()).await;
+        }
+    }
+    Ok(())
+}

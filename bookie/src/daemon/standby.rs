@@ -1,0 +1,92 @@
+//! Serves the requests of a restore while a starting bookie waits for the metastore, which may be lost.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use inkfast_wire::{DEFAULT_MAX_CLIENTS, Endpoint, Role, ServerConfig, serve_with};
+use tokio::time::{sleep, timeout};
+
+use super::config::Config;
+use crate::Error;
+use crate::directories::ownership::CheckedDirectories;
+use crate::directories::{LedgerDirectories, OpenedDirectories};
+use crate::memory_budget::MIN_BYTES;
+use crate::service::BookieService;
+use crate::store::no_ledger_ids;
+
+/// How long the metastore may take to respond before the bookie opens its stores without it.
+const DELAY: Duration = Duration::from_secs(5);
+/// How often the bookie checks whether its stores have released their directories.
+const RELEASE_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Waits for the metastore. Afterwards the directories and the listen address are free again.
+pub(super) async fn serve_until<T>(
+    config: &Config,
+    checked: &CheckedDirectories,
+    outgoing: &Endpoint,
+    metastore: impl Future<Output = T>,
+) -> T {
+    let mut metastore = pin!(metastore);
+    if let Ok(found) = timeout(DELAY, &mut metastore).await {
+        return found;
+    }
+    let users =
+        || checked.usable().iter().map(|(it, _)| Arc::strong_count(&it.disk)).sum::<usize>();
+    let before = users();
+    let found = match open(config, checked).await {
+        Ok(Some((endpoint, OpenedDirectories { directories, .. }))) => {
+            tracing::info!(
+                "no metastore found yet: serving only `inkfast metastore restore` and `rebuild`"
+            );
+            let serving = serve_with(
+                endpoint.clone(),
+                BookieService::standby(directories).with_metastore(outgoing.clone()),
+                DEFAULT_MAX_CLIENTS,
+            );
+            let found = tokio::select! {
+                found = &mut metastore => found,
+                () = serving => metastore.await,
+            };
+            endpoint.close("the bookie is starting").await;
+            found
+        }
+        Ok(None) => metastore.await,
+        Err(error) => {
+            tracing::warn!(%error, "cannot serve a restore of the metastore");
+            metastore.await
+        }
+    };
+    // Two stores must never use one journal.
+    while users() > before {
+        sleep(RELEASE_INTERVAL).await;
+    }
+    found
+}
+
+/// Returns `None` if no directory is formatted.
+async fn open(
+    config: &Config,
+    checked: &CheckedDirectories,
+) -> Result<Option<(Endpoint, OpenedDirectories)>, Error> {
+    let Some(bookie) = checked.identity() else { return Ok(None) };
+    let (usable, unavailable, executor) =
+        (checked.usable(), checked.missing(), config.disks.executor());
+    let opened = LedgerDirectories::open(
+        usable,
+        unavailable,
+        config.min_free,
+        MIN_BYTES,
+        executor,
+        no_ledger_ids(),
+    );
+    let opened = opened.await?;
+    let server = ServerConfig {
+        listen: config.listen.clone(),
+        instance: bookie.id.0,
+        cluster: bookie.cluster,
+        reset_key: bookie.reset_key,
+        roles: &[Role::Admin],
+    };
+    Ok(Some((Endpoint::server(&config.net, &config.identity, server).await?, opened)))
+}

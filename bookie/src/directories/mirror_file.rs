@@ -1,0 +1,136 @@
+//! The file with the bookie's [mirror](inkfast_catalog::mirror) of the catalog. All functions block.
+//!
+//! | bytes | record, little-endian |
+//! |---|---|
+//! | 4 | the length of the batch |
+//! | 8 | its revision |
+//! | 4 | the CRC32C of length, revision and batch |
+//! | ... | the encoded batch |
+//!
+//! The file ends before its first invalid record. A new mirror replaces it once that is consistent.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use inkfast_catalog::mirror::MirrorBatch;
+use inkfast_disk::{Disk, DiskFile};
+use prost::Message;
+
+/// Earlier releases ignore hidden files.
+const FILE: &str = ".mirror";
+const NEW_FILE: &str = ".mirror.new";
+const HEADER_BYTES: usize = 16;
+
+/// Writes a new mirror.
+pub(crate) struct MirrorWriter {
+    disk: Arc<dyn Disk>,
+    file: Arc<dyn DiskFile>,
+    bytes: u64,
+    /// The size at which the file became consistent, and replaced the one before.
+    first_bytes: Option<u64>,
+}
+
+/// Reads the batches of a mirror.
+pub(crate) struct MirrorReader {
+    file: Arc<dyn DiskFile>,
+    offset: u64,
+}
+
+impl MirrorWriter {
+    pub(crate) fn create(disk: Arc<dyn Disk>) -> io::Result<Self> {
+        if disk.exists(NEW_FILE)? {
+            disk.remove(NEW_FILE)?;
+        }
+        Ok(Self { file: disk.create(NEW_FILE)?, disk, bytes: 0, first_bytes: None })
+    }
+
+    /// Appends a batch, durably if it has a revision. After an error, a new mirror must begin.
+    pub(crate) fn append(&mut self, batch: &MirrorBatch) -> io::Result<()> {
+        let body = batch.encode_to_vec();
+        let length = u32::try_from(body.len()).map_err(io::Error::other)?;
+        let mut record = [&length.to_le_bytes()[..], &batch.revision.to_le_bytes()].concat();
+        record.extend(checksum(&record, &body).to_le_bytes());
+        record.extend(body);
+        self.file.write_at(self.bytes, &record)?;
+        self.bytes += record.len() as u64;
+        if batch.revision == 0 {
+            return Ok(());
+        }
+        self.file.sync_data()?;
+        if self.first_bytes.is_none() {
+            self.disk.rename(NEW_FILE, FILE)?;
+            self.disk.sync_names()?;
+            self.first_bytes = Some(self.bytes);
+        }
+        Ok(())
+    }
+
+    /// Returns whether most of the file is obsolete, so that a new mirror would be much smaller.
+    pub(crate) fn is_bloated(&self) -> bool {
+        self.first_bytes.is_some_and(|first| self.bytes > 3 * first + (1 << 20))
+    }
+}
+
+impl MirrorReader {
+    /// Opens the mirror of a directory, and returns its revision too; none if it has no consistent one.
+    pub(crate) fn open(disk: &dyn Disk) -> Option<(u64, Self)> {
+        let mut reader = Self { file: disk.open(FILE).ok()?, offset: 0 };
+        let (revision, _) = std::iter::from_fn(|| reader.next()).last()?;
+        (revision > 0).then_some((revision, Self { offset: 0, ..reader }))
+    }
+
+    /// Returns the next encoded batch with its revision, or `None` if there is no valid one.
+    pub(crate) fn next(&mut self) -> Option<(u64, Bytes)> {
+        let mut header = [0; HEADER_BYTES];
+        self.file.read_at(self.offset, &mut header).ok()?;
+        let (length, rest) = header.split_first_chunk()?;
+        let (revision, expected) = rest.split_first_chunk()?;
+        let (length, start) = (u32::from_le_bytes(*length), self.offset + HEADER_BYTES as u64);
+        let end = Some(start + u64::from(length))
+            .filter(|end| self.file.len_bytes().is_ok_and(|it| *end <= it))?;
+        let mut body = vec![0; length as usize];
+        self.file.read_at(start, &mut body).ok()?;
+        if checksum(&header[..HEADER_BYTES - 4], &body).to_le_bytes() != expected {
+            return None;
+        }
+        self.offset = end;
+        Some((u64::from_le_bytes(*revision), body.into()))
+    }
+}
+
+fn checksum(header: &[u8], body: &[u8]) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c(header), body)
+}
+
+#[cfg(test)]
+mod tests {
+    use inkfast_disk::{MemoryDisk, Unsynced};
+
+    use super::*;
+
+    fn write(disk: &MemoryDisk, revisions: &[u64]) {
+        let mut writer = MirrorWriter::create(Arc::new(disk.clone())).unwrap();
+        for &revision in revisions {
+            writer.append(&MirrorBatch { revision, rows: Vec::new() }).unwrap();
+        }
+    }
+
+    #[test]
+    fn only_a_consistent_mirror_replaces_the_one_before() {
+        let disk = MemoryDisk::new();
+        let revision = || MirrorReader::open(&disk).map(|(revision, _)| revision);
+        write(&disk, &[0, 5, 7]);
+        write(&disk, &[0, 0]);
+        disk.crash(Unsynced::Lost);
+        assert_eq!(revision(), Some(7));
+        write(&disk, &[0, 8, 9]);
+        assert_eq!(revision(), Some(9));
+
+        let last = usize::try_from(disk.open(FILE).unwrap().len_bytes().unwrap()).unwrap() - 1;
+        disk.flip_bit(FILE, last, 0);
+        assert_eq!(revision(), Some(8));
+        disk.flip_bit(FILE, HEADER_BYTES, 7);
+        assert_eq!(revision(), None);
+    }
+}

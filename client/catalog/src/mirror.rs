@@ -1,0 +1,155 @@
+//! The mirror: a copy of the catalog that each bookie keeps up to date, for a restore of the metastore.
+//!
+//! It is a sequence of batches. The first ones are the pages of a scan, and the others the changes since that scan
+//! began. The keys are consistent after each batch that has a revision.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures::stream::{StreamExt, TryStreamExt};
+use inkfast_metastore::{KeyValue, Page, Version};
+use tokio::time::{Duration, timeout};
+
+pub use crate::proto::MirrorBatch;
+use crate::proto::MirrorRow;
+use crate::subscription::{Subscription, Update};
+use crate::{Catalog, CatalogError, Key, Kind, Listing};
+
+/// How long a scan waits for the changes that were made during it. Some revisions change no key, and so never
+/// arrive; the next scan then finds the metastore idle.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The keys of the catalog at one revision.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Snapshot {
+    /// The revision, or 0 if the keys are not consistent yet.
+    pub revision: u64,
+    /// The value of each key.
+    pub keys: BTreeMap<String, Bytes>,
+}
+
+/// The revision to watch from, or changes: each with its revision, and its row if the key is mirrored.
+type MirrorUpdate = Update<Version, (Version, Option<MirrorRow>)>;
+
+/// Produces the batches of one mirror.
+pub struct MirrorFeed {
+    catalog: Catalog,
+    updates: Subscription<MirrorUpdate>,
+    /// None until the watch has a revision to start from.
+    pages: Option<Listing<Page>>,
+    /// The revision of the latest page.
+    scanned_at: Version,
+    /// The revision up to which all changes were returned.
+    followed_to: Version,
+    is_consistent: bool,
+}
+
+impl Catalog {
+    /// Begins a new mirror.
+    pub fn mirror(&self) -> MirrorFeed {
+        let read = async |catalog: Self| {
+            let (_, revision) = catalog.get_at(Key::FirstLedger).await?;
+            Ok((Update::Snapshot(revision), revision))
+        };
+        // One watch of all keys, so that no transaction is split.
+        let updates = self.subscribe(vec![String::new()], read, |changes| {
+            let rows =
+                changes.into_iter().map(|it| (it.revision, row(it.key, it.now.map(|it| it.value))));
+            Some(Update::Changes(rows.collect()))
+        });
+        let (catalog, zero) = (self.clone(), Version::new(0));
+        MirrorFeed {
+            catalog,
+            updates,
+            pages: None,
+            scanned_at: zero,
+            followed_to: zero,
+            is_consistent: false,
+        }
+    }
+}
+
+impl MirrorFeed {
+    /// Waits for the next batch. Returns `None` if changes were missed, so that a new mirror must begin. Not
+    /// cancel-safe.
+    pub async fn next(&mut self) -> Result<Option<MirrorBatch>, CatalogError> {
+        if self.pages.is_none() {
+            let Update::Snapshot(revision) = self.updates.next().await? else { return Ok(None) };
+            self.followed_to = revision;
+            self.pages = Some(self.catalog.pages("").fuse().boxed());
+        }
+        if let Some(pages) = &mut self.pages
+            && let Some(Page { entries, more, revision }) = pages.try_next().await?
+        {
+            self.scanned_at = revision;
+            let rows = entries.into_iter().filter_map(|it| row(it.key, Some(it.value))).collect();
+            return Ok(Some(if more {
+                MirrorBatch { revision: 0, rows }
+            } else {
+                self.batch(rows)
+            }));
+        }
+        loop {
+            let update = match self.is_consistent {
+                true => Some(self.updates.next().await),
+                false => timeout(CATCH_UP_TIMEOUT, self.updates.next()).await.ok(),
+            };
+            let Some(Update::Changes(changes)) = update.transpose()? else { return Ok(None) };
+            self.followed_to = changes.last().map_or(self.followed_to, |(revision, _)| *revision);
+            let rows: Vec<_> = changes.into_iter().filter_map(|(_, row)| row).collect();
+            if !rows.is_empty() || !self.is_consistent {
+                return Ok(Some(self.batch(rows)));
+            }
+        }
+    }
+
+    fn batch(&mut self, rows: Vec<MirrorRow>) -> MirrorBatch {
+        self.is_consistent = self.followed_to >= self.scanned_at;
+        MirrorBatch { revision: if self.is_consistent { self.followed_to.get() } else { 0 }, rows }
+    }
+}
+
+impl Snapshot {
+    /// Returns the snapshot of a backup. It keeps the keys that are not the catalog's.
+    pub fn of_backup(revision: Version, entries: Vec<KeyValue>) -> Self {
+        let is_kept = |it: &KeyValue| {
+            it.lease.is_none() && Key::parse(&it.key).is_none_or(|it| is_mirrored(&it))
+        };
+        let keys = entries.into_iter().filter(is_kept).map(|it| (it.key, it.value));
+        Self { revision: revision.get(), keys: keys.collect() }
+    }
+
+    /// Applies the next batch of a mirror.
+    pub fn apply(&mut self, MirrorBatch { revision, rows }: MirrorBatch) {
+        self.revision = revision;
+        for MirrorRow { key, value } in rows {
+            match value {
+                Some(value) => self.keys.insert(key, value),
+                None => self.keys.remove(&key),
+            };
+        }
+    }
+
+    /// Replaces the keys of the catalog by those of a newer snapshot.
+    pub fn update(&mut self, mut newer: Self) {
+        self.keys.retain(|key, _| Key::parse(key).is_none());
+        self.keys.append(&mut newer.keys);
+        self.revision = newer.revision;
+    }
+
+    /// Returns the keys of a kind.
+    pub(crate) fn of_kind(&self, kind: Kind) -> impl Iterator<Item = (Key, &Bytes)> {
+        let from = self.keys.range(kind.prefix().to_owned()..);
+        let found = from.take_while(move |(key, _)| key.starts_with(kind.prefix()));
+        found.filter_map(|(key, value)| Some((Key::parse(key)?, value)))
+    }
+}
+
+fn row(key: String, value: Option<Bytes>) -> Option<MirrorRow> {
+    Key::parse(&key).filter(is_mirrored).map(|_| MirrorRow { key, value })
+}
+
+/// Leased keys do not outlive a restore, and the bookies verify all replicas again.
+const fn is_mirrored(key: &Key) -> bool {
+    !matches!(key, Key::Holding(..) | Key::Registration(_) | Key::Leader(_))
+}

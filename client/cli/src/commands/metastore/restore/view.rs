@@ -1,0 +1,90 @@
+//! What a restore has found, as text.
+
+use std::fmt::Display;
+use std::path::Path;
+
+use inkfast::restore::Survey;
+use inkfast_catalog::guard::{describe_acl, describe_limits};
+use inkfast_catalog::restore::{InForce, LOST_AND_FOUND, Report};
+
+use crate::error::CommandError;
+use crate::output::{note, print_line};
+
+/// How many names a line lists.
+const LISTED_MAX: usize = 20;
+
+pub(super) fn print_survey(
+    survey: &Survey,
+    report: &Report,
+    backup: Option<&Path>,
+) -> Result<(), CommandError> {
+    for (address, why) in &survey.failures {
+        note(format_args!("warning: bookie {address} does not respond: {why}"));
+    }
+    if !survey.is_exact {
+        note(format_args!(
+            "warning: the bookies cannot fence the writers, because admin.pem is missing or a bookie runs a \
+             release before 0.1.3: every log gets a gap, and `inkfast ledger recover --all` must close the ledgers"
+        ));
+    }
+    match (&survey.mirror, backup) {
+        (Some(bookie), _) => print_line(format_args!("metadata: the mirror on bookie {bookie}"))?,
+        (None, Some(backup)) => {
+            print_line(format_args!("metadata: the backup {}", backup.display()))?
+        }
+        (None, None) => {
+            print_line("metadata: none; access rules, policies and cursors are unknown")?
+        }
+    }
+    let unsure =
+        report.unsure_bookies.iter().map(|(id, at)| at.clone().unwrap_or_else(|| id.to_string()));
+    list("bookies that are down or have lost entries", unsure)?;
+    list("logs rolled forward", &report.rolled_forward)?;
+    list("logs that the metadata did not know", &report.new_logs)?;
+    list("ledgers whose deletion was completed", &report.deleted_ledgers)?;
+    list("ledgers that no bookie stores any more", &report.vanished_ledgers)?;
+    list("logs with a possible gap", &report.gaps)?;
+    list("ledgers that may lose confirmed entries", &report.uncertain_ledgers)?;
+    list(
+        "ledgers that cannot be rebuilt, because all their original bookies are lost",
+        &report.unknown_ledgers,
+    )?;
+    list(&format!("segments without a log, now in namespace {LOST_AND_FOUND}"), &report.orphans)?;
+    print_in_force(&report.in_force)
+}
+
+pub(super) fn print_in_force(InForce { access, policies }: &InForce) -> Result<(), CommandError> {
+    if access.is_empty() {
+        print_line("access rules: none, so every client may use every log")?;
+    }
+    for (client, acl) in access {
+        print_line(format_args!(
+            "ACL of client {client}: {}",
+            describe_acl(client, Some(acl.clone()))
+        ))?;
+    }
+    list(
+        "retention policies",
+        policies.iter().map(|it| format!("{} ({})", it.log, describe_limits(it))),
+    )?;
+    if !policies.is_empty() {
+        print_line(
+            "retention is paused: review `inkfast log list`, then run `inkfast metastore resume-retention`",
+        )?;
+    }
+    Ok(())
+}
+
+/// Prints the number of items and the first ones, unless there are none.
+fn list(title: &str, items: impl IntoIterator<Item = impl Display>) -> Result<(), CommandError> {
+    let mut items = items.into_iter();
+    let first: Vec<_> = items.by_ref().take(LISTED_MAX).map(|item| item.to_string()).collect();
+    let (count, names) = (first.len() + items.count(), first.join(", "));
+    if count > 0 {
+        print_line(format_args!(
+            "{title} ({count}): {names}{}",
+            if count > LISTED_MAX { ", ..." } else { "" }
+        ))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,126 @@
+//! A member's scheduled backups.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime};
+use std::{fs, io};
+
+use inkfast_metastore::{Metastore, RemoteMetastore};
+use metrics::gauge;
+use parking_lot::Mutex;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+use uuid::Uuid;
+
+use crate::commands::metastore::backup::write_named;
+use crate::error::CommandError;
+
+pub(super) const DEFAULT_INTERVAL: Duration = Duration::from_secs(3600);
+pub(super) const DEFAULT_KEPT: usize = 24;
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(600);
+const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
+const SUFFIX: &str = ".backup";
+
+/// Writes backups named `CLUSTER-REVISION.backup`. Their order does not depend on a clock.
+pub(super) struct Schedule {
+    dir: PathBuf,
+    interval: Duration,
+    kept: usize,
+    /// When the newest backup was written, or else when the process started.
+    newest: Mutex<SystemTime>,
+}
+
+impl Schedule {
+    /// Creates the directory if it is missing.
+    pub(super) fn new(dir: PathBuf, interval: Duration, kept: usize) -> Result<Self, CommandError> {
+        let unusable = |error| format!("cannot create --backup-dir {}: {error}", dir.display());
+        fs::create_dir_all(&dir).map_err(|error| CommandError::Usage(unusable(error)))?;
+        Ok(Self { dir, interval, kept, newest: Mutex::new(SystemTime::now()) })
+    }
+
+    /// Writes backups and exports the age of the newest, until it is dropped.
+    pub(super) async fn run(self, store: RemoteMetastore, address: String) {
+        let publish = async {
+            loop {
+                let age = self.newest.lock().elapsed().unwrap_or_default();
+                gauge!("inkfast_backup_age_seconds").set(age.as_secs_f64());
+                gauge!("inkfast_backup_interval_seconds").set(self.interval.as_secs_f64());
+                sleep(PUBLISH_INTERVAL).await;
+            }
+        };
+        // Members may share the directory. A killed member overwrites its own leftover.
+        let part = self.dir.join(address.replace(['/', ':'], "-") + ".part");
+        let write = async {
+            loop {
+                let written = timeout(BACKUP_TIMEOUT, self.write_if_due(&store, &part)).await;
+                let timed_out = |_| Err(CommandError::Failed("timed out".to_owned()));
+                let pause = written.unwrap_or_else(timed_out).unwrap_or_else(|error| {
+                    tracing::warn!(%error, "scheduled backup failed, retrying");
+                    RETRY_INTERVAL.min(self.interval)
+                });
+                sleep(pause).await;
+            }
+        };
+        tokio::join!(publish, write);
+    }
+
+    /// Returns the time until the next backup is due.
+    async fn write_if_due(
+        &self,
+        store: &RemoteMetastore,
+        part: &Path,
+    ) -> Result<Duration, CommandError> {
+        let cluster = store.cluster().await.map_err(inkfast::Error::from)?;
+        if let Some((_, written)) = self.list(cluster).await?.pop() {
+            *self.newest.lock() = written;
+            // A time in the future is from a wrong clock, and must not postpone the backup.
+            if let Some(left) =
+                written.elapsed().ok().and_then(|age| self.interval.checked_sub(age))
+            {
+                return Ok(left);
+            }
+        }
+        let began = Instant::now();
+        let file = write_named(store, part, |it| {
+            format!("{}-{:020}{SUFFIX}", it.cluster, it.revision.get())
+        })
+        .await?;
+        *self.newest.lock() = SystemTime::now();
+        tracing::info!(file = %file.display(), "backup written");
+        for (old, _) in
+            self.list(cluster).await?.iter().rev().skip(self.kept).filter(|(it, _)| *it != file)
+        {
+            tokio::fs::remove_file(old).await.map_err(|error| self.failed(&error))?;
+        }
+        Ok(self.interval.saturating_sub(began.elapsed()))
+    }
+
+    /// Returns the backups of a cluster by ascending revision, each with the time of its writing.
+    async fn list(&self, cluster: Uuid) -> Result<Vec<(PathBuf, SystemTime)>, CommandError> {
+        let (dir, prefix) = (self.dir.clone(), format!("{cluster}-"));
+        let list = move || {
+            let mut backups = Vec::new();
+            for entry in fs::read_dir(dir)? {
+                let (entry, is_number) =
+                    (entry?, |it: &str| it.len() == 20 && it.parse::<u64>().is_ok());
+                let name = entry.file_name().to_string_lossy().into_owned();
+                if name
+                    .strip_prefix(&prefix)
+                    .and_then(|it| it.strip_suffix(SUFFIX))
+                    .is_some_and(is_number)
+                {
+                    backups.push((entry.path(), entry.metadata()?.modified()?));
+                }
+            }
+            backups.sort();
+            Ok(backups)
+        };
+        let listed =
+            spawn_blocking(list).await.unwrap_or_else(|error| Err(io::Error::other(error)));
+        listed.map_err(|error| self.failed(&error))
+    }
+
+    fn failed(&self, error: &io::Error) -> CommandError {
+        CommandError::Failed(format!("cannot use {}: {error}", self.dir.display()))
+    }
+}

@@ -1,0 +1,108 @@
+//! Rolls a log forward after the loss of the metastore.
+//!
+//! A writer gives its bookies the [`Link`] of each segment with the segment's first entry, and sends no entry before
+//! the segment is in the log. So every link that a bookie has was committed. Segments without entries leave none.
+
+use std::collections::BTreeMap;
+
+use super::{GAP, LogMetadata, Segment};
+use crate::LedgerId;
+use crate::metadata::FORMAT_VERSION;
+use crate::rebuild::End;
+
+/// The place of a segment in its log, when it was appended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Link {
+    /// The id of the log.
+    pub log: LedgerId,
+    /// The ledger of the segment before, if the log had one.
+    pub previous: Option<LedgerId>,
+    /// The segment.
+    pub segment: Segment,
+}
+
+/// A log with all segments that the bookies know.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Relinked {
+    /// The log.
+    pub log: LogMetadata,
+    /// Where the ledgers end that have got a successor.
+    pub ends: BTreeMap<LedgerId, End>,
+    /// The ledgers that were closed without a record and replaced. They may have unconfirmed entries.
+    pub replaced: Vec<LedgerId>,
+    /// Whether segments are missing that no trim is known to have deleted.
+    pub has_holes: bool,
+}
+
+impl LogMetadata {
+    /// Returns the link of the last segment.
+    pub fn link(&self) -> Link {
+        let previous = self.segments.iter().nth_back(1).map(|segment| segment.ledger);
+        Link { log: self.id, previous, segment: *self.last() }
+    }
+}
+
+/// Adds links to the last known state of the log with their name. Only the newest log of that name counts. Removes
+/// the oldest segments as far as they are deleted, but never the last one, which keeps the next position.
+///
+/// Returns `None` if there is neither a state nor a link.
+pub fn relink(
+    known: Option<LogMetadata>,
+    mut links: Vec<Link>,
+    is_deleted: impl Fn(LedgerId) -> bool,
+) -> Option<Relinked> {
+    let id = links.iter().map(|link| link.log).chain(known.as_ref().map(|log| log.id)).max()?;
+    let log = known.filter(|log| log.id == id).unwrap_or(LogMetadata {
+        id,
+        epoch: id,
+        deleting: false,
+        restored: false,
+        segments: Vec::new(),
+        modifiable_from: FORMAT_VERSION,
+    });
+    links.retain(|link| link.log == id && !log.deleting);
+    links.sort_by_key(|link| link.segment.ledger);
+    let mut relinked =
+        Relinked { log, ends: BTreeMap::new(), replaced: Vec::new(), has_holes: false };
+    links.into_iter().for_each(|link| relinked.append(link, &is_deleted));
+    let segments = &mut relinked.log.segments;
+    let trimmed = segments.iter().take_while(|segment| is_deleted(segment.ledger)).count();
+    segments.drain(..trimmed.min(segments.len() - 1));
+    Some(relinked)
+}
+
+impl Relinked {
+    fn append(&mut self, link: Link, is_deleted: impl Fn(LedgerId) -> bool) {
+        let (Link { previous, mut segment, .. }, segments) = (link, &mut self.log.segments);
+        if segments.last().is_some_and(|it| it.ledger >= segment.ledger || it.first > segment.first)
+        {
+            // The log has the segment, or has continued without it after a restore from a backup alone.
+            return;
+        }
+        let is_replaced =
+            |last: &mut Segment| last.first == segment.first && Some(last.ledger) != previous;
+        self.replaced.extend(segments.pop_if(is_replaced).map(|last| last.ledger));
+        if previous.is_none() {
+            // All earlier segments had been trimmed.
+            segments.clear();
+        }
+        let is_hole = previous.is_some_and(|previous| !is_deleted(previous));
+        match segments.last() {
+            Some(last) if Some(last.ledger) == previous => {
+                let distance = segment.first - last.first;
+                let count = if segment.gap { distance % GAP } else { distance };
+                self.ends.insert(last.ledger, End::Exactly(count));
+            }
+            Some(last) if !is_deleted(last.ledger) => {
+                self.ends.insert(last.ledger, End::AtMost(segment.first - last.first));
+                (segment.gap, self.has_holes) = (true, true);
+            }
+            _ => self.has_holes |= is_hole,
+        }
+        segments.push(segment);
+        (self.log.epoch, self.log.restored) = (segment.epoch, false);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,32 @@
+//! The label of a ledger: what bookies store about it besides its fragment.
+
+use super::{LedgerLabel, SegmentLabel};
+use crate::log::{Link, Segment, check_name};
+use crate::{LedgerId, LedgerMetadata};
+
+impl LedgerLabel {
+    /// Creates the label of a ledger. A segment of a log has a `link`.
+    pub fn new(metadata: &LedgerMetadata, link: Option<Link>) -> Self {
+        let segment = metadata.log.clone().zip(link).map(|(name, link)| SegmentLabel {
+            name,
+            log: link.log.get(),
+            previous: link.previous.map(LedgerId::get),
+            first: link.segment.first,
+            epoch: link.segment.epoch.get(),
+            gap: link.segment.gap,
+        });
+        let (namespace, owner) = (metadata.namespace.clone(), metadata.owner.clone());
+        Self { namespace, owner, created_at_ms: metadata.created_at_ms, segment }
+    }
+
+    /// Returns the name of the ledger's log and its place there, or `None` unless it is a valid segment.
+    pub fn link(&self, ledger: LedgerId) -> Option<(&str, Link)> {
+        let SegmentLabel { name, log, previous, first, epoch, gap } = self.segment.as_ref()?;
+        check_name(name).ok()?;
+        let (log, epoch) = (LedgerId::new(*log)?, LedgerId::new(*epoch)?);
+        let segment =
+            Segment { ledger, first: *first, epoch, gap: *gap, created_at_ms: self.created_at_ms };
+        let link = Link { log, previous: previous.and_then(LedgerId::new), segment };
+        (log <= epoch && epoch <= ledger).then_some((name, link))
+    }
+}

@@ -1,0 +1,153 @@
+//! The loss of all members, a restore from the bookies, and scheduled backups.
+
+use std::fs;
+use std::ops::Range;
+
+use crate::harness::{Cluster, Daemon, Outcome, lines, wait_until};
+use crate::monitoring::{get, restart_with_http};
+
+fn write(cluster: &Cluster, log: &str, numbers: Range<u64>) {
+    wait_until("the log is written", || {
+        let mut write = cluster.cli.start(&["log", "write", log]);
+        write.send(lines(numbers.clone()));
+        write.end_input();
+        write.wait().status == Some(0)
+    });
+}
+
+fn run(cluster: &Cluster, args: &[&str]) -> String {
+    String::from_utf8(cluster.cli.run(args).expect_success()).unwrap()
+}
+
+fn assert_log(cluster: &Cluster, log: &str, numbers: Range<u64>) {
+    assert_eq!(run(cluster, &["log", "read", log]).into_bytes(), lines(numbers), "log {log}");
+}
+
+fn lose_metastore(cluster: &mut Cluster) {
+    cluster.metastore.kill();
+    fs::remove_dir_all(cluster.home().join("metastore")).unwrap();
+}
+
+/// Runs `restore` or `rebuild` with the addresses of all bookies.
+fn restore(cluster: &Cluster, args: &[&str]) -> Outcome {
+    let addresses: Vec<_> = cluster.bookies.iter().map(|it| it.address.to_string()).collect();
+    let options = ["--dir", "metastore", "--bookies", &addresses.join(",")];
+    cluster.cli.run(&[&["metastore"], args, &options].concat())
+}
+
+#[test]
+fn an_old_backup_and_two_of_three_bookies_bring_back_every_record_and_rule() {
+    let mut cluster = Cluster::start_with_short_leases(3);
+    write(&cluster, "old", 0..10);
+    write(&cluster, "trimmed", 0..10);
+    run(&cluster, &["log", "retain", "old", "--bytes", "1GiB", "--yes"]);
+    run(&cluster, &["metastore", "backup", "backup"]);
+    write(&cluster, "old", 10..20);
+    write(&cluster, "trimmed", 10..20);
+    write(&cluster, "new", 0..5);
+    run(&cluster, &["log", "trim", "trimmed", "--before", "10"]);
+    run(&cluster, &["access", "block", "intruder"]);
+    wait_until("the last change is mirrored", || {
+        let mirror = fs::read(cluster.bookie_dir(1).join(".mirror")).unwrap_or_default();
+        String::from_utf8_lossy(&mirror).contains("intruder")
+    });
+    let dry_run = restore(&cluster, &["rebuild", "--dry-run"]).expect_success();
+    assert!(String::from_utf8(dry_run).unwrap().contains("ACL of client intruder"));
+    lose_metastore(&mut cluster);
+    cluster.bookies[0].kill();
+
+    let report =
+        String::from_utf8(restore(&cluster, &["restore", "backup"]).expect_success()).unwrap();
+    assert!(report.contains("ACL of client intruder") && !report.contains("gap"), "{report}");
+    assert!(report.contains("retention is paused"), "{report}");
+    cluster.metastore.restart();
+    cluster.bookies[0].restart();
+    write(&cluster, "new", 5..10);
+    for (log, numbers) in [("old", 0..20), ("trimmed", 10..20), ("new", 0..10)] {
+        assert_log(&cluster, log, numbers);
+    }
+    let status = cluster.cli.run(&["status", "--wait", "1m"]);
+    assert!(status.to_string().contains("resume-retention"), "{status}");
+    status.expect_success();
+    run(&cluster, &["metastore", "resume-retention"]);
+    assert!(!cluster.cli.run(&["status"]).to_string().contains("resume-retention"));
+}
+
+#[test]
+fn logs_come_back_without_a_mirror_from_bookies_that_have_restarted() {
+    let mut cluster = Cluster::start_with_short_leases(3);
+    write(&cluster, "orders", 0..10);
+    write(&cluster, "orders", 10..20);
+    lose_metastore(&mut cluster);
+    cluster.bookies.iter_mut().for_each(Daemon::kill);
+    for bookie in 0..3 {
+        // The bookie may not have written it yet.
+        let _ = fs::remove_file(cluster.bookie_dir(bookie).join(".mirror"));
+    }
+    let starting: Vec<_> = cluster.bookies.iter_mut().map(Daemon::respawn).collect();
+    let report = String::from_utf8(restore(&cluster, &["rebuild"]).expect_success()).unwrap();
+    assert!(report.contains("access rules, policies and cursors are unknown"), "{report}");
+    assert!(report.contains("did not know (1): orders"), "{report}");
+    cluster.metastore.restart();
+    cluster.bookies = starting.into_iter().map(|bookie| bookie.wait_ready()).collect();
+    write(&cluster, "orders", 20..30);
+    assert_log(&cluster, "orders", 0..30);
+}
+
+#[test]
+fn a_restore_is_refused_while_the_metastore_runs_or_too_many_bookies_are_down() {
+    let mut cluster = Cluster::start(3);
+    write(&cluster, "orders", 0..10);
+    let first = cluster.bookies[0].address.to_string();
+    let beside = ["metastore", "rebuild", "--dir", "other", "--bookies", &first];
+    let refusal = cluster.cli.run(&beside).stderr;
+    assert!(refusal.contains("still reaches a metastore"), "{refusal}");
+    lose_metastore(&mut cluster);
+    cluster.bookies[1..].iter_mut().for_each(Daemon::kill);
+    let refusal = restore(&cluster, &["rebuild"]).expect_failure(1);
+    assert!(refusal.contains("2 bookies may have the only replicas"), "{refusal}");
+    let report = restore(&cluster, &["rebuild", "--accept-loss"]).expect_success();
+    assert!(String::from_utf8(report).unwrap().contains("possible gap (1): orders"));
+}
+
+#[test]
+fn bookies_refuse_the_directory_of_an_earlier_restore() {
+    let mut cluster = Cluster::start_with_short_leases(3);
+    write(&cluster, "orders", 0..10);
+    lose_metastore(&mut cluster);
+    restore(&cluster, &["rebuild"]).expect_success();
+    let bookies: Vec<_> = cluster.bookies.iter().map(|it| it.address.to_string()).collect();
+    run(&cluster, &["metastore", "rebuild", "--dir", "later", "--bookies", &bookies.join(",")]);
+    cluster.metastore.restart();
+    cluster.bookies[0].process().wait_for_log("data from before a restore");
+    cluster.bookies[1].kill();
+    cluster.bookies[1].respawn().wait_for_log("data from before a restore");
+}
+
+#[test]
+fn a_member_writes_backups_on_a_schedule_and_keeps_the_last_ones() {
+    let mut cluster = Cluster::start(3);
+    let dir = cluster.home().join("backups");
+    fs::create_dir(&dir).unwrap();
+    fs::write(dir.join("manual.backup"), "").unwrap();
+    let options = ["--backup-dir", "backups", "--backup-interval", "1s", "--backup-keep", "2"];
+    let http = restart_with_http(&mut cluster.metastore, &options);
+    let backups = || {
+        let names =
+            fs::read_dir(&dir).unwrap().map(|it| it.unwrap().file_name().into_string().unwrap());
+        names.filter(|name| name.ends_with(".backup") && name.contains('-')).collect::<Vec<_>>()
+    };
+    wait_until("there is a backup", || !backups().is_empty());
+    let first = backups().remove(0);
+    wait_until("the first backup is deleted", || {
+        cluster.cli.write(&[], lines(0..1));
+        !backups().contains(&first)
+    });
+    let metrics = get(&http, "/metrics").1;
+    assert!(metrics.contains("\ninkfast_backup_interval_seconds 1\n"), "{metrics}");
+    assert!(metrics.contains("\ninkfast_backup_age_seconds "), "{metrics}");
+    lose_metastore(&mut cluster);
+    assert!((2..=3).contains(&backups().len()) && dir.join("manual.backup").exists());
+    let newest = format!("backups/{}", backups().into_iter().max().unwrap());
+    restore(&cluster, &["restore", &newest]).expect_success();
+}
