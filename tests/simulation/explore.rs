@@ -12,15 +12,16 @@ use crate::faults;
 use crate::process::{self, Outcome};
 use crate::run::Report;
 
-/// The tests that make the two runs of a seed.
+/// The tests that make the three runs of a seed.
 pub(crate) const GENERAL: &str = "random_faults_break_no_promise";
 pub(crate) const RETENTION: &str = "nothing_is_deleted_by_mistake";
+pub(crate) const RESTORE: &str = "a_restore_loses_no_record";
 
 /// The seeds that `cargo test` runs. They are cheap, and differ much: the second is about the metastore and loses
 /// data, and in the third the operator drains a bookie and replaces disks.
 const QUICK_SEEDS: [u64; 3] = [54, 8, 9];
-/// The seeds of which `cargo test` makes only the run about retention, which is much cheaper.
-const RETENTION_SEEDS: Range<u64> = 0..6;
+/// The seeds of which `cargo test` makes only the runs about retention and restores, which are much cheaper.
+const CHEAP_SEEDS: Range<u64> = 0..6;
 /// After this many seeds, everything must have happened at least once.
 const ALL_EVENTS_SEEDS: usize = 64;
 /// Random seeds are lower, so that they are short.
@@ -71,6 +72,16 @@ const RETENTION_EVENTS: [&str; 10] = [
     "wrong clock",
 ];
 
+/// The same for the runs about restores.
+const RESTORE_EVENTS: [&str; 6] = [
+    "logs rolled forward",
+    "pauses of retention checked",
+    "restores after a disk replacement",
+    "restores from a mirror",
+    "restores without a bookie",
+    "restores without a mirror",
+];
+
 /// The seeds of an exploration that are left, and what the others have shown.
 struct Exploration {
     seeds: Box<dyn Iterator<Item = u64> + Send>,
@@ -100,7 +111,7 @@ pub(crate) fn explore(tests: &[&'static str]) {
         }
         (Some(seed), None) => Box::new(once(seed)),
         (None, None) if is_general => Box::new(QUICK_SEEDS.into_iter()),
-        (None, None) => Box::new(RETENTION_SEEDS),
+        (None, None) => Box::new(CHEAP_SEEDS),
     };
     let deadline = hours.map(|hours| started + Duration::from_secs_f64(hours * 3600.0));
     let (counts, failed) = (BTreeMap::new(), Vec::new());
@@ -121,7 +132,9 @@ pub(crate) fn explore(tests: &[&'static str]) {
     assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
     if runs >= ALL_EVENTS_SEEDS {
         let general = faults::kinds().chain(EXPECTED_EVENTS).filter(|_| is_general);
-        let expected = general.chain(RETENTION_EVENTS);
+        let retention = RETENTION_EVENTS.into_iter().filter(|_| tests.contains(&RETENTION));
+        let restore = RESTORE_EVENTS.into_iter().filter(|_| tests.contains(&RESTORE));
+        let expected = general.chain(retention).chain(restore);
         let missing: Vec<_> = expected.filter(|event| !counts.contains_key(*event)).collect();
         assert!(missing.is_empty(), "these never happened: {missing:?}");
     }
@@ -200,7 +213,11 @@ fn shorten(test: &str, seed: u64) {
     }
     let (outcome, list) = run(&faults);
     println!("seed {seed} also fails with fewer faults:\n{}", outcome.output);
-    let option = if test == RETENTION { " --retention" } else { "" };
+    let option = match test {
+        RETENTION => " --retention",
+        RESTORE => " --restore",
+        _ => "",
+    };
     println!("for its events: INKFAST_FAULTS={list} scripts/simulate {seed}{option}");
 }
 

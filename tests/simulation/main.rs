@@ -35,12 +35,12 @@ mod trace;
 mod workloads;
 mod world;
 
-use explore::{GENERAL, RETENTION};
+use explore::{GENERAL, RESTORE, RETENTION};
 
 #[test]
 fn random_faults_break_no_promise() {
     if !process::is_alone(GENERAL, || explore::run_one(run::run)) {
-        explore::explore(&[GENERAL, RETENTION]);
+        explore::explore(&[GENERAL, RETENTION, RESTORE]);
     }
 }
 
@@ -48,6 +48,13 @@ fn random_faults_break_no_promise() {
 fn nothing_is_deleted_by_mistake() {
     if !process::is_alone(RETENTION, || explore::run_one(run::retention::run)) {
         explore::explore(&[RETENTION]);
+    }
+}
+
+#[test]
+fn a_restore_loses_no_record() {
+    if !process::is_alone(RESTORE, || explore::run_one(run::restore::run)) {
+        explore::explore(&[RESTORE]);
     }
 }
 

@@ -17,11 +17,13 @@ use tokio::time::sleep;
 use crate::cluster::{Cluster, Shape, Shell};
 use crate::oracle::Oracle;
 use crate::workloads::idle_writers::IdleWriters;
+use crate::workloads::restored_logs::Told;
 use crate::workloads::{RETRY_PAUSE, Session, check};
 use crate::world::elapsed;
 
 mod drain;
 mod replace_disks;
+mod restore;
 mod rolling_restart;
 mod status;
 
@@ -109,6 +111,30 @@ impl fmt::Debug for Procedure {
 
 /// Starts the operator on its machine. It ends soon after its plan does.
 pub(crate) fn start(cluster: &mut Cluster, oracle: &Oracle, plan: Plan) -> JoinHandle<()> {
+    spawn(cluster, oracle, plan, Operator::run)
+}
+
+/// Starts an operator who only loses and restores the metastore.
+pub(crate) fn start_restores(
+    cluster: &mut Cluster,
+    oracle: &Oracle,
+    plan: Plan,
+    told: Told,
+) -> JoinHandle<()> {
+    spawn(
+        cluster,
+        oracle,
+        plan,
+        |mut operator| async move { restore::run(&mut operator, told).await },
+    )
+}
+
+fn spawn<F: Future<Output = ()> + Send>(
+    cluster: &mut Cluster,
+    oracle: &Oracle,
+    plan: Plan,
+    work: impl FnOnce(Operator) -> F + Send + 'static,
+) -> JoinHandle<()> {
     // The process of the machine starts with the first tick.
     cluster.run_for(Duration::from_millis(1));
     let (shape, shell) = (cluster.shape, cluster.shell());
@@ -116,7 +142,7 @@ pub(crate) fn start(cluster: &mut Cluster, oracle: &Oracle, plan: Plan) -> JoinH
     let session = check::connect(configs, oracle.clone(), shape.operator(), shape);
     let run = async move {
         let session = session.await;
-        Operator { store: Arc::new(session.metastore()), session, shell, plan }.run().await;
+        work(Operator { store: Arc::new(session.metastore()), session, shell, plan }).await;
     };
     cluster.machine(shape.operator()).spawn(run)
 }

@@ -24,6 +24,7 @@ mod race;
 mod read;
 pub(crate) mod recover;
 pub(crate) mod repair_delay;
+pub(crate) mod restored_logs;
 pub(crate) mod retention;
 pub(crate) mod tail;
 mod write;

@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 
+use inkfast_catalog::restore::Plan;
 use inkfast_disk::MemoryDisk;
 use inkfast_metastore::RemoteMetastore;
+use inkfast_metastore_server::prepare_member;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
+use uuid::Uuid;
 
-use super::Cluster;
+use super::{Cluster, dir};
 use crate::workloads::metastore::connect;
 
 pub(super) type Command = Box<dyn FnOnce(&mut Cluster) + Send>;
@@ -94,6 +97,23 @@ impl Cluster {
         self.replace_disk(member, 0, MemoryDisk::new());
         self.nodes[member].is_founder = false;
         self.start(member);
+    }
+
+    /// Kills all members, and replaces their disks. They stay stopped.
+    pub(crate) fn destroy_metastore(&mut self) {
+        for member in 0..self.shape.metastores {
+            self.kill(member, None);
+            self.mask(member);
+            self.replace_disk(member, 0, MemoryDisk::new());
+            self.nodes[member].is_founder = member == 0;
+        }
+    }
+
+    /// Creates the first member of a new metastore, and starts all members.
+    pub(crate) fn restore_metastore(&mut self, cluster: Uuid, first_number: u64, plan: Plan) {
+        let member = prepare_member(&self.world.machines[0].disks(), &dir(0)).unwrap();
+        member.create(cluster, first_number, |rows| plan.write(rows)).unwrap();
+        (0..self.shape.metastores).for_each(|member| self.unmask(member));
     }
 
     /// Counts a request that has succeeded.

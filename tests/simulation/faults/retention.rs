@@ -11,7 +11,7 @@ use super::{Fault, PlannedFault, times};
 use crate::cluster::Shape;
 
 /// The kinds that lose no data, and make no server exit.
-const ORDINARY: [&str; 8] = [
+pub(crate) const ORDINARY: [&str; 8] = [
     "bad links",
     "kill",
     "leader transfer",

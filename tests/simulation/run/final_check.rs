@@ -187,7 +187,7 @@ impl Run {
 
     /// Runs a part of the check with a client of its own, all in one process. Returns none if a
     /// promise is broken.
-    fn client<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+    pub(super) fn client<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         &mut self,
         what: &str,
         part: impl FnOnce(Session) -> F + Send + 'static,

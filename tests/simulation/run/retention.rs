@@ -13,6 +13,7 @@ use inkfast_catalog::logs::ChangeDetails;
 use inkfast_catalog::retention::LogRetention;
 use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_protocol::log::{LogMetadata, LogTransaction};
+use inkfast_protocol::{LedgerMetadata, LedgerState};
 use tokio::time::sleep;
 
 use super::{FAULTS_DURATION, Report, Run};
@@ -208,6 +209,14 @@ async fn leave_work(
         return Ok(Some(()));
     };
     if is_deleted {
+        // A deletion first begins to recover the last segment, so that its writer cannot roll the log.
+        if let Ok(mut last) = catalog.ledger(log.value.last().ledger).await
+            && last.value.state == LedgerState::Open
+        {
+            let (version, state) = (last.version, LedgerState::InRecovery);
+            let fenced = LedgerMetadata { state, ..last.value.clone() };
+            return catalog.replace(&mut last, version, fenced).await.map(|_| None);
+        }
         let marked = Some(LogMetadata { deleting: true, ..log.value });
         let change =
             LogTransaction { version: Some(log.version), log: marked, ledgers: Vec::new() };

@@ -11,12 +11,14 @@
 
 use proptest::prelude::*;
 
+use restore::Past;
 use world::World;
 
 mod client;
 #[path = "../fixtures/mod.rs"]
 mod fixtures;
 mod oracle;
+mod restore;
 mod store;
 mod world;
 
@@ -87,7 +89,7 @@ fn step(rare: u32) -> impl Strategy<Value = Step> {
     ]
 }
 
-fn run(steps: Vec<Step>) -> World {
+fn run(steps: Vec<Step>, mut observe: impl FnMut(&World)) -> World {
     let mut world = World::default();
     for step in steps {
         match step {
@@ -111,6 +113,7 @@ fn run(steps: Vec<Step>) -> World {
             Step::Restore => world.restore(),
         }
         world.check();
+        observe(&world);
     }
     world
 }
@@ -122,11 +125,21 @@ proptest! {
     fn every_schedule_keeps_the_promises_of_logs(
         steps in prop::collection::vec(step(20), 0..STEPS_MAX),
     ) {
-        run(steps).finish();
+        run(steps, |_| ()).finish();
+    }
+
+    #[test]
+    fn a_restore_from_any_earlier_state_keeps_every_record_at_its_position(
+        steps in prop::collection::vec(step(20), 0..STEPS_MAX),
+        collected: u64,
+    ) {
+        let mut past = Past::default();
+        run(steps, |world| past.note(&world.store));
+        past.check(collected);
     }
 
     #[test]
     fn lost_records_leave_a_gap(steps in prop::collection::vec(step(2), 0..STEPS_MAX)) {
-        run(steps).finish();
+        run(steps, |_| ()).finish();
     }
 }

@@ -20,7 +20,7 @@ pub(crate) struct Store {
     revision: u64,
     pub(crate) log: Option<VersionedLog>,
     pub(crate) ledgers: BTreeMap<LedgerId, Ledger>,
-    deleted: BTreeSet<LedgerId>,
+    pub(crate) deleted: BTreeSet<LedgerId>,
     next_ledger: u64,
     /// The epochs that the log has had, and none where it was deleted.
     epochs: Vec<Option<LedgerId>>,

@@ -1,0 +1,171 @@
+//! Takes backups, destroys the metastore, and restores it from the bookies with any backup or with none.
+
+use std::time::{Duration, SystemTime};
+use std::{env, fs, process};
+
+use inkfast::restore::{Request, Survey, survey};
+use inkfast_catalog::mirror::Snapshot;
+use inkfast_disk::Disk;
+use inkfast_metastore_server::{first_number, read_backup};
+use inkfast_wire::Endpoint;
+use tokio::time::sleep;
+use uuid::Uuid;
+
+use super::{Operator, retry};
+use crate::cluster::Cluster;
+use crate::workloads::RETRY_PAUSE;
+use crate::workloads::restored_logs::{EXPIRING, Told};
+use crate::world::elapsed;
+
+/// How long retention is watched before it is resumed.
+const PAUSE_TIME: Duration = Duration::from_secs(8);
+
+/// Repeats the procedure until the plan ends.
+pub(super) async fn run(operator: &mut Operator, told: Told) {
+    let mut backups = vec![Snapshot::default()];
+    while elapsed() < operator.plan.end {
+        operator.wait_until_healthy().await;
+        for _ in 0..operator.plan.random.usize(1..3) {
+            operator.idle(4000).await;
+            backups.extend(back_up(operator).await.ok());
+        }
+        operator.idle(6000).await;
+        let backup = backups[operator.plan.random.usize(..backups.len())].clone();
+        let away = prepare_disaster(operator, &told).await;
+        restore(operator, &told, backup).await;
+        if let Some(bookie) = away {
+            operator.idle(5000).await;
+            operator.start(bookie).await;
+        }
+        resume_retention(operator).await;
+        // Without a mirror, a restore cannot tell that a backup is from before an earlier restore.
+        if told.history().loses_mirrors {
+            backups.truncate(1);
+        }
+    }
+    operator.wait_until_healthy().await;
+}
+
+async fn back_up(operator: &Operator) -> Result<Snapshot, inkfast_metastore::Error> {
+    let (mut backup, mut bytes) = (operator.store.backup().await?, Vec::new());
+    while let Some(piece) = backup.next().await? {
+        bytes.extend(piece);
+    }
+    let file = env::temp_dir().join(format!("inkfast-simulation-{}.backup", process::id()));
+    fs::write(&file, bytes).unwrap();
+    let (summary, entries) = read_backup(&file).unwrap();
+    fs::remove_file(file).unwrap();
+    Ok(Snapshot::of_backup(summary.revision, entries))
+}
+
+/// Destroys all members, and may harm the bookies too. Returns a bookie that stays down.
+async fn prepare_disaster(operator: &mut Operator, told: &Told) -> Option<usize> {
+    let shape = operator.session.shape;
+    let (bookie, harm) =
+        (operator.plan.random.usize(shape.bookies()), operator.plan.random.u8(..3));
+    if harm == 0 {
+        operator.wait_until_stoppable(bookie).await;
+        operator.stop(bookie).await;
+        operator.shell.run(move |cluster| cluster.empty_disks(bookie)).await;
+        operator.start(bookie).await;
+        // Without a mirror, nothing would tell the empty bookie which one it replaces.
+        while told.history().loses_mirrors
+            && !operator.shell.run(move |it| it.is_serving(bookie)).await
+        {
+            sleep(RETRY_PAUSE).await;
+        }
+        operator.session.oracle.count("restores after a disk replacement");
+        operator.idle(1500).await;
+    }
+    let loses_power = operator.plan.random.u8(..3) == 0;
+    let loses_mirrors = told.history().loses_mirrors;
+    let destroy = move |cluster: &mut Cluster| {
+        cluster.destroy_metastore();
+        if harm == 1 {
+            cluster.kill(bookie, None);
+            cluster.mask(bookie);
+        }
+        for bookie in shape.bookies() {
+            if loses_power || loses_mirrors {
+                cluster.kill(bookie, Some(bookie as u64));
+                cluster.start(bookie);
+            }
+            for dir in shape.dirs(bookie).filter(|_| loses_mirrors) {
+                // A bookie that has just been replaced has none.
+                let _ = cluster.disk(bookie, dir).remove(".mirror");
+            }
+        }
+    };
+    operator.shell.run(destroy).await;
+    operator.idle(5000).await;
+    operator.session.oracle.add("restores without a bookie", usize::from(harm == 1));
+    (harm == 1).then_some(bookie)
+}
+
+/// Repeats `inkfast metastore restore --bookies` until it succeeds, and starts the members.
+async fn restore(operator: &Operator, told: &Told, backup: Snapshot) {
+    let (shape, config) = (operator.session.shape, &operator.session.configs.admin);
+    let (found, first, cluster) = loop {
+        let endpoint =
+            Endpoint::client(&config.net, &config.identity, Uuid::new_v4(), None).unwrap();
+        let addresses =
+            move |cluster: &mut Cluster| shape.bookies().map(|it| cluster.address(it)).collect();
+        let (bookies, first) =
+            (operator.shell.run(addresses).await, first_number(SystemTime::now()).unwrap());
+        let request =
+            Request { backup: backup.clone(), bookies, first_number: first, ..Request::default() };
+        match survey(&endpoint, request).await {
+            Ok(found) if !found.plan.report().risks_loss() => {
+                break (found, first, endpoint.cluster().unwrap());
+            }
+            found => {
+                let found = found.map(|found| found.plan.report());
+                tracing::info!(target: "fault", ?found, "the restore is refused");
+                operator.session.oracle.count("restores refused");
+                // The command has named the bookies that it needs.
+                for bookie in shape.bookies() {
+                    operator.start(bookie).await;
+                }
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    };
+    let Survey { plan, mirror, .. } = found;
+    let report = plan.report();
+    tracing::info!(target: "fault", ?report, ?mirror, "the metastore is restored");
+    if !report.gaps.is_empty() && !told.history().loses_mirrors {
+        operator.session.oracle.violation(format!("a restore has left needless gaps: {report:?}"));
+    }
+    told.history().gaps.extend(report.gaps);
+    told.history().fenced_below = first;
+    let oracle = &operator.session.oracle;
+    oracle.count(if mirror.is_some() {
+        "restores from a mirror"
+    } else {
+        "restores without a mirror"
+    });
+    oracle.add("logs rolled forward", report.rolled_forward.len() + report.new_logs.len());
+    operator.shell.run(move |it| it.restore_metastore(cluster, first, plan)).await;
+}
+
+/// Checks that no record expires before retention is resumed.
+async fn resume_retention(operator: &Operator) {
+    let catalog = operator.session.client.catalog();
+    let first = async || retry(|| catalog.log(EXPIRING)).await.map(|log| log.value.first());
+    let before = first().await;
+    if retry(|| catalog.is_retention_paused()).await {
+        sleep(PAUSE_TIME).await;
+        if before.is_some() && first().await != before {
+            operator.session.oracle.violation("records have expired while retention was paused");
+        }
+        operator.session.oracle.count("pauses of retention checked");
+    }
+    retry(|| catalog.resume_retention()).await;
+}
+
+impl Operator {
+    /// Waits for up to this long.
+    async fn idle(&mut self, milliseconds_max: u64) {
+        sleep(Duration::from_millis(self.plan.random.u64(..milliseconds_max))).await;
+    }
+}
