@@ -160,6 +160,8 @@ impl MetastoreCluster {
         wait_until("all members are healthy", || {
             healthy = MetastoreStatus::ask(&cli).filter(|status| {
                 applied = applied.or_else(|| status.leader()?.applied);
+                // Shown only if the test fails.
+                eprintln!("waiting for {applied:?}: {status:?}");
                 status.is_healthy(addresses, applied)
             });
             healthy.is_some()

@@ -66,11 +66,10 @@ fn an_old_backup_and_two_of_three_bookies_bring_back_every_record_and_rule() {
     for (log, numbers) in [("old", 0..20), ("trimmed", 10..20), ("new", 0..10)] {
         assert_log(&cluster, log, numbers);
     }
-    let status = cluster.cli.run(&["status", "--wait", "1m"]);
-    assert!(status.to_string().contains("resume-retention"), "{status}");
-    status.expect_success();
+    let status = run(&cluster, &["status", "--wait", "1m"]);
+    assert!(status.contains("resume-retention"), "{status}");
     run(&cluster, &["metastore", "resume-retention"]);
-    assert!(!cluster.cli.run(&["status"]).to_string().contains("resume-retention"));
+    assert!(!run(&cluster, &["status", "--wait", "1m"]).contains("resume-retention"));
 }
 
 #[test]
