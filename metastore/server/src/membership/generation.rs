@@ -6,11 +6,12 @@
 
 use std::time::Duration;
 
+use inkfast_metastore::Version;
 use inkfast_metastore::state::{self, StateError};
 use inkfast_wire::Endpoint;
 use tokio::time::sleep;
 
-use crate::consensus::Consensus;
+use crate::consensus::{Consensus, ConsensusStatus};
 use crate::storage::Storage;
 use crate::storage::identity::LocalMember;
 use crate::storage::state_store::StateStore;
@@ -45,20 +46,25 @@ impl GenerationPublisher {
     /// Waits until a new member has its state, and publishes the generation. It never changes after that: a
     /// restore makes new members.
     pub(crate) async fn run(mut self) {
-        while !self.has_state {
+        let mut is_final = self.has_state;
+        while !is_final {
             sleep(POLL_INTERVAL).await;
-            let members = self.consensus.status().members;
-            self.has_state = members.iter().any(|member| member.id == self.local.identity.id);
-            if let Err(error) = self.publish().await {
-                tracing::warn!(%error, "publishing the generation failed");
-                return;
+            let ConsensusStatus { members, applied, .. } = self.consensus.status();
+            // Raft knows the members of a snapshot before the store has its state.
+            self.has_state =
+                applied.is_some() && members.iter().any(|it| it.id == self.local.identity.id);
+            match self.publish().await {
+                Ok(revision) => is_final = self.has_state && revision.get() > 0,
+                Err(error) => return tracing::warn!(%error, "publishing the generation failed"),
             }
         }
     }
 
-    async fn publish(&self) -> Result<(), StateError> {
+    /// Returns the revision of the state whose generation it has published.
+    async fn publish(&self) -> Result<Version, StateError> {
+        let revision = self.store.read(state::revision).await?;
         let generation = self.store.read(state::generation).await?;
         self.endpoint.set_own_generation(self.has_state.then_some(generation));
-        Ok(())
+        Ok(revision)
     }
 }
