@@ -49,7 +49,11 @@ enum KnownLeader {
     /// No leader is known.
     Unknown,
     /// No leader is known, and the members refuse our connections.
-    Refused,
+    Refused {
+        /// When the oldest probe was sent that a member has denied. It says nothing about later requests, for which
+        /// the client may have been unblocked.
+        denied_at: Option<Instant>,
+    },
 }
 
 /// The failures of the last requests to the members, by their addresses.
@@ -58,6 +62,8 @@ pub(super) struct Refusals {
     /// Since when members refuse our connections.
     since: BTreeMap<String, Instant>,
     errors: BTreeMap<String, WireError>,
+    /// When each probe of a search was sent whose denial is in `errors`.
+    denied_at: BTreeMap<String, Instant>,
 }
 
 /// The search for the leader, which may be running.
@@ -97,7 +103,7 @@ impl Leader {
     /// Returns whether it is useless to wait for a leader: every member refuses our connections, or
     /// no address is known.
     pub(super) fn is_refused(&self) -> bool {
-        matches!(*self.known.borrow(), KnownLeader::Refused) || self.members.all().is_empty()
+        self.known.borrow().is_refused() || self.members.all().is_empty()
     }
 
     /// Returns the error of a request for which it is useless to wait, if the cause is a denial.
@@ -113,7 +119,7 @@ impl Leader {
         let _search = self.keep_searching();
         let mut known = self.known.subscribe();
         let found = known.wait_for(|known| !matches!(known, KnownLeader::NoCluster)).await;
-        found.is_ok_and(|known| !matches!(*known, KnownLeader::Refused))
+        found.is_ok_and(|known| !known.is_refused())
     }
 
     /// Waits until a leader is known. Returns none if it is useless to wait.
@@ -124,10 +130,14 @@ impl Leader {
         if self.members.all().is_empty() {
             return None;
         }
+        let called_at = Instant::now();
         let _search = self.keep_searching();
         let mut known = self.known.subscribe();
-        let is_found =
-            |known: &KnownLeader| !matches!(known, KnownLeader::Unknown | KnownLeader::NoCluster);
+        let is_found = |known: &KnownLeader| match known {
+            KnownLeader::Member { .. } => true,
+            KnownLeader::Refused { denied_at } => denied_at.is_none_or(|at| at >= called_at),
+            KnownLeader::Unknown | KnownLeader::NoCluster => false,
+        };
         known.wait_for(is_found).await.ok()?.member().cloned()
     }
 
@@ -172,7 +182,7 @@ impl Leader {
             let term = match &*known {
                 KnownLeader::Member { member, term } if Arc::ptr_eq(member, from) => *term,
                 KnownLeader::Member { .. } => return false,
-                KnownLeader::Unknown | KnownLeader::NoCluster | KnownLeader::Refused => None,
+                KnownLeader::Unknown | KnownLeader::NoCluster | KnownLeader::Refused { .. } => None,
             };
             *known = match to {
                 Some(member) => KnownLeader::Member { member, term },
@@ -235,7 +245,7 @@ impl Leader {
             return running;
         }
         self.known.send_if_modified(|known| {
-            let refused = matches!(known, KnownLeader::Refused);
+            let refused = known.is_refused();
             if refused {
                 *known = match self.members.is_settled() {
                     true => KnownLeader::Unknown,
@@ -269,15 +279,16 @@ impl Leader {
                     for member in self.members.all() {
                         if unanswered.insert(member.address().to_owned()) {
                             statuses.spawn(async move {
+                                let sent_at = Instant::now();
                                 let answer = member.probe().await;
-                                (member, answer)
+                                (member, sent_at, answer)
                             });
                         }
                     }
                 }
-                Some(Ok((member, answer))) = statuses.join_next() => {
+                Some(Ok((member, sent_at, answer))) = statuses.join_next() => {
                     unanswered.remove(member.address());
-                    refusals.note(&member, answer.as_ref().err());
+                    refusals.note_probe(&member, sent_at, answer.as_ref().err());
                     match answer {
                         Ok((_, report)) => self.note_status(&member, &report.status),
                         Err(error) => member.note(error.to_string()),
@@ -300,7 +311,7 @@ impl Leader {
     /// deny this process access. Returns whether they have.
     pub(super) fn give_up_if_refused(&self, refusals: &Refusals) -> bool {
         if let Some(why) = refusals.denial(&self.members.all()) {
-            self.end_waiting(Some(why.to_owned()));
+            self.end_waiting(Some(why.to_owned()), refusals.denied_at.values().min().copied());
             return true;
         }
         let refuses = |member: &Arc<Member>| {
@@ -318,15 +329,15 @@ impl Leader {
 
     /// Ends the waiting for a leader.
     pub(super) fn give_up(&self) {
-        self.end_waiting(None);
+        self.end_waiting(None, None);
     }
 
-    fn end_waiting(&self, denial: Option<String>) {
+    fn end_waiting(&self, denial: Option<String>, denied_at: Option<Instant>) {
         *self.denial.lock() = denial;
         self.known.send_if_modified(|known| {
-            let waits = matches!(known, KnownLeader::Unknown | KnownLeader::NoCluster);
+            let waits = known.member().is_none();
             if waits {
-                *known = KnownLeader::Refused;
+                *known = KnownLeader::Refused { denied_at };
             }
             waits
         });
@@ -348,8 +359,12 @@ impl KnownLeader {
     fn member(&self) -> Option<&Arc<Member>> {
         match self {
             Self::Member { member, .. } => Some(member),
-            Self::NoCluster | Self::Unknown | Self::Refused => None,
+            Self::NoCluster | Self::Unknown | Self::Refused { .. } => None,
         }
+    }
+
+    const fn is_refused(&self) -> bool {
+        matches!(self, Self::Refused { .. })
     }
 }
 
@@ -365,6 +380,14 @@ impl Refusals {
         match error {
             Some(error) => self.errors.insert(address.to_owned(), error.clone()),
             None => self.errors.remove(address),
+        };
+    }
+
+    fn note_probe(&mut self, member: &Member, sent_at: Instant, error: Option<&WireError>) {
+        self.note(member, error);
+        match error.and_then(WireError::denial) {
+            Some(_) => self.denied_at.insert(member.address().to_owned(), sent_at),
+            None => self.denied_at.remove(member.address()),
         };
     }
 
