@@ -22,6 +22,7 @@ use writers::Writers;
 pub(crate) mod access;
 mod append;
 mod connected;
+mod ends;
 mod holdings;
 mod load;
 mod outcomes;
@@ -79,6 +80,7 @@ impl Service for BookieService {
                 kind::FENCE => bookie.serve_fence(&frame, stream).await,
                 kind::OPEN_TAIL => bookie.serve_tail(&frame, stream).await,
                 kind::CHECK_REPLICAS => bookie.serve_replicas(&frame, stream).await,
+                kind::GET_ENDS => bookie.serve_ends(&frame, stream).await,
                 kind::GET_LOAD => bookie.serve_load(stream).await,
                 kind::PROBE => bookie.serve_probe(stream).await,
                 other => {

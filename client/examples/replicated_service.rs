@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::try_join_all;
-use inkfast::{BatchWriter, Error, Log, LogOptions};
+use inkfast::{BatchWriter, Error, Log, LogOptions, LogWriter};
 use inkfast_testing::Cluster;
 use tokio::sync::Mutex;
 
@@ -16,20 +16,17 @@ const SNAPSHOT_CHUNK: usize = 100;
 
 /// The instance that serves clients. Its methods can be called concurrently.
 struct Leader {
-    log: Log,
     writer: BatchWriter,
     /// Includes changes that are not confirmed yet.
     counters: Mutex<Counters>,
 }
 
 impl Leader {
-    /// Takes over from the leader with this epoch, and fences it in case it is still alive.
-    async fn take_over(log: &Log, after: Option<u64>, address: &str) -> Result<Self, Error> {
-        let writer = log.take_over().after(after).announce(address.to_owned()).await?;
-        // No other instance can write now, so this is the end of the log.
-        let end = writer.ensure_linearizable().await?;
-        let counters = Mutex::new(replay(log, end).await?);
-        Ok(Self { log: log.clone(), writer: BatchWriter::new(writer), counters })
+    /// Waits until this instance is the leader, and replays the log.
+    async fn elect(log: &Log, address: &'static str) -> Result<Self, Error> {
+        let writer = log.campaign(address).await?;
+        let counters = Mutex::new(replay(&writer).await?);
+        Ok(Self { writer: BatchWriter::new(writer), counters })
     }
 
     /// Adds to a counter, and returns the new value once it is durable.
@@ -53,36 +50,33 @@ impl Leader {
 
     /// Appends all counters again without blocking updates for long, and trims the earlier records.
     async fn snapshot(&self) -> Result<(), Error> {
-        let begin = self.writer.writer().ensure_linearizable().await?;
+        let begin = self.writer.flush().await?;
         let names: Vec<_> = self.counters.lock().await.keys().cloned().collect();
         for names in names.chunks(SNAPSHOT_CHUNK) {
             let counters = self.counters.lock().await;
             for name in names {
-                // Not awaited: `ensure_linearizable` below waits for all appends.
+                // Not awaited: `flush` below waits for all appends.
                 drop(self.writer.append(change(name, counters[name])).await?);
             }
         }
-        self.writer.ensure_linearizable().await?;
-        self.log.trim(begin).await?;
-        Ok(())
+        self.writer.flush().await?;
+        self.writer.writer().log().trim(begin).await.map(drop)
     }
 }
 
-/// Computes the counters from the log.
-async fn replay(log: &Log, end: u64) -> Result<Counters, Error> {
-    'again: loop {
-        let mut counters = Counters::new();
-        let mut records = log.read(log.info().await?.first..end);
-        while let Some(record) = records.next().await {
-            match record {
-                Ok(record) => counters.extend(record.commands()?.iter().filter_map(|it| parse(it))),
-                // The previous leader trimmed the log concurrently. The remaining records hold the full state.
-                Err(Error::Trimmed { .. }) => continue 'again,
-                Err(error) => return Err(error),
-            }
+/// Computes the counters from the records before the new writer's.
+async fn replay(writer: &LogWriter) -> Result<Counters, Error> {
+    let (mut counters, mut records) = (Counters::new(), writer.read(..));
+    while let Some(record) = records.next().await {
+        match record {
+            Ok(record) => counters.extend(record.commands()?.iter().filter_map(|it| parse(it))),
+            // The previous leader trimmed the log concurrently. The remaining records hold the full state.
+            Err(Error::Trimmed { .. }) => (counters, records) = (Counters::new(), writer.read(..)),
+            Err(error) if error.is_retryable() => {}
+            Err(error) => return Err(error),
         }
-        return Ok(counters);
     }
+    Ok(counters)
 }
 
 fn change(name: &str, value: i64) -> String {
@@ -100,26 +94,20 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Small segments, so that this short log can be trimmed, too.
     let options = LogOptions::default().with_segment_bytes(4096);
     let log = cluster.client().await?.log("counters").with_options(options);
-    let first = Leader::take_over(&log, None, "10.0.0.1:8080").await?;
+    let first = Leader::elect(&log, "10.0.0.1:8080").await?;
+    let standby = cluster.client().await?.log("counters");
+    let standby = tokio::spawn(async move { Leader::elect(&standby, "10.0.0.2:8080").await });
     for _ in 0..20 {
         try_join_all((0..100).map(|_| first.add("visits", 1))).await?;
         first.snapshot().await?;
     }
-    println!("the first leader has counted {:?} visits", first.get("visits").await?);
     assert!(log.info().await?.first > 0, "the snapshots have replaced the first records");
 
-    // A standby watches the leaders, and takes over when there is none or on an operator's request.
-    let standby = cluster.client().await?.log("counters");
-    let leader = standby.leaders().next().await.ok_or("the stream of leaders closed")??;
-    println!("the leader is at {:?}", leader.announcement);
-    let second = Leader::take_over(&standby, leader.epoch, "10.0.0.2:8080").await?;
-    assert_eq!(second.get("visits").await?, Some(2000));
+    // The first leader shuts down. If it crashed instead, the standby would wait for its lease to expire.
+    first.writer.close().await?;
+    let second = standby.await??;
     assert_eq!(second.add("visits", 1).await?, 2001);
-
-    // The first leader is still alive, but can serve neither writes nor reads.
-    for late in [first.add("visits", 1).await.err(), first.get("visits").await.err()] {
-        assert!(late.is_some_and(|error| error.is_fenced()));
-    }
+    assert!(first.get("visits").await.is_err(), "a former leader serves nothing");
     println!("the second leader has counted {:?} visits", second.get("visits").await?);
     cluster.stop().await;
     Ok(())

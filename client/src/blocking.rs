@@ -25,7 +25,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::{Config, Error, LogInfo, LogOptions, Record, Records};
+use crate::{Config, Error, LogInfo, LogOptions, Outcome, Record, Records};
 
 /// A blocking client of one cluster, with its own runtime. Its blocking calls panic in an async context, but it
 /// is safe to drop there.
@@ -65,7 +65,7 @@ pub struct LogWriter {
     runtime: Arc<Threads>,
 }
 
-/// An iterator over the records of a log. It yields nothing after an error.
+/// An iterator over the records of a log. It resumes after a retryable error, and ends after any other.
 pub struct RecordIter {
     records: Records,
     runtime: Arc<Threads>,
@@ -104,7 +104,7 @@ impl Client {
 }
 
 impl Log {
-    /// Sets the options for writers created from this handle.
+    /// Sets the [options](crate::Log::with_options) for takeovers from this handle.
     #[must_use]
     pub fn with_options(self, options: LogOptions) -> Self {
         Self { log: self.log.with_options(options), ..self }
@@ -120,6 +120,17 @@ impl Log {
     #[deprecated = "use `take_over`"]
     pub fn writer(&self) -> Result<LogWriter, Error> {
         self.take_over()
+    }
+
+    /// [Waits](crate::Log::campaign) until the log has no leader, and takes it over.
+    pub fn campaign(&self, announcement: impl Into<Bytes>) -> Result<LogWriter, Error> {
+        let writer = self.runtime.block_on(self.log.campaign(announcement))?;
+        Ok(LogWriter { writer, runtime: Arc::clone(&self.runtime) })
+    }
+
+    /// Returns [whether a writer's record is in the log](crate::Log::outcome).
+    pub fn outcome(&self, epoch: u64, position: u64) -> Result<Outcome, Error> {
+        self.runtime.block_on(self.log.outcome(epoch, position))
     }
 
     /// [Reads](crate::Log::read) the confirmed records in a range.
@@ -182,6 +193,11 @@ impl LogWriter {
     #[deprecated = "use `ensure_linearizable`"]
     pub fn current(&self) -> Result<u64, Error> {
         self.ensure_linearizable()
+    }
+
+    /// Returns whether the writer [has terminated](crate::LogWriter::is_closed), for any reason.
+    pub fn is_closed(&self) -> bool {
+        self.writer.is_closed()
     }
 
     /// [Closes](crate::LogWriter::close) the writer and its ledger. Idempotent.

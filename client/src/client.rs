@@ -2,14 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::future::ready;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::TryFutureExt;
-use futures::stream::{self, StreamExt, TryStreamExt};
-use inkfast_catalog::away::AwayBookie;
-use inkfast_catalog::{Catalog, CatalogError, Registration};
+use futures::future::join_all;
+use inkfast_catalog::Catalog;
 use inkfast_metastore::validation::usable_addresses;
 use inkfast_metastore::{Metastore, RemoteMetastore};
 use inkfast_protocol::log::VersionedLedger;
@@ -20,22 +18,22 @@ use parking_lot::Mutex;
 use uuid::Uuid;
 
 use crate::bookies::Bookies;
-use crate::clock::unix_time_ms;
 use crate::directives::{DirectiveFeed, DirectiveWatch};
+use crate::leases::LeasePool;
 use crate::recover::forced_end;
 use crate::repair::Repairer;
 use crate::runtime::ClientRuntime;
-use crate::{
-    Budgets, Config, Deadlines, Error, Items, LedgerReader, LedgerWriter, Log, Remains, placement,
-    recover,
-};
+use crate::{Budgets, Config, Deadlines, Error, LedgerReader, LedgerWriter, Log, Remains, recover};
 
+pub(crate) use ensembles::PreparedLedger;
+pub use lists::BookieInfo;
+
+mod ensembles;
+mod lists;
 mod revocation;
 
 /// The maximum number of remembered request ids that have not returned a writer yet.
 const PENDING_REQUESTS_MAX: usize = 1024;
-/// The maximum number of read-only bookies, and of bookies that are down, named in an error.
-const SHORTAGE_BOOKIES_MAX: usize = 5;
 
 /// A client of one cluster. Clones share its connections.
 ///
@@ -51,6 +49,7 @@ pub struct Client {
     /// The writer id of each creation that has a request id and has not returned a writer yet.
     pending_requests: Arc<Mutex<BTreeMap<Uuid, WriterId>>>,
     directives: Arc<DirectiveFeed>,
+    leases: Arc<LeasePool>,
     acl_changes: Arc<revocation::AclChanges>,
 }
 
@@ -75,13 +74,6 @@ pub struct CreateOptions {
     /// An idempotency key: if a call fails, the same client can retry it with the same id without creating a
     /// second ledger.
     pub request: Option<Uuid>,
-}
-
-/// A ledger that does not exist yet.
-pub(crate) struct PreparedLedger {
-    pub(crate) metadata: LedgerMetadata,
-    /// The bookies of its ensemble that are down or read-only.
-    pub(crate) away: Vec<AwayBookie>,
 }
 
 impl Default for CreateOptions {
@@ -171,18 +163,29 @@ impl Client {
             name,
             pending_requests: Arc::default(),
             directives: Arc::default(),
+            leases: Arc::default(),
             acl_changes: Arc::default(),
         }
+    }
+
+    /// Closes all connections of the client and its clones, and withdraws its announcements. Their calls, writers
+    /// and readers fail with [`Error::RuntimeEnded`].
+    ///
+    /// Close the writers first. For one that is still open, this is like a crash. A client that is dropped closes
+    /// its connections too, but only after its last writer and reader.
+    pub async fn close(&self) {
+        let (client, leases) = (self.clone(), self.leases.ids());
+        let disconnect = async move {
+            // A lease that cannot be revoked expires.
+            join_all(leases.into_iter().map(|lease| client.catalog.end_announcements(lease))).await;
+            client.bookies.connections().endpoint().close("the client is closed").await;
+        };
+        self.runtime().close(disconnect).await;
     }
 
     /// Returns a handle to the named log, which need not exist yet. Sends no request.
     pub fn log(&self, name: &str) -> Log {
         Log::new(self.clone(), name)
-    }
-
-    /// Returns the names of all logs, sorted.
-    pub async fn list_logs(&self) -> Result<Vec<String>, Error> {
-        self.runtime().run(self.catalog.log_names().try_collect().err_into()).await
     }
 
     /// Creates a ledger and returns its writer.
@@ -239,50 +242,6 @@ impl Client {
         }
         let catalog = self.catalog.clone();
         Ok(LedgerWriter::start(&self.bookies, catalog, created, away, options.strict_racks))
-    }
-
-    /// Allocates a ledger id, and chooses bookies for a ledger that does not exist yet.
-    pub(crate) async fn prepare_ledger(
-        &self,
-        writer: WriterId,
-        replication: Replication,
-        strict_racks: bool,
-    ) -> Result<PreparedLedger, Error> {
-        let (ensemble, away) = self.choose_ensemble(replication, strict_racks).await?;
-        let ledger = self.catalog.next_ledger_id().await?;
-        let metadata = LedgerMetadata {
-            owner: self.name.clone(),
-            created_at_ms: unix_time_ms(),
-            ..LedgerMetadata::new(ledger, writer, replication, ensemble)
-        };
-        Ok(PreparedLedger { metadata, away })
-    }
-
-    /// Chooses the ensemble of a new ledger. Also returns its bookies that are down or read-only, which are
-    /// included only if there are too few others.
-    async fn choose_ensemble(
-        &self,
-        replication: Replication,
-        strict_racks: bool,
-    ) -> Result<(Vec<BookieId>, Vec<AwayBookie>), Error> {
-        let registry = self.bookies.connections().registry();
-        let registered = self.catalog.registrations().await?;
-        let candidates = registry.candidates_of(&registered);
-        let why = match placement::ensemble(&candidates, replication, strict_racks) {
-            Err(Error::NotEnoughBookies(why)) => why,
-            chosen => return Ok((chosen?, Vec::new())),
-        };
-        if candidates.len() < replication.ensemble() {
-            let mut away = self.catalog.away_bookies(&registered).await?;
-            away.retain(|away| !registry.is_succeeded(away.bookie, &registered));
-            let chosen =
-                placement::incomplete_ensemble(&candidates, &away, replication, strict_racks);
-            if let Some(ensemble) = chosen {
-                away.retain(|away| ensemble.contains(&away.bookie));
-                return Ok((ensemble, away));
-            }
-        }
-        Err(Error::NotEnoughBookies(self.explain_shortage(why, &registered).await))
     }
 
     /// Opens a ledger for reading, even while it is being written. Does not fence its writer.
@@ -364,30 +323,19 @@ impl Client {
         Ok(self.reader(self.runtime().run(close).await?))
     }
 
-    /// Lists the ledgers of one namespace, or of all namespaces, in ascending id order. The stream fetches them
-    /// from the metastore page by page. Ledgers whose metadata cannot be decoded are skipped with a warning, and
-    /// the list of a namespace omits those that the client may not read.
-    pub fn list_ledgers(&self, namespace: Option<&str>) -> Items<LedgerMetadata> {
-        let ledgers = self.catalog.ledgers(namespace).filter(|found| {
-            let Err(error @ CatalogError::Corrupt { .. }) = found else { return ready(true) };
-            tracing::warn!(%error, "ledger skipped");
-            ready(false)
-        });
-        let state = (self.runtime().clone(), ledgers.boxed());
-        Items::new(stream::try_unfold(state, async |(runtime, mut ledgers)| {
-            let next = runtime.run(ledgers.try_next().err_into()).await?;
-            Ok(next.map(|next| (next, (runtime, ledgers))))
-        }))
-    }
-
     /// Returns the metadata of a ledger.
     pub async fn ledger_metadata(&self, ledger: LedgerId) -> Result<LedgerMetadata, Error> {
         Ok(self.runtime().run(self.catalog.ledger(ledger).err_into()).await?.value)
     }
 
     /// Deletes a ledger in any state. Its id is never reused.
+    ///
+    /// Deleting it again succeeds for as long as the deletion is [remembered](Error::LedgerNotFound).
     pub async fn delete_ledger(&self, ledger: LedgerId) -> Result<(), Error> {
-        self.runtime().run(self.catalog.delete(ledger).err_into()).await
+        match self.runtime().run(self.catalog.delete(ledger).err_into()).await {
+            Err(Error::LedgerDeleted(_)) => Ok(()),
+            deleted => deleted,
+        }
     }
 
     /// Returns a bookie's load counters since it started.
@@ -416,30 +364,12 @@ impl Client {
         self.directives.watch(&self.catalog, self.runtime(), log)
     }
 
-    pub(crate) const fn bookies(&self) -> &Bookies {
-        &self.bookies
+    pub(crate) fn leases(&self) -> &LeasePool {
+        &self.leases
     }
 
-    /// Adds to an error message which bookies are not writable, and why.
-    async fn explain_shortage(
-        &self,
-        mut why: String,
-        registered: &[(BookieId, Registration)],
-    ) -> String {
-        let refusing = registered.iter().filter_map(|(bookie, found)| {
-            let reason = found.read_only.as_ref()?;
-            Some(format!(
-                "; bookie {bookie} at {} is read-only: {reason}",
-                found.addresses.join(",")
-            ))
-        });
-        why.extend(refusing.take(SHORTAGE_BOOKIES_MAX));
-        let away = self.catalog.bookies().await.unwrap_or_default().into_iter();
-        let away = away.filter(|bookie| registered.iter().all(|(other, _)| other != bookie));
-        why.extend(
-            away.take(SHORTAGE_BOOKIES_MAX).map(|bookie| format!("; bookie {bookie} is down")),
-        );
-        why
+    pub(crate) const fn bookies(&self) -> &Bookies {
+        &self.bookies
     }
 
     pub(crate) fn reader(&self, metadata: VersionedLedger) -> LedgerReader {

@@ -126,7 +126,8 @@ pub struct Budgets {
     ///
     /// One log or ledger can use at most half of it, so on a high-latency link a log's throughput is limited to
     /// half of this budget per round trip. A record larger than that half is sent once all others are
-    /// confirmed.
+    /// confirmed. A writer also takes no more than remains free, and the last eighth is reserved for writers without
+    /// unconfirmed records, so stalled logs do not stop the others.
     pub unconfirmed_bytes: usize,
     /// The limit for confirmed entries that are still queued for slower bookies. When it is reached, the bookie
     /// that is furthest behind is dropped from its ledgers as if it had failed. Default: 64 MiB.

@@ -19,9 +19,9 @@ pub enum Error {
     /// appends to a ledger may or may not be in the ledger: read it to find out.
     #[error("fenced: another client has taken {0} over or deleted it; stop writing to it")]
     Fenced(String),
-    /// The outcome of an append is unknown. Read `position`: if the record there has this `epoch`, it is yours;
-    /// otherwise yours is not in the log. The outcome can no longer be determined once the position is trimmed
-    /// or the log is deleted.
+    /// The outcome of an append is unknown. Take the log over, or wait until another client has, and ask
+    /// [`Log::outcome`](crate::Log::outcome). Until then the record may still appear, even if a read does not
+    /// return it. The outcome can no longer be determined once the position is trimmed or the log is deleted.
     ///
     /// The writer has terminated. [`LogWriter::closed`](crate::LogWriter::closed) returns the reason, including
     /// the bookies that did not respond.
@@ -135,8 +135,8 @@ pub enum Error {
     /// The writer was closed or dropped.
     #[error("the writer of {0} is closed")]
     Closed(String),
-    /// The client's tokio runtime has shut down. Connect a new client.
-    #[error("the client's tokio runtime has shut down; connect a new client")]
+    /// The client was [closed](crate::Client::close), or its tokio runtime has shut down. Connect a new client.
+    #[error("the client was closed, or its tokio runtime has shut down; connect a new client")]
     RuntimeEnded {
         /// Whether the call had started, in which case it may have taken effect.
         begun: bool,
@@ -169,6 +169,12 @@ pub enum Error {
     /// [`Unknown`](Self::Unknown), and those to a standalone ledger may or may not be in it.
     #[error("permission denied: {0}")]
     PermissionDenied(String),
+    /// The log is [sealed](crate::Log::seal), and accepts no more writers. Write to another log.
+    #[error("log {0} is sealed and accepts no more records; write to another log")]
+    Sealed(String),
+    /// Another client has changed the log's properties. Read them again.
+    #[error("another client has changed the properties of log {0}; read them again")]
+    PropertiesChanged(String),
 }
 
 /// The category of an [`Error`], by what the caller can do about it.
@@ -179,9 +185,9 @@ pub enum ErrorKind {
     Unavailable,
     /// The writer or reader has terminated. Create a new one; a reader can resume at the position in the error.
     Ended,
-    /// Another client has taken over the log, the ledger or the cursor.
+    /// Another client has taken over the log, the ledger or the cursor, or has changed the properties.
     Fenced,
-    /// The outcome of an append is unknown. Read its position to find out.
+    /// The outcome of an append is unknown. [Look it up](crate::Log::outcome) after the next takeover.
     Unknown,
     /// The log, ledger or entry does not exist, or no longer exists.
     NotFound,
@@ -260,7 +266,9 @@ impl Error {
             | Self::RuntimeEnded { .. }
             | Self::Trimmed { .. }
             | Self::Lost { .. } => ErrorKind::Ended,
-            Self::Fenced(_) | Self::CursorMoved(_) => ErrorKind::Fenced,
+            Self::Fenced(_) | Self::CursorMoved(_) | Self::PropertiesChanged(_) => {
+                ErrorKind::Fenced
+            }
             Self::Unknown { .. } => ErrorKind::Unknown,
             Self::LogNotFound(_)
             | Self::LogDeleted(_)
@@ -268,6 +276,7 @@ impl Error {
             | Self::LedgerDeleted(_)
             | Self::BeyondEnd { .. } => ErrorKind::NotFound,
             Self::LogFull(_)
+            | Self::Sealed(_)
             | Self::AlreadyCreated { .. }
             | Self::EntryTooLarge(_)
             | Self::Invalid(_)
@@ -278,12 +287,50 @@ impl Error {
         }
     }
 
+    /// Returns a number for the variant, which is the same in every release.
+    pub const fn code(&self) -> u32 {
+        match self {
+            Self::Fenced { .. } => 1,
+            Self::Unknown { .. } => 2,
+            Self::Trimmed { .. } => 3,
+            Self::Lost { .. } => 4,
+            Self::LogNotFound { .. } => 5,
+            Self::LogDeleted { .. } => 6,
+            Self::LogFull { .. } => 7,
+            Self::CursorMoved { .. } => 8,
+            Self::NotEnoughBookies { .. } => 9,
+            Self::LedgerNotFound { .. } => 10,
+            Self::LedgerDeleted { .. } => 11,
+            Self::AlreadyCreated { .. } => 12,
+            Self::EntryTooLarge { .. } => 13,
+            Self::BeyondEnd { .. } => 14,
+            Self::NotConfirmed { .. } => 15,
+            Self::Unreadable { .. } => 16,
+            Self::NotRecovered { .. } => 17,
+            Self::WriterEnded { .. } => 18,
+            Self::Closed { .. } => 19,
+            Self::RuntimeEnded { .. } => 20,
+            Self::TimedOut { .. } => 21,
+            Self::Invalid { .. } => 22,
+            Self::Metastore { .. } => 23,
+            Self::Metadata { .. } => 24,
+            Self::Network { .. } => 25,
+            Self::BudgetFull => 26,
+            Self::PermissionDenied { .. } => 27,
+            Self::Sealed { .. } => 28,
+            Self::PropertiesChanged { .. } => 29,
+        }
+    }
+
     /// Returns whether a retry may succeed without a change to the program or the cluster's configuration.
     pub const fn is_retryable(&self) -> bool {
         matches!(self.kind(), ErrorKind::Unavailable)
     }
 
-    /// Returns whether the writer or reader has terminated, and a new one may succeed.
+    /// Returns whether the error is of the kind [`Ended`](ErrorKind::Ended).
+    ///
+    /// A writer also terminates with errors of other kinds. To decide whether to step down, ask
+    /// [`LogWriter::is_closed`](crate::LogWriter::is_closed).
     pub const fn has_ended(&self) -> bool {
         matches!(self.kind(), ErrorKind::Ended)
     }

@@ -1,19 +1,55 @@
 //! The stream type of this crate.
 
 use std::fmt;
+use std::ops::Bound;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
-use futures::stream::{BoxStream, Stream, StreamExt};
+use futures::stream::{self, BoxStream, Stream, StreamExt};
 
 use crate::Error;
 
-/// An asynchronous stream of results. It yields nothing after an error.
+/// How long a stream waits before it tries again after an error, so that a retry loop does not spin.
+pub(crate) const RESUME_DELAY: Duration = Duration::from_millis(100);
+
+/// An asynchronous stream of results.
+///
+/// After a [retryable](Error::is_retryable) error, the next call continues at the same item, or fails again. After
+/// any other error, the stream yields nothing. So it never ends early, unless it has returned such an error.
 pub struct Items<T>(BoxStream<'static, Result<T, Error>>);
 
 impl<T> Items<T> {
     pub(crate) fn new(items: impl Stream<Item = Result<T, Error>> + Send + 'static) -> Self {
         Self(items.fuse().boxed())
+    }
+
+    /// Creates a stream that only fails.
+    pub(crate) fn failed(error: Error) -> Self
+    where
+        T: Send + 'static,
+    {
+        Self::new(stream::iter([Err(error)]))
+    }
+
+    /// Creates the stream of what `next` returns. It gets the state, and whether the last call has failed.
+    pub(crate) fn resuming<S, F>(state: S, next: fn(S, bool) -> F) -> Self
+    where
+        T: 'static,
+        S: Send + 'static,
+        F: Future<Output = (S, Result<Option<T>, Error>)> + Send + 'static,
+    {
+        Self::new(stream::unfold(Some((state, false)), move |state| async move {
+            let (state, has_failed) = state?;
+            let (state, item) = next(state, has_failed).await;
+            let item = item.transpose()?;
+            let state = item
+                .as_ref()
+                .err()
+                .is_none_or(Error::is_retryable)
+                .then_some((state, item.is_err()));
+            Some((item, state))
+        }))
     }
 
     /// Returns the next item, or `None` at the end. Cancel-safe: dropping the future loses no item.
@@ -33,5 +69,25 @@ impl<T> Stream for Items<T> {
 impl<T> fmt::Debug for Items<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Items").finish_non_exhaustive()
+    }
+}
+
+/// Returns the start of a range, if it has one, and its exclusive end. Fails if it starts after its end.
+pub(crate) fn bounds(start: Bound<u64>, end: Bound<u64>) -> Result<(Option<u64>, u64), Error> {
+    let start = match start {
+        Bound::Included(first) => Some(first),
+        Bound::Excluded(before) => Some(before.saturating_add(1)),
+        Bound::Unbounded => None,
+    };
+    let end = match end {
+        Bound::Included(last) => last.saturating_add(1),
+        Bound::Excluded(end) => end,
+        Bound::Unbounded => u64::MAX,
+    };
+    match start.filter(|start| *start > end) {
+        Some(start) => {
+            Err(Error::Invalid(format!("the range {start}..{end} starts after its end")))
+        }
+        None => Ok((start, end)),
     }
 }

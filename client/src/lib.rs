@@ -108,18 +108,19 @@
 //! There are no transactions, and there is no ordering across logs.
 
 pub use bytes::Bytes;
-pub use client::Client;
+pub use client::{BookieInfo, Client};
 pub use config::{Budgets, Config, Deadlines};
 pub use error::{Error, ErrorKind, MetastoreError, NetworkError};
+pub use inkfast_protocol::log::Outcome;
 pub use inkfast_protocol::{PAYLOAD_BYTES_MAX, Replication};
 pub use inkfast_wire::{Identity, IdentityError, Role};
 pub use items::Items;
 #[doc(hidden)]
 pub use log::Enforcer;
 pub use log::{
-    Append, BatchWriter, CommandAppend, CommandPosition, Cursor, CursorVersion, Leader, Log,
-    LogInfo, LogOptions, LogWriter, Record, Records, Reserved, Retention, RetentionStatus,
-    TakeOver,
+    Append, BatchWriter, Campaign, CommandAppend, CommandPosition, Consumer, Cursor, CursorVersion,
+    Leader, Log, LogInfo, LogOptions, LogReader, LogWriter, Properties, Record, Records, Reserved,
+    Retention, RetentionStatus, SegmentInfo, Start, TakeOver,
 };
 pub use write::WriterStatus;
 
@@ -185,6 +186,7 @@ mod error;
 #[doc(hidden)]
 pub mod health;
 mod items;
+mod leases;
 mod log;
 mod metrics;
 mod placement;

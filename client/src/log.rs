@@ -7,33 +7,51 @@
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
+use bytes::Bytes;
 use inkfast_catalog::access::{Right, Subject};
-use inkfast_protocol::Replication;
-use inkfast_protocol::log::{Deletion, LogError, Trim, VersionedLog, check_name};
+use inkfast_protocol::LedgerId;
+use inkfast_protocol::log::{
+    Deletion, Found, LogError, Lookup, Outcome, Seal, Trim, VersionedLog, check_name,
+};
 
 use crate::{Client, Error, Items};
 
 use operations::run;
 
 pub use batches::{BatchWriter, CommandAppend, CommandPosition};
+pub use campaign::Campaign;
+pub use consumer::{Consumer, Start};
 pub use cursor::{Cursor, CursorVersion};
 pub use enforcer::Enforcer;
-pub use info::LogInfo;
+pub use info::{LogInfo, SegmentInfo};
 pub use leader::Leader;
+pub use options::LogOptions;
+pub use properties::Properties;
+pub use reader::LogReader;
 pub use records::{Record, Records};
+pub use reserved::Reserved;
 pub use retention::{Retention, RetentionStatus};
 pub use take_over::TakeOver;
-pub use writer::{Append, LogWriter, Reserved};
+pub use writer::{Append, LogWriter};
 
+mod announcer;
 mod batches;
+mod campaign;
+mod chain;
+mod consumer;
 mod cursor;
 mod enforcer;
 mod info;
-pub(crate) mod leader;
+mod leader;
+mod listing;
 mod operations;
+mod options;
+mod properties;
+mod reader;
 mod records;
+mod reserved;
 mod retention;
 mod roll;
 mod take_over;
@@ -71,71 +89,13 @@ const READ_TRIES_MAX: usize = 10;
 pub struct Log {
     client: Client,
     name: Arc<str>,
-    options: LogOptions,
-}
-
-/// Options for how a writer stores records. Successive writers of a log can use different options.
-#[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
-pub struct LogOptions {
-    /// The ensemble size, write quorum and ack quorum. Default: 3, 3 and 2.
-    pub replication: Replication,
-    /// Whether it is an error if all replicas of some record would be in one rack. By default, spreading them
-    /// over two racks is best effort.
-    pub strict_racks: bool,
-    /// The size at which the writer starts a new segment. Trimming deletes whole segments. Default: 1 GiB.
-    /// A [retention policy](Retention) can lower this limit and the next.
-    pub segment_bytes: u64,
-    /// The age at which the writer starts a new segment, unless the current one is empty. Default: 1 hour.
-    pub segment_age: Duration,
-}
-
-impl Default for LogOptions {
-    fn default() -> Self {
-        Self {
-            replication: Replication::DEFAULT,
-            strict_racks: false,
-            segment_bytes: 1 << 30,
-            segment_age: Duration::from_secs(60 * 60),
-        }
-    }
-}
-
-impl LogOptions {
-    /// Sets the ensemble size, write quorum and ack quorum.
-    #[must_use]
-    pub const fn with_replication(self, replication: Replication) -> Self {
-        Self { replication, ..self }
-    }
-
-    /// Sets whether it is an error if all replicas of some record would be in one rack.
-    #[must_use]
-    pub const fn with_strict_racks(self, strict_racks: bool) -> Self {
-        Self { strict_racks, ..self }
-    }
-
-    /// Sets the size at which the writer starts a new segment.
-    #[must_use]
-    pub const fn with_segment_bytes(self, segment_bytes: u64) -> Self {
-        Self { segment_bytes, ..self }
-    }
-
-    /// Sets the age at which the writer starts a new segment.
-    #[must_use]
-    pub const fn with_segment_age(self, segment_age: Duration) -> Self {
-        Self { segment_age, ..self }
-    }
+    /// None to use the stored ones.
+    options: Option<LogOptions>,
 }
 
 impl Log {
     pub(crate) fn new(client: Client, name: &str) -> Self {
-        Self { client, name: name.into(), options: LogOptions::default() }
-    }
-
-    /// Sets the options for writers created from this handle.
-    #[must_use]
-    pub fn with_options(self, options: LogOptions) -> Self {
-        Self { options, ..self }
+        Self { client, name: name.into(), options: None }
     }
 
     /// Returns the log's name.
@@ -147,11 +107,47 @@ impl Log {
     ///
     /// The previous writer is fenced: every record confirmed to it is in the log, and it cannot add more. If
     /// several clients race, one wins and the others fail with [`Error::Fenced`]; if they call again, they take
-    /// the log from the winner. The call is also safe to retry after any other error.
+    /// the log from the winner. The call is also safe to retry after any other error. A takeover
+    /// that finds too few bookies for its [options](LogOptions) fails before it fences the previous writer.
     ///
     /// Use the methods of [`TakeOver`] to make the takeover conditional or to announce the writer's address.
     pub fn take_over(&self) -> TakeOver {
         TakeOver::new(self.clone())
+    }
+
+    /// Waits until the log has no leader, takes it over, and publishes up to 4 KiB about this process, such as its
+    /// address. Await the result to get the log's only writer.
+    pub fn campaign(&self, announcement: impl Into<Bytes>) -> Campaign {
+        Campaign::new(self.clone(), announcement.into())
+    }
+
+    /// Returns whether the record that the writer with this epoch has appended at a position is in the log. Use it
+    /// after [`Error::Unknown`], or after you have dropped an [`Append`]. It fences no writer.
+    ///
+    /// The outcome is never [undecided](Outcome::Undecided) after a later takeover. Fails with
+    /// [`Error::LogDeleted`] if the writer's log no longer exists.
+    pub async fn outcome(&self, epoch: u64, position: u64) -> Result<Outcome, Error> {
+        let epoch = parse_epoch(epoch)?;
+        let look_up = async || match run(self, Lookup::new(epoch, position)).await? {
+            Ok(Found::Outcome(outcome)) => Ok(outcome),
+            Ok(Found::IfConfirmed(ledger, entry)) => {
+                let confirmed = self.client.open_ledger(ledger).await?.last_add_confirmed().await?;
+                Ok(if Some(entry) <= confirmed { Outcome::InLog } else { Outcome::Undecided })
+            }
+            Err(_) => Err(Error::LogDeleted(self.name.to_string())),
+        };
+        self.client.runtime().run(repeat_if_trimmed(look_up)).await
+    }
+
+    /// Ends the log permanently, and returns the position after its last record. Requires the permission to write
+    /// the log. It is safe to repeat.
+    ///
+    /// The writer is fenced, tails end after the last record, and takeovers fail with [`Error::Sealed`]. A sealed
+    /// log can still be read, trimmed and deleted. A writer seals its own log with [`LogWriter::seal`].
+    pub async fn seal(&self) -> Result<u64, Error> {
+        self.needing(&[Right::Write], run(self, Seal::after(None)))
+            .await?
+            .map_err(|error| self.error(error))
     }
 
     /// The former name of [`take_over`](Self::take_over).
@@ -167,8 +163,7 @@ impl Log {
     /// The stream continues while the log does not exist, and across metastore outages, restarts and restores.
     /// After a restore, it reports the epoch from the backup until the next takeover.
     ///
-    /// Clients of a service use this for leader discovery, and standbys to detect that the leader has failed.
-    /// See [`TakeOver`] for an example.
+    /// Clients of a service use this for leader discovery. Standbys use [`campaign`](Self::campaign).
     pub fn leaders(&self) -> Items<Leader> {
         leader::follow(self.clone())
     }
@@ -177,24 +172,32 @@ impl Log {
     ///
     /// The stream stops at the end of the range, or after the last record that is confirmed when the stream
     /// reaches it. It never skips records silently: it fails with [`Error::Trimmed`], [`Error::Lost`] or
-    /// [`Error::LogDeleted`] instead.
+    /// [`Error::LogDeleted`] instead. It [resumes](Items) after a retryable error. A range that starts after its
+    /// end is [invalid](Error::Invalid).
     ///
-    /// The last records of a crashed writer may not be visible until the next takeover.
+    /// The last records of a crashed writer may not be visible until the next takeover. Each call asks the
+    /// metastore: for many short reads, keep a [`reader`](Self::reader).
     pub fn read(&self, positions: impl RangeBounds<u64>) -> Records {
-        records::read(self.clone(), positions)
+        self.reader().read(positions)
+    }
+
+    /// Returns a reader that remembers which records are confirmed, and where they are. Sends no request.
+    pub fn reader(&self) -> LogReader {
+        LogReader::new(self.clone())
     }
 
     /// Reads records starting at a position, which need not exist yet, and waits for new ones, across takeovers.
     ///
-    /// The stream stops only after an error, such as those of [`read`](Self::read).
+    /// The stream stops only at the end of a [sealed](Self::seal) log, or after an error that is not retryable, such
+    /// as those of [`read`](Self::read).
     pub fn tail(&self, from: u64) -> Records {
-        records::tail(self.clone(), from)
+        self.reader().tail(from)
     }
 
     /// Like [`tail`](Self::tail), but starts at the end of the log as of the stream's first poll. If the log
     /// does not exist, waits for it to be created.
     pub fn tail_new(&self) -> Records {
-        records::tail_new(self.clone())
+        self.reader().tail_new()
     }
 
     /// Waits until the log exists, for example before a [`tail`](Self::tail) from its first record.
@@ -262,6 +265,17 @@ impl Log {
         self.client.runtime().run(repeat_if_trimmed(|| info::read(self))).await
     }
 
+    /// Returns the log's segments, oldest first.
+    pub async fn segments(&self) -> Result<Vec<SegmentInfo>, Error> {
+        self.client.runtime().run(repeat_if_trimmed(|| info::segments(self))).await
+    }
+
+    /// Opens a consumer at the position of the named cursor. If the cursor does not exist, it is created at `start`.
+    /// Fails with [`Error::LogNotFound`] until the log is [created](Self::created).
+    pub async fn consumer(&self, cursor: &str, start: Start) -> Result<Consumer, Error> {
+        Consumer::open(self.clone(), cursor, start).await
+    }
+
     /// Returns a handle to the named cursor, which need not exist yet. Sends no request.
     pub fn cursor(&self, name: &str) -> Cursor {
         Cursor::new(self.clone(), name)
@@ -303,13 +317,27 @@ impl Log {
             .ok_or_else(|| Error::LogNotFound(self.name.to_string()))
     }
 
+    /// Reads the metadata of the log with this id.
+    async fn metadata_of(&self, id: LedgerId) -> Result<VersionedLog, Error> {
+        let found = self.metadata().await?;
+        if found.value.id == id { Ok(found) } else { Err(Error::LogDeleted(self.name.to_string())) }
+    }
+
     fn error(&self, error: LogError) -> Error {
         match error {
             LogError::Fenced => Error::Fenced(format!("log {}", self.name)),
             LogError::Full => Error::LogFull(self.name.to_string()),
             LogError::NotFound => Error::LogNotFound(self.name.to_string()),
+            LogError::Sealed => Error::Sealed(self.name.to_string()),
+            LogError::UncertainEnd => {
+                Error::Invalid(format!("cannot seal log {}: {error}", self.name))
+            }
         }
     }
+}
+
+fn parse_epoch(epoch: u64) -> Result<LedgerId, Error> {
+    LedgerId::new(epoch).ok_or_else(|| Error::Invalid(format!("{epoch} is not a valid epoch")))
 }
 
 /// Retries a read whose ledger was concurrently trimmed or replaced.

@@ -7,8 +7,9 @@
 pub use reader::LedgerReader;
 
 mod delivery;
-pub(crate) mod metadata_watch;
+mod metadata_watch;
 mod range;
 mod reader;
+pub(crate) mod sizes;
 mod stripe;
 mod tail;

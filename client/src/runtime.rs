@@ -5,10 +5,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::task::{AbortHandle, JoinHandle};
 
 use crate::Error;
 
@@ -20,6 +20,8 @@ pub(crate) struct ClientRuntime {
     has_ended: Arc<RwLock<bool>>,
     /// Its sender is dropped when the runtime ends.
     running: watch::Receiver<()>,
+    /// The tasks to abort when the client is closed; none after that.
+    tasks: Arc<Mutex<Option<Vec<AbortHandle>>>>,
 }
 
 /// Is dropped with the tasks of the runtime.
@@ -34,13 +36,33 @@ impl ClientRuntime {
         let (sender, running) = watch::channel(());
         let has_ended = Arc::default();
         let notice = EndNotice { has_ended: Arc::clone(&has_ended), running: sender };
-        tokio::spawn(keep(notice));
-        Self { handle: Handle::current(), has_ended, running }
+        let tasks = Arc::new(Mutex::new(Some(vec![tokio::spawn(keep(notice)).abort_handle()])));
+        Self { handle: Handle::current(), has_ended, running, tasks }
     }
 
     /// Runs a task in the runtime. If that has ended, the task is dropped at once.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-        self.handle.spawn(task)
+        let task = self.handle.spawn(task);
+        match &mut *self.tasks.lock() {
+            Some(tasks) => {
+                if tasks.len() == tasks.capacity() {
+                    tasks.retain(|task| !task.is_finished());
+                    tasks.reserve(tasks.len());
+                }
+                tasks.push(task.abort_handle());
+            }
+            None => task.abort(),
+        }
+        task
+    }
+
+    /// Ends all calls and tasks, as the end of the runtime would, and then runs a last task to completion.
+    pub(crate) async fn close(&self, last: impl Future<Output = ()> + Send + 'static) {
+        let tasks = self.tasks.lock().take();
+        tasks.iter().flatten().for_each(AbortHandle::abort);
+        // These fail if the runtime has ended.
+        let _ = self.running.clone().changed().await;
+        let _ = self.handle.spawn(last).await;
     }
 
     /// Runs a call whose tasks and timers belong to the runtime. Fails as soon as that has ended: then nothing

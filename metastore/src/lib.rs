@@ -73,7 +73,7 @@
 //! | lease | [1 ms](limits::LEASE_TTL_MIN) to [24 hours](limits::LEASE_TTL_MAX), [1024](limits::LEASE_KEYS_MAX) keys |
 //! | all leases | [100,000](limits::LEASES_MAX) |
 //! | changes that watches can start from | the last [100,000](state::RECENT_CHANGES_MAX) or [64 MiB](state::RECENT_BYTES_MAX) |
-//! | watches | [100,000](state::WATCHERS_MAX), 10,000 from one client |
+//! | watches | [100,000](state::WATCHERS_MAX), 10,000 from one client, which [shares](RemoteMetastore) them among any number |
 //!
 //! # How it works
 //!

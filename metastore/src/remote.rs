@@ -28,12 +28,14 @@ mod backup;
 mod cluster_choice;
 mod leader;
 mod members;
+mod relay;
 mod request;
 mod watch;
 
 pub use backup::Backup;
 use leader::Leader;
 use members::{Member, Members};
+use relay::Relays;
 use watch::{RemoteWatch, WatchContext};
 
 /// The timeout of a change of the members. A new member receives the whole state first.
@@ -70,12 +72,14 @@ const REFUSALS_MAX: Duration = Duration::from_secs(1);
 /// with a [denial](Error::denial). A write that may have been applied fails with [`Error::TimedOut`] instead.
 ///
 /// A watch resumes at the new leader, and fails with [`Error::Unavailable`] if there is none within
-/// the timeout. A client can have 10,000 watches. While it has any, it sends the leader a heartbeat
-/// every 0.5 to 1 s.
+/// the timeout. Beyond 128 watches, those with the same text up to the first slash share one watch on
+/// the leader, and wait for a leader without a timeout. A client can have 10,000 watches on the leader.
+/// While it has any, it sends the leader a heartbeat every 0.5 to 1 s.
 pub struct RemoteMetastore {
     endpoint: Endpoint,
     leader: Arc<Leader>,
     watches: Arc<WatchContext>,
+    relays: Relays,
     timeout: Duration,
 }
 
@@ -87,7 +91,7 @@ impl RemoteMetastore {
     pub fn new(endpoint: &Endpoint, addresses: Vec<String>, timeout: Duration) -> Self {
         let leader = Arc::new(Leader::new(Members::new(endpoint, addresses)));
         let watches = Arc::new(WatchContext::new(leader.clone(), timeout));
-        Self { endpoint: endpoint.clone(), leader, watches, timeout }
+        Self { endpoint: endpoint.clone(), leader, watches, relays: Relays::default(), timeout }
     }
 
     /// Waits, without a timeout, until the metastore has a leader that responds. Logs the reason
@@ -305,6 +309,11 @@ impl Metastore for RemoteMetastore {
     }
 
     async fn watch(&self, prefix: &str, after: Version) -> Result<Watch, Error> {
+        if self.watches.is_crowded()
+            && let Some(relayed) = self.relays.watch(&self.watches, prefix, after)
+        {
+            return Ok(Watch::new(relayed));
+        }
         Ok(Watch::new(RemoteWatch::open(&self.watches, prefix, after).await?))
     }
 

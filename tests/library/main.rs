@@ -5,27 +5,32 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use inkfast::{Client, EntryId, LedgerReader};
+use inkfast::{Client, EntryId, LedgerReader, LogWriter, Records};
 use inkfast_metastore::{DEFAULT_TIMEOUT, RemoteMetastore};
 use inkfast_testing::Cluster;
 use inkfast_wire::{Endpoint, Identity, Net, Role};
 use uuid::Uuid;
 
+mod batches;
 mod connect;
 mod consumers;
+mod contracts;
 mod deadlines;
 mod denials;
 mod ensemble_changes;
 mod ledgers;
 mod log_names;
 mod logs;
+mod many_logs;
 #[path = "../metric_names.rs"]
 mod metric_names;
 mod metrics;
 mod push_stream;
+mod readers;
 mod retention;
 mod roles;
 mod runtimes;
+mod settings;
 mod spans;
 mod tail;
 mod watches;
@@ -39,6 +44,41 @@ async fn start(bookies: usize) -> (Cluster, Client) {
     let cluster = Cluster::start(bookies).await.unwrap();
     let client = cluster.client().await.unwrap();
     (cluster, client)
+}
+
+/// Connects a client whose calls fail after about a second without servers.
+async fn impatient(cluster: &Cluster) -> Client {
+    let mut config = cluster.config();
+    let deadlines = &mut config.deadlines;
+    [deadlines.metastore, deadlines.add, deadlines.quorum, deadlines.close] =
+        [Duration::from_secs(2); 4];
+    retry(|| Client::connect(config.clone())).await
+}
+
+/// Repeats a call while its error is retryable.
+async fn retry<T, F: Future<Output = Result<T, inkfast::Error>>>(call: impl Fn() -> F) -> T {
+    let calls = async {
+        loop {
+            match call().await {
+                Err(error) if error.is_retryable() => {}
+                done => return done.unwrap(),
+            }
+        }
+    };
+    tokio::time::timeout(TIMEOUT, calls).await.unwrap()
+}
+
+/// Appends records one by one.
+async fn append(writer: &LogWriter, count: usize) {
+    for _ in 0..count {
+        writer.append("record").await.unwrap().await.unwrap();
+    }
+}
+
+/// Returns the positions of all records of a stream.
+async fn positions(records: Records) -> Vec<u64> {
+    let positions = records.map_ok(|record| record.position).try_collect();
+    tokio::time::timeout(TIMEOUT, positions).await.unwrap().unwrap()
 }
 
 /// Connects to the cluster's metastore, as a client of another release does.

@@ -12,15 +12,16 @@ use crate::faults;
 use crate::process::{self, Outcome};
 use crate::run::Report;
 
-/// The tests that make the three runs of a seed.
+/// The tests that make the four runs of a seed.
 pub(crate) const GENERAL: &str = "random_faults_break_no_promise";
 pub(crate) const RETENTION: &str = "nothing_is_deleted_by_mistake";
 pub(crate) const RESTORE: &str = "a_restore_loses_no_record";
+pub(crate) const SERVICE: &str = "the_documentation_can_be_followed_literally";
 
 /// The seeds that `cargo test` runs. They are cheap, and differ much: the second is about the metastore and loses
 /// data, and in the third the operator drains a bookie and replaces disks.
 const QUICK_SEEDS: [u64; 3] = [54, 8, 9];
-/// The seeds of which `cargo test` makes only the runs about retention and restores, which are much cheaper.
+/// The seeds of which `cargo test` makes only the runs about retention, restores and a service, which are much cheaper.
 const CHEAP_SEEDS: Range<u64> = 0..6;
 /// After this many seeds, everything must have happened at least once.
 const ALL_EVENTS_SEEDS: usize = 64;
@@ -82,6 +83,18 @@ const RESTORE_EVENTS: [&str; 6] = [
     "restores without a mirror",
 ];
 
+/// The same for the runs about a service.
+const SERVICE_EVENTS: [&str; 8] = [
+    "calls retried",
+    "campaigns ended by a seal",
+    "campaigns given up",
+    "commits with an unknown outcome",
+    "outcomes looked up",
+    "outcomes undecided",
+    "streams resumed",
+    "unknown outcomes",
+];
+
 /// The seeds of an exploration that are left, and what the others have shown.
 struct Exploration {
     seeds: Box<dyn Iterator<Item = u64> + Send>,
@@ -134,7 +147,8 @@ pub(crate) fn explore(tests: &[&'static str]) {
         let general = faults::kinds().chain(EXPECTED_EVENTS).filter(|_| is_general);
         let retention = RETENTION_EVENTS.into_iter().filter(|_| tests.contains(&RETENTION));
         let restore = RESTORE_EVENTS.into_iter().filter(|_| tests.contains(&RESTORE));
-        let expected = general.chain(retention).chain(restore);
+        let service = SERVICE_EVENTS.into_iter().filter(|_| tests.contains(&SERVICE));
+        let expected = general.chain(retention).chain(restore).chain(service);
         let missing: Vec<_> = expected.filter(|event| !counts.contains_key(*event)).collect();
         assert!(missing.is_empty(), "these never happened: {missing:?}");
     }
@@ -216,6 +230,7 @@ fn shorten(test: &str, seed: u64) {
     let option = match test {
         RETENTION => " --retention",
         RESTORE => " --restore",
+        SERVICE => " --service",
         _ => "",
     };
     println!("for its events: INKFAST_FAULTS={list} scripts/simulate {seed}{option}");

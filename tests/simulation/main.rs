@@ -35,12 +35,12 @@ mod trace;
 mod workloads;
 mod world;
 
-use explore::{GENERAL, RESTORE, RETENTION};
+use explore::{GENERAL, RESTORE, RETENTION, SERVICE};
 
 #[test]
 fn random_faults_break_no_promise() {
     if !process::is_alone(GENERAL, || explore::run_one(run::run)) {
-        explore::explore(&[GENERAL, RETENTION, RESTORE]);
+        explore::explore(&[GENERAL, RETENTION, RESTORE, SERVICE]);
     }
 }
 
@@ -55,6 +55,13 @@ fn nothing_is_deleted_by_mistake() {
 fn a_restore_loses_no_record() {
     if !process::is_alone(RESTORE, || explore::run_one(run::restore::run)) {
         explore::explore(&[RESTORE]);
+    }
+}
+
+#[test]
+fn the_documentation_can_be_followed_literally() {
+    if !process::is_alone(SERVICE, || explore::run_one(run::service::run)) {
+        explore::explore(&[SERVICE]);
     }
 }
 

@@ -20,6 +20,7 @@ use crate::world::{Machine, elapsed};
 mod final_check;
 pub(crate) mod restore;
 pub(crate) mod retention;
+pub(crate) mod service;
 
 /// How long things go wrong.
 const FAULTS_DURATION: Duration = Duration::from_secs(60);

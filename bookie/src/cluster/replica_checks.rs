@@ -27,6 +27,9 @@ use crate::store::Store;
 const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// How often the bookie looks for writers that have connected or left.
 const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// How long a ledger whose writer is connected is not looked at, for each pending ledger. This bounds the load
+/// that idle ledgers cause.
+const REST_PER_LEDGER: Duration = Duration::from_micros(100);
 /// How long a ledger is without its writer before it is checked. A takeover usually closes it before.
 const WRITER_GRACE: Duration = Duration::from_secs(3);
 /// The longest time between two checks of an open ledger whose writer is not connected.
@@ -56,6 +59,8 @@ struct Pending {
     poll_at: Instant,
     /// The earliest next check.
     retry_at: Instant,
+    /// Until then, the writer is assumed to stay connected.
+    rests_until: Instant,
     backoff: Backoff,
 }
 
@@ -135,9 +140,10 @@ impl Checks {
             self.pending.entry(ledger).or_insert_with(Pending::new);
         }
         let (now, writers) = (Instant::now(), &self.replicas.writers);
-        let pending = self.pending.iter_mut();
+        let rest = REST_PER_LEDGER * u32::try_from(self.pending.len()).unwrap_or(u32::MAX);
+        let pending = self.pending.iter_mut().filter(|(_, it)| it.rests_until <= now);
         let mut due: Vec<_> = pending
-            .filter_map(|(id, it)| it.is_due(writers.resumes_at(*id), now).then_some(*id))
+            .filter_map(|(id, it)| it.is_due(writers.resumes_at(*id), now, rest).then_some(*id))
             .collect();
         if due.iter().filter(|ledger| self.to_refill.contains(ledger)).count() > 1
             && let Ok(status) = self.replicas.client.catalog().replication_status().await
@@ -188,14 +194,14 @@ impl Pending {
     fn new() -> Self {
         let now = Instant::now();
         let backoff = Backoff::from_millis(1000, 30_000);
-        Self { outcome: None, poll_at: now, retry_at: now, backoff }
+        Self { outcome: None, poll_at: now, retry_at: now, rests_until: now, backoff }
     }
 
     /// `resumes_at` is the entry from which the connected writer sends all entries.
-    fn is_due(&mut self, resumes_at: Option<EntryId>, now: Instant) -> bool {
+    fn is_due(&mut self, resumes_at: Option<EntryId>, now: Instant, rest: Duration) -> bool {
         match (resumes_at, self.outcome) {
             (Some(entry), Some(Completion::Below(end))) if entry <= end => {
-                self.poll_at = now + WRITER_GRACE;
+                (self.poll_at, self.rests_until) = (now + rest + WRITER_GRACE, now + rest);
                 false
             }
             (Some(_), Some(Completion::AwaitsEnd)) => true,

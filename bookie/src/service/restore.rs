@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use inkfast_protocol::messages::{Inspect, Inspection, Survey, SurveyResult, kind};
-use inkfast_protocol::{Entry, EntryId, LedgerId, Refusal};
-use inkfast_wire::{FRAME_HEADER_BYTES, Frame, FrameBatch, Stream};
+use inkfast_protocol::{EntryId, LedgerId, Refusal};
+use inkfast_wire::{Frame, FrameBatch, Stream};
 use tokio::time::timeout;
 
+use super::ends::length_through;
 use super::{BookieService, Served, bad_request, refuse, send};
 use crate::directories::mirror_file::MirrorReader;
 use crate::directories::open_directory::OpenDirectory;
@@ -70,11 +70,8 @@ impl BookieService {
                 store.indexed_entries(ledger, EntryId::new(from), LISTED_MAX).await?;
         }
         if let Some(entry) = measure {
-            let located = store.locate(ledger, vec![EntryId::new(entry).min(EntryId::MAX)]).await?;
-            let frame = store.read(ledger, located).await.pop().and_then(Result::ok);
-            let entry = frame
-                .and_then(|it| Entry::decode(Bytes::from(it).slice(FRAME_HEADER_BYTES..)).ok());
-            inspection.length = entry.map(|entry| entry.header().length);
+            inspection.length =
+                length_through(&store, ledger, EntryId::new(entry).min(EntryId::MAX)).await?;
         }
         Ok(Frame::message(kind::INSPECTION, &inspection))
     }

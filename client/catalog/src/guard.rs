@@ -203,6 +203,10 @@ impl<'a> Change<'a> {
             (Access::Roll, _) => {
                 self.check_dependent(key, write, &[Right::Write, Right::Delete])?
             }
+            (Access::Setting, _) => {
+                self.check_dependent(key, write, &[Right::Write])?
+                    || self.is_of_new_log(key, write)?
+            }
             (Access::Observation, _) => self.check_dependent(key, write, &[])?,
             (Access::Once, _) => !is_deletion && self.replaced(key)?.is_none(),
             (Access::Cookie, _) => !is_deletion && self.check_own(key, write)?,

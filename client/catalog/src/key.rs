@@ -10,7 +10,7 @@ use uuid::Uuid;
 use crate::CatalogError;
 use crate::proto::{
     AnnouncedLeader, ClientAccess, CloseTimes, Cookie, CursorOwner, DirectoryState, LogRetention,
-    MissingEntries, Registration, RepairSettings, RollRequest,
+    MissingEntries, Registration, RepairSettings, RollRequest, StoredOptions, StoredProperties,
 };
 use crate::value::Value;
 
@@ -124,6 +124,10 @@ keys! {
     CloseTimesFrom = "close-times-from" => LedgerId, All, No, Once;
     /// a request to end the current segment of a log.
     Roll(log: LedgerId) = "rolls/" => RollRequest, All, Roll, Roll;
+    /// the options for the writers of a log.
+    Options(log: LedgerId) = "options/" => StoredOptions, All, Setting, Cleanup;
+    /// the application's properties of a log.
+    Properties(log: LedgerId) = "properties/" => StoredProperties, All, Setting, Cleanup;
 
     /// a known bookie, running or not.
     Cookie(bookie: BookieId) = "bookies/" => Cookie, All, No, Cookie;
@@ -192,6 +196,8 @@ pub(crate) enum Access {
     Policy,
     /// Like `Cleanup`, and with the permission to write or delete the log.
     Roll,
+    /// Like `Cleanup`, and with the permission to write the log, also in the transaction that creates it.
+    Setting,
     /// Like `Cleanup`, and for any log that exists.
     Observation,
     /// Only creates the key.
@@ -237,7 +243,9 @@ impl Key {
             | Self::CursorOwner(log, _)
             | Self::Retention(log)
             | Self::CloseTimes(log)
-            | Self::Roll(log) => Some(*log),
+            | Self::Roll(log)
+            | Self::Options(log)
+            | Self::Properties(log) => Some(*log),
             _ => None,
         }
     }
@@ -344,6 +352,8 @@ mod tests {
             (Key::CloseTimes(id), "close-times/ID"),
             (Key::CloseTimesFrom, "close-times-from"),
             (Key::Roll(id), "rolls/ID"),
+            (Key::Options(id), "options/ID"),
+            (Key::Properties(id), "properties/ID"),
             (Key::Cookie(bookie), "bookies/UUID"),
             (Key::Registration(bookie), "registrations/UUID"),
             (Key::Place(bookie), "places/UUID"),

@@ -3,12 +3,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::try_join;
 use inkfast_metastore::{Error as StoreError, LeaseId, Transaction, Version};
 use inkfast_protocol::LedgerId;
+use inkfast_protocol::log::VersionedLog;
+use inkfast_protocol::writer::CasOutcome;
 use prost::Message;
 
 use crate::proto::AnnouncedLeader;
-use crate::store::{provided, unchanged};
+use crate::store::{at, cas_outcome, provided, store_version, unchanged};
 use crate::subscription::Subscription;
 use crate::value::Value;
 use crate::{Catalog, CatalogError, Key};
@@ -21,55 +24,65 @@ const READ_TRIES_MAX: usize = 10;
 pub struct Announcement {
     /// The content, such as the writer's address.
     pub bytes: Bytes,
-    /// How long it outlives the writer's process.
-    pub lease: Duration,
+    /// The lease under which it is stored. The announcements of a client share their leases.
+    pub lease: LeaseId,
 }
 
 /// The epoch of a log's writer and its announcement; none if there is no log.
 pub type LogLeader = Option<(LedgerId, Option<Bytes>)>;
 
-impl Catalog {
-    /// Adds the announcement of a writer to a transaction, under a new lease.
-    pub(crate) async fn with_announcement(
+impl Announcement {
+    /// Adds the announcement of the writer with this epoch to a transaction.
+    pub(crate) fn add_to(
         &self,
         transaction: Transaction,
         log: &str,
         epoch: LedgerId,
-        Announcement { bytes, lease }: &Announcement,
-    ) -> Result<(Transaction, LeaseId), CatalogError> {
-        let lease = self.store.grant_lease(*lease).await?;
-        let leader = AnnouncedLeader { epoch: epoch.get(), announcement: bytes.clone() };
-        Ok((transaction.put_leased(leader_key(log), leader.encode_to_vec(), lease), lease))
+    ) -> Transaction {
+        let leader = AnnouncedLeader { epoch: epoch.get(), announcement: self.bytes.clone() };
+        transaction.put_leased(leader_key(log), leader.encode_to_vec(), self.lease)
     }
+}
 
-    /// Announces a writer again, under a new lease, which is returned; none if another client has taken the
-    /// log over.
+impl Catalog {
+    /// Announces the writer of a log again, unless the log has changed since it was read.
     pub async fn announce(
         &self,
-        log: &str,
-        epoch: LedgerId,
+        (name, log): (&str, &VersionedLog),
         announcement: &Announcement,
-    ) -> Result<Option<LeaseId>, CatalogError> {
-        loop {
-            let Some(found) = self.log_of_writer(log, epoch).await? else { return Ok(None) };
-            let transaction = provided([unchanged(log, &found)]);
-            let (transaction, lease) =
-                self.with_announcement(transaction, log, epoch, announcement).await?;
-            match self.commit(transaction).await {
-                // The log was rolled, trimmed or taken over.
-                Err(CatalogError::Conflict { .. }) => self.end_announcement(lease).await?,
-                committed => return committed.map(|_| Some(lease)),
-            }
-        }
+    ) -> Result<CasOutcome, CatalogError> {
+        let transaction =
+            announcement.add_to(provided([unchanged(name, log)]), name, log.value.epoch);
+        cas_outcome(
+            self.group_commit.commit(transaction).await.map_err(Into::into),
+            &leader_key(name),
+        )
     }
 
-    /// Has the announcement stay for the time of its lease from now on.
-    pub async fn renew_announcement(&self, lease: LeaseId) -> Result<(), CatalogError> {
+    /// Deletes the announcement of the writer with this epoch. Fails with a conflict if the log changes meanwhile.
+    pub async fn withdraw(&self, name: &str, epoch: LedgerId) -> Result<(), CatalogError> {
+        let announced = self.get_versioned::<AnnouncedLeader>(leader_key(name));
+        let (announced, log) = try_join(announced, self.log(name)).await?;
+        let Some((version, _)) = announced.filter(|(_, it)| it.epoch == epoch.get()) else {
+            return Ok(());
+        };
+        // The guard requires the condition on the log.
+        let log = at(Key::Log(name.to_owned()), log.map(|log| store_version(log.version)));
+        self.commit(provided([log]).remove(leader_key(name), version)).await.map(drop)
+    }
+
+    /// Grants a lease for announcements.
+    pub async fn grant_announcement_lease(&self, ttl: Duration) -> Result<LeaseId, CatalogError> {
+        Ok(self.store.grant_lease(ttl).await?)
+    }
+
+    /// Renews the announcements under a lease for its full TTL.
+    pub async fn renew_announcements(&self, lease: LeaseId) -> Result<(), CatalogError> {
         Ok(self.store.keep_alive(lease).await?)
     }
 
-    /// Takes an announcement back.
-    pub async fn end_announcement(&self, lease: LeaseId) -> Result<(), CatalogError> {
+    /// Revokes a lease, and deletes the announcements under it.
+    pub async fn end_announcements(&self, lease: LeaseId) -> Result<(), CatalogError> {
         Ok(self.store.end_lease(lease).await?)
     }
 
@@ -148,7 +161,8 @@ mod tests {
     async fn take_over(catalog: &Catalog) {
         let version = catalog.log("orders").await.unwrap().map(|log| log.version);
         let log = Some(LogMetadata::new(&open_ledger(catalog.next_ledger_id().await.unwrap())));
-        let announcement = Announcement { bytes: "address".into(), lease: Duration::from_secs(60) };
+        let lease = catalog.grant_announcement_lease(Duration::from_secs(60)).await.unwrap();
+        let announcement = Announcement { bytes: "address".into(), lease };
         let details = ChangeDetails { announcement: Some(announcement), ..Default::default() };
         let change = LogTransaction { version, log, ledgers: Vec::new() };
         catalog.commit_log("orders", &change, &details).await.unwrap();

@@ -23,10 +23,14 @@ const DELETE_TRIES_MAX: usize = 16;
 impl Catalog {
     /// Returns an id that was never given to a ledger.
     pub async fn next_ledger_id(&self) -> Result<LedgerId, CatalogError> {
-        let block = self.store.next_sequence(LEDGER_IDS, 1).await?;
-        LedgerId::new(block.start).ok_or_else(|| {
-            CatalogError::Invalid("the cluster has run out of ledger ids".to_owned())
-        })
+        let allocate = |count: usize| async move {
+            let block = self.store.next_sequence(LEDGER_IDS, count as u64).await?;
+            let ids: Option<_> = block.map(LedgerId::new).collect();
+            ids.ok_or_else(|| {
+                CatalogError::Invalid("the cluster has run out of ledger ids".to_owned())
+            })
+        };
+        self.ledger_ids.call(allocate).await
     }
 
     /// Creates a ledger. Returns none, and creates nothing, if its request id has created one before.

@@ -23,6 +23,7 @@
 use std::sync::Arc;
 
 use inkfast_metastore::Metastore;
+use inkfast_protocol::{BookieId, LedgerId};
 use inkfast_wire::Backoff;
 
 pub use error::CatalogError;
@@ -31,11 +32,13 @@ pub use key::{Key, Kind};
 pub use proto::{Cookie, Registration};
 pub use store::Listing;
 
+use coalescer::Coalescer;
 use group_commit::GroupCommit;
 
 pub mod access;
 pub mod away;
 mod bookies;
+mod coalescer;
 pub mod cursors;
 pub mod deletions;
 pub mod directories;
@@ -46,6 +49,7 @@ pub mod incomplete;
 mod key;
 pub mod leaders;
 mod ledgers;
+pub mod log_scan;
 pub mod logs;
 pub mod mirror;
 pub mod processes;
@@ -58,6 +62,7 @@ pub mod restore;
 pub mod restored;
 pub mod retention;
 pub mod rolls;
+pub mod settings;
 mod store;
 pub mod subscription;
 #[cfg(test)]
@@ -73,13 +78,15 @@ pub const METASTORE_BACKOFF: Backoff = Backoff::from_millis(100, 200);
 pub struct Catalog {
     store: Arc<dyn Metastore>,
     group_commit: GroupCommit,
+    ledger_ids: Arc<Coalescer<LedgerId>>,
+    registrations: Arc<Coalescer<Vec<(BookieId, Registration)>>>,
 }
 
 impl Catalog {
     /// Creates the catalog of a metastore.
     pub fn new(store: Arc<dyn Metastore>) -> Self {
         let group_commit = GroupCommit::new(Arc::clone(&store));
-        Self { store, group_commit }
+        Self { store, group_commit, ledger_ids: Arc::default(), registrations: Arc::default() }
     }
 }
 

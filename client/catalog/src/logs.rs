@@ -7,11 +7,13 @@ use inkfast_metastore::{Condition, KeyValue, Transaction, Version};
 use inkfast_protocol::log::{LedgerChange, LogTransaction, VersionedLedger, VersionedLog};
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{BookieId, LedgerId};
+use prost::Message;
 
 use crate::away::{self, AwayBookie};
 use crate::incomplete::mark_incomplete;
 use crate::leaders::Announcement;
 use crate::ledgers::{with_new_ledger, without_ledger};
+use crate::settings::StoredOptions;
 use crate::store::{at, cas_outcome, provided, store_version, unless_conflict};
 use crate::subscription::Subscription;
 use crate::value::Value;
@@ -33,6 +35,8 @@ pub struct ChangeDetails {
     pub incomplete: BTreeSet<BookieId>,
     /// What a new writer tells about itself.
     pub announcement: Option<Announcement>,
+    /// The options that a new writer stores with the log.
+    pub options: Option<StoredOptions>,
     /// What else the change was decided from. It fails with [`CatalogError::Conflict`] if that has changed.
     pub premise: Option<Condition>,
 }
@@ -120,11 +124,19 @@ impl Catalog {
             };
         }
         if let (Some(announcement), Some(log)) = (&details.announcement, &change.log) {
-            let announced = self.with_announcement(transaction, name, log.epoch, announcement);
-            (transaction, _) = announced.await?;
+            transaction = announcement.add_to(transaction, name, log.epoch);
         }
+        if let (Some(options), Some(log)) = (&details.options, &change.log) {
+            transaction = transaction.put(Key::Options(log.id), options.encode_to_vec());
+        }
+        let transaction = away::require(transaction, &details.away);
+        let committed = match change.version {
+            // A process may create thousands of logs at once.
+            None => self.group_commit.commit(transaction).await.map_err(Into::into),
+            Some(_) => self.commit(transaction).await,
+        };
         let premise = details.premise.as_ref().map(Condition::key);
-        match self.commit(away::require(transaction, &details.away)).await {
+        match committed {
             Err(CatalogError::Conflict { key, found }) if premise == Some(&key) => {
                 Err(CatalogError::Conflict { key, found })
             }
@@ -133,9 +145,10 @@ impl Catalog {
     }
 
     /// Deletes the keys that depend on a log whose deletion has begun or is complete: its cursors, retention
-    /// policy, close times and roll request. Does nothing while the log with this name and id exists.
+    /// policy, settings, close times and roll request. Does nothing while the log with this name and id exists.
     pub async fn delete_dependents(&self, name: &str, id: LedgerId) -> Result<(), CatalogError> {
-        let singles = [Key::Retention(id), Key::CloseTimes(id), Key::Roll(id)].map(String::from);
+        let singles = [Key::Options, Key::Properties, Key::Retention, Key::CloseTimes, Key::Roll];
+        let singles = singles.map(|key| key(id).to_string());
         let prefixes = [Kind::Cursor.within(&id), Kind::CursorOwner.within(&id)];
         // The others are last, because they lead to the cursors that an interruption leaves behind.
         for prefix in prefixes.into_iter().chain(singles) {

@@ -199,3 +199,44 @@ pub struct MirrorRow {
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub value: ::core::option::Option<::prost::bytes::Bytes>,
 }
+/// The options with which a takeover without options writes a log.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoredOptions {
+    /// The name of the log.
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    /// The ensemble size.
+    #[prost(uint32, tag = "2")]
+    pub ensemble: u32,
+    /// The write quorum.
+    #[prost(uint32, tag = "3")]
+    pub write_quorum: u32,
+    /// The ack quorum.
+    #[prost(uint32, tag = "4")]
+    pub ack_quorum: u32,
+    /// Whether the replicas of each record must be in two racks.
+    #[prost(bool, tag = "5")]
+    pub strict_racks: bool,
+    /// The size at which the writer starts a new segment.
+    #[prost(uint64, tag = "6")]
+    pub segment_bytes: u64,
+    /// The age at which the writer starts a new segment.
+    #[prost(uint64, tag = "7")]
+    pub segment_age_ms: u64,
+}
+/// The application's properties of a log.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StoredProperties {
+    /// The name of the log.
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub properties: ::prost::alloc::vec::Vec<Property>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Property {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: ::prost::bytes::Bytes,
+}

@@ -270,14 +270,15 @@ impl Plan {
         for (name, mut log) in logs {
             let last = self.ledgers.get(&log.last().ledger);
             // Even after a closed segment, there may be another one that only the unsure bookies know.
-            let may_miss_entries =
-                last.is_some_and(|it| it.replication.ack_quorum() <= self.report.unsure_count);
+            let may_miss_entries = !log.sealed
+                && last.is_some_and(|it| it.replication.ack_quorum() <= self.report.unsure_count);
             if may_miss_entries && self.inventory.can_close && !log.deleting {
                 self.report.uncertain_logs.push(name.clone());
             }
-            log.restored |= may_miss_entries
+            let is_uncertain = may_miss_entries
                 || !self.inventory.can_close
                 || unlabelled > Some(log.last().ledger);
+            log.restored |= is_uncertain && !log.sealed;
             if (log.restored || last.is_none()) && !log.deleting {
                 self.report.gaps.insert(name.clone());
             }

@@ -30,9 +30,10 @@ pub fn fence_writers(rows: &mut impl RowsMut) -> Result<(), StateError> {
         let recovering = LedgerMetadata { state: LedgerState::InRecovery, ..ledger };
         Ok(is_open.then(|| recovering.encode()).transpose()?.map(Into::into))
     })?;
-    // The last records of a log may be missing, so its next writer leaves a gap.
+    // The last records of a log may be missing, so its next writer leaves a gap. A sealed log has got no more.
     rewrite(rows, Kind::Log, |found| {
-        Ok(Some(LogMetadata { restored: true, ..LogMetadata::of(found)? }.encode()?))
+        let log = LogMetadata::of(found)?;
+        Ok(Some(LogMetadata { restored: !log.sealed, ..log }.encode()?))
     })
 }
 

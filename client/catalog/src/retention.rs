@@ -12,8 +12,8 @@ use inkfast_protocol::log::{LogMetadata, VersionedLog};
 use inkfast_protocol::{LedgerId, LedgerMetadata};
 use prost::Message;
 
-use crate::proto::RollRequest;
 pub use crate::proto::{CloseTime, CloseTimes, LogRetention};
+use crate::proto::{RollRequest, StoredOptions, StoredProperties};
 use crate::store::{at, provided, unchanged, unless_conflict};
 use crate::subscription::{Subscription, Update};
 use crate::value::{Value, encode_number};
@@ -64,8 +64,8 @@ impl Catalog {
         self.commit(transaction).await.map(drop)
     }
 
-    /// Returns the name and id of the log in each key of a kind: [`Kind::Retention`], [`Kind::CloseTimes`] or
-    /// [`Kind::Roll`]. The log may have been deleted by a client of an earlier release, which leaves some of these
+    /// Returns the name and id of the log in each key of a kind whose values name their log, such as
+    /// [`Kind::Retention`]. The log may have been deleted by a client of an earlier release, which leaves some of these
     /// keys behind. Corrupt keys are skipped, so that they do not stop the retention of other logs.
     pub async fn logs_with(
         &self,
@@ -90,9 +90,12 @@ impl Catalog {
                 self.delete_dependents(&name, id).await?;
             }
         }
-        for (kind, key) in
-            [(Kind::Retention, Key::Retention as fn(_) -> _), (Kind::Roll, Key::Roll)]
-        {
+        for (kind, key) in [
+            (Kind::Retention, Key::Retention as fn(_) -> _),
+            (Kind::Roll, Key::Roll),
+            (Kind::Options, Key::Options),
+            (Kind::Properties, Key::Properties),
+        ] {
             for (name, id) in self.logs_with(kind).await? {
                 let Some(found) = self.store.get(&key(id).to_string()).await? else { continue };
                 if log_of(&key(id), &found.value).as_ref() == Some(&name)
@@ -165,8 +168,12 @@ impl Catalog {
         };
         let kinds = [Kind::Log, Kind::Ledger, Kind::Retention, Kind::Roll];
         self.subscribe(kinds.map(|kind| kind.prefix().to_owned()).into(), read, |changes| {
-            let log =
-                |Change { key, now, .. }: &Change| log_of(&Key::parse(key)?, &now.as_ref()?.value);
+            let log = |Change { key, now, .. }: &Change| {
+                let (key, now) = (Key::parse(key)?, now.as_ref()?);
+                let is_new =
+                    key.kind() == Kind::Log && LogMetadata::of(now).is_ok_and(|log| is_new(&log));
+                log_of(&key, &now.value).filter(|_| !is_new)
+            };
             Some(Update::Changes(changes.iter().filter_map(log).collect()))
         })
     }
@@ -185,6 +192,11 @@ impl Catalog {
     }
 }
 
+/// Returns whether a log has only its first segment, and so needs no housekeeping before that is closed.
+fn is_new(log: &LogMetadata) -> bool {
+    log.last().ledger == log.id && !log.deleting
+}
+
 /// Returns the name of the log that a key or its value names. Of ledgers, only closed ones count.
 pub(crate) fn log_of(key: &Key, value: &[u8]) -> Option<String> {
     match key {
@@ -195,6 +207,8 @@ pub(crate) fn log_of(key: &Key, value: &[u8]) -> Option<String> {
         Key::Retention(_) => LogRetention::decode_value(value).ok().map(|it| it.log),
         Key::CloseTimes(_) => CloseTimes::decode_value(value).ok().map(|it| it.log),
         Key::Roll(_) => RollRequest::decode_value(value).ok().map(|it| it.log),
+        Key::Options(_) => StoredOptions::decode_value(value).ok().map(|it| it.log),
+        Key::Properties(_) => StoredProperties::decode_value(value).ok().map(|it| it.log),
         _ => None,
     }
 }

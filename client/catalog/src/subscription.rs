@@ -65,7 +65,23 @@ impl Catalog {
         T: Send + 'static,
         F: Future<Output = Result<(T, Version), CatalogError>> + Send + 'static,
     {
-        let (catalog, step, backoff) = (self.clone(), Step::Read, WATCH_BACKOFF);
+        self.subscribe_after(None, prefixes, read, item_of)
+    }
+
+    /// Like [`subscribe`](Self::subscribe), but omits the first read if the caller knows the result at a recent revision.
+    pub(crate) fn subscribe_after<T, F>(
+        &self,
+        known: Option<Version>,
+        prefixes: Vec<String>,
+        read: impl Fn(Self) -> F + Send + 'static,
+        item_of: fn(Vec<Change>) -> Option<T>,
+    ) -> Subscription<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<(T, Version), CatalogError>> + Send + 'static,
+    {
+        let (catalog, step, backoff) =
+            (self.clone(), known.map_or(Step::Read, Step::Watch), WATCH_BACKOFF);
         let subscriber =
             Subscriber { catalog, prefixes, read, item_of, step, backoff, is_retrying: false };
         let items = stream::unfold(subscriber, |mut subscriber| async move {
@@ -94,7 +110,8 @@ where
         let mut read_backoff = METASTORE_BACKOFF;
         loop {
             match &mut self.step {
-                Step::Read => match (self.read)(self.catalog.clone()).await {
+                // Boxed, so that a subscription is small while it waits.
+                Step::Read => match Box::pin((self.read)(self.catalog.clone())).await {
                     Ok((item, revision)) => {
                         self.step = Step::Watch(revision);
                         return Ok(item);

@@ -8,7 +8,7 @@ use prost::Message;
 use crate::CatalogError;
 use crate::proto::{
     AnnouncedLeader, ClientAccess, CloseTimes, Cookie, CursorOwner, DirectoryState, LogRetention,
-    MissingEntries, Registration, RepairSettings, RollRequest,
+    MissingEntries, Registration, RepairSettings, RollRequest, StoredOptions, StoredProperties,
 };
 
 /// A value in the metastore.
@@ -48,6 +48,7 @@ macro_rules! messages {
 
 messages!(AnnouncedLeader, ClientAccess, CloseTimes, Cookie, CursorOwner, DirectoryState);
 messages!(LogRetention, MissingEntries, RepairSettings, RollRequest);
+messages!(StoredOptions, StoredProperties);
 
 impl Value for LedgerMetadata {
     fn decode_value(bytes: &[u8]) -> Result<Self, Undecodable> {

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use inkfast_metastore::{Change, KeyValue, Version};
 use inkfast_protocol::log::VersionedLedger;
-use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, MetadataVersion};
 
-use crate::store::{at, bookie_in, ledger_in, provided};
+use crate::store::{at, bookie_in, ledger_in, provided, store_version};
 use crate::subscription::{Subscription, Update};
 use crate::value::Value;
 use crate::{Catalog, CatalogError, Key, Kind, Registration};
@@ -56,11 +56,26 @@ impl Catalog {
 
     /// Subscribes to a ledger's metadata. Fails once the ledger does not exist.
     pub fn subscribe_to_ledger(&self, id: LedgerId) -> Subscription<VersionedLedger> {
+        self.subscribe_to_ledger_after(id, None)
+    }
+
+    /// Like [`subscribe_to_ledger`](Self::subscribe_to_ledger), but omits the first read if the caller has just written
+    /// the version `written`.
+    pub fn subscribe_to_ledger_after(
+        &self,
+        id: LedgerId,
+        written: Option<MetadataVersion>,
+    ) -> Subscription<VersionedLedger> {
         let read = move |catalog: Self| async move { catalog.ledger_at(id).await };
-        self.subscribe(vec![Key::Ledger(id).into()], read, |mut changes| {
-            let newest = changes.pop()?;
-            Value::versioned(&newest.now?).ok()
-        })
+        self.subscribe_after(
+            written.map(store_version),
+            vec![Key::Ledger(id).into()],
+            read,
+            |mut changes| {
+                let newest = changes.pop()?;
+                Value::versioned(&newest.now?).ok()
+            },
+        )
     }
 
     /// Returns a page of the deleted ledgers after `after`, in the order of their ids, and the

@@ -25,6 +25,8 @@
 //!   [detached](crate::writer::Writer::detach) first, and afterwards resends all unconfirmed records at the
 //!   same positions.
 //! - A [`Settlement`] tells a fenced writer which of its records are in the log.
+//! - A [`Lookup`] tells anyone whether a writer's record is in the log, and fences no writer.
+//! - A [`Seal`] recovers the last ledger and marks the log, which then gets no more records.
 //! - A [`Trim`] removes the oldest segments, and a [`Deletion`] removes the whole log. The last segment can be
 //!   trimmed after a roll or, without a writer, after [`end_last_segment`].
 //!
@@ -39,19 +41,23 @@ use crate::{LedgerId, LedgerMetadata, MetadataVersion, Versioned};
 pub use crate::log_name::{check_name, check_new_name};
 pub use deletion::Deletion;
 pub use ending::end_last_segment;
-pub use metadata::{LogMetadata, Segment};
+pub use lookup::{Found, Lookup, Outcome};
+pub use metadata::{LOG_FORMAT_VERSION, LogMetadata, Segment};
 pub use relink::{Link, Relinked, relink};
 pub use roll::Roll;
+pub use seal::Seal;
 pub use settlement::{Fate, Fates, Settlement};
 pub use take_over::TakeOver;
 pub use trim::Trim;
 
 mod deletion;
 mod ending;
+mod lookup;
 mod metadata;
 mod relink;
 mod removal;
 mod roll;
+mod seal;
 mod settlement;
 mod stored;
 mod take_over;
@@ -178,6 +184,12 @@ pub enum LogError {
     /// The log does not exist.
     #[error("the log does not exist")]
     NotFound,
+    /// The log is sealed.
+    #[error("the log is sealed")]
+    Sealed,
+    /// The last records may be missing, which only the gap of a takeover tells the readers.
+    #[error("the last records of the log may be missing: take it over first")]
+    UncertainEnd,
 }
 
 fn commit<T>(transaction: &LogTransaction) -> LogStep<T> {

@@ -34,6 +34,8 @@
 //! | 26 | mirror batch | bookie | a batch of its mirror of the catalog |
 //! | 27 | inspect | admin | [`Inspect`]; the bookie responds with 28 or 5 |
 //! | 28 | inspection | bookie | [`Inspection`] |
+//! | 29 | get ends | client | [`GetEnds`]; the bookie responds with 30, or with 5 if its release is too old |
+//! | 30 | ends | bookie | [`Ends`] |
 //!
 //! # Add streams
 //! An add stream multiplexes all adds from one client to one bookie. With many ledgers that each have few
@@ -77,13 +79,14 @@ use std::time::Duration;
 use crate::{LedgerId, Refusal};
 
 pub use crate::proto::{
-    CheckReplicas, Fence, FenceStatus, FragmentDescriptor, GetLoad, Holding, Holdings, Inspect,
-    Inspection, LedgerLabel, ListHoldings, Load, Missing, OpenSession, OpenTail, Probe,
-    ProbeResult, Read, ReadMirror, Refused, ReplicaProgress, ReplicaSpan, ReplicaSpans,
-    ReplicasProgress, SegmentLabel, SessionRefused, Survey, SurveyResult,
+    CheckReplicas, Ends, Fence, FenceStatus, FragmentDescriptor, GetEnds, GetLoad, Holding,
+    Holdings, Inspect, Inspection, LedgerEnd, LedgerLabel, ListHoldings, Load, Missing,
+    OpenSession, OpenTail, Probe, ProbeResult, Read, ReadMirror, Refused, ReplicaProgress,
+    ReplicaSpan, ReplicaSpans, ReplicasProgress, SegmentLabel, SessionRefused, Survey,
+    SurveyResult,
 };
 pub use append::{Added, SESSIONS_MAX, decode_session, encode_session};
-pub use read::READ_ENTRIES_MAX;
+pub use read::{ENDS_MAX, READ_ENTRIES_MAX};
 
 mod append;
 mod label;
@@ -154,6 +157,10 @@ pub mod kind {
     pub const INSPECT: u8 = 27;
     /// Lists these entries.
     pub const INSPECTION: u8 = 28;
+    /// Asks how far the bookie has each of some ledgers.
+    pub const GET_ENDS: u8 = 29;
+    /// Reports that.
+    pub const ENDS: u8 = 30;
 }
 
 /// Encodes the body of a [`kind::CONFIRMED`] or [`kind::CREDIT`] frame.

@@ -280,6 +280,14 @@ impl Writer {
         self.advance();
     }
 
+    /// Continues a close that has failed with [`WriteError::CloseUnknown`].
+    pub fn resume_close(&mut self) {
+        if self.phase == Phase::Closed {
+            (self.phase, self.must_reread) = (Phase::Closing, true);
+            self.advance();
+        }
+    }
+
     /// Returns the next action, if there is one.
     #[inline]
     pub fn next_action(&mut self) -> Option<WriterAction> {
@@ -317,6 +325,11 @@ impl Writer {
     /// Returns the writer's view of the ledger's metadata. Places in actions refer to its last ensemble.
     pub const fn metadata(&self) -> &LedgerMetadata {
         &self.metadata
+    }
+
+    /// Returns the version of that metadata.
+    pub const fn version(&self) -> MetadataVersion {
+        self.version
     }
 
     /// Encodes an entry. Large entries get their own allocation, and small ones share the buffer.

@@ -124,7 +124,7 @@ impl WalAdmin for InkfastWal {
             let from = self.log(from_path);
             let to = self.log(to_path).take_over().await?;
             let copied = to.ensure_linearizable().await?;
-            let mut records = from.read(first + copied..end);
+            let mut records = from.read(first + copied..end.max(first + copied));
             while let Some(record) = records.next().await {
                 to.append(record?.bytes).await?.await?;
             }

@@ -36,8 +36,8 @@ impl WalReader for LogReader {
             Bound::Unbounded => 0,
         };
         let records = match end {
-            Bound::Included(last) => self.log.read(start..last),
-            Bound::Excluded(end) => self.log.read(start..position(end)),
+            Bound::Included(last) => self.log.read(start..last.max(start)),
+            Bound::Excluded(end) => self.log.read(start..position(end).max(start)),
             Bound::Unbounded => self.log.tail(start),
         };
         Ok(Box::new(RowIterator::new(records)))

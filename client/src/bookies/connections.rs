@@ -6,7 +6,8 @@ use std::sync::{Arc, Weak};
 
 use inkfast_catalog::{Catalog, CatalogError, Registration};
 use inkfast_protocol::messages::{
-    CheckReplicas, Fence, FenceStatus, GetLoad, Load, Refused, ReplicasProgress, kind,
+    CheckReplicas, Ends, Fence, FenceStatus, GetEnds, GetLoad, Load, Refused, ReplicasProgress,
+    kind,
 };
 use inkfast_protocol::{BookieId, EntryId, LedgerId, Refusal};
 use inkfast_wire::{Backoff, Connection, Endpoint, Frame, Remote, Role, Stream, Target, denied};
@@ -70,6 +71,10 @@ impl Connections {
         });
         tokio::spawn(leave_replaced(Arc::downgrade(&shared), shared.registry.changes()));
         Self(shared)
+    }
+
+    pub(crate) fn endpoint(&self) -> &Endpoint {
+        &self.0.endpoint
     }
 
     pub(crate) fn deadlines(&self) -> &Deadlines {
@@ -168,6 +173,17 @@ impl Connections {
             ));
         }
         Ok(status)
+    }
+
+    /// Returns how far a bookie has some ledgers.
+    pub(crate) async fn ends(&self, bookie: BookieId, request: &GetEnds) -> Result<Ends, Refusal> {
+        let answer = self
+            .request(bookie, Frame::message(kind::GET_ENDS, request), self.0.deadlines.add)
+            .await?;
+        match answer.kind {
+            kind::ENDS => answer.decode().map_err(unreachable),
+            _ => Err(refusal(&answer)),
+        }
     }
 
     /// Returns what a bookie has done since its start.

@@ -13,12 +13,15 @@ const ENTRY_BYTES_MIN: usize = 1 << 10;
 /// One ledger takes at most this part of the client's budget, so that a ledger that cannot confirm
 /// anything does not stop the others.
 const LEDGER_PART: usize = 2;
+/// The last part of the client's budget is reserved for ledgers without entries in flight.
+const RESERVED_PART: usize = 8;
 
 /// The budget as one ledger may use it. Clones are the same budget.
 #[derive(Clone)]
 pub(crate) struct InFlightBudget {
     /// The size of the ledger's part. An entry that is larger takes all of it.
     ledger_bytes: usize,
+    reserved_bytes: usize,
     ledger: Arc<Semaphore>,
     client: Arc<Semaphore>,
 }
@@ -41,9 +44,14 @@ pub(crate) struct InFlight {
 impl InFlightBudget {
     /// Makes the budget of a ledger within the budget of its client, which has `client_bytes`.
     pub(super) fn new(client: &Arc<Semaphore>, client_bytes: usize) -> Self {
-        let ledger_bytes = client_bytes / LEDGER_PART;
+        let ledger_bytes = (client_bytes / LEDGER_PART).min(u32::MAX as usize);
         let ledger = Arc::new(Semaphore::new(ledger_bytes));
-        Self { ledger_bytes, ledger, client: Arc::clone(client) }
+        Self {
+            ledger_bytes,
+            reserved_bytes: client_bytes / RESERVED_PART,
+            ledger,
+            client: Arc::clone(client),
+        }
     }
 
     /// Waits until the budget has room for an entry. Returns none once the budget is closed.
@@ -54,7 +62,12 @@ impl InFlightBudget {
         }
         let bytes = self.entry_bytes(payload_bytes);
         // The ledger's part first: a ledger that has used it up must not hold some of the client's.
-        let ledger = Arc::clone(&self.ledger).acquire_many_owned(bytes).await.ok()?;
+        let required = u32::try_from(self.required_room(bytes)).unwrap_or(u32::MAX);
+        let ledger = Arc::clone(&self.ledger)
+            .acquire_many_owned(required)
+            .await
+            .ok()?
+            .split(bytes as usize)?;
         let client = Arc::clone(&self.client).acquire_many_owned(bytes).await.ok()?;
         Some(InFlightPermit { ledger, client })
     }
@@ -62,9 +75,20 @@ impl InFlightBudget {
     /// Takes a part of the budget if it has room for an entry now.
     pub(crate) fn try_acquire(&self, payload_bytes: usize) -> Option<InFlightPermit> {
         let bytes = self.entry_bytes(payload_bytes);
+        if self.ledger.available_permits() < self.required_room(bytes) {
+            return None;
+        }
         let ledger = Arc::clone(&self.ledger).try_acquire_many_owned(bytes).ok()?;
         let client = Arc::clone(&self.client).try_acquire_many_owned(bytes).ok()?;
         Some(InFlightPermit { ledger, client })
+    }
+
+    /// Returns how much of the ledger's part must be free for another entry. A ledger takes no more than it leaves
+    /// to the others, so that any number of stalled ledgers leave some of the budget.
+    fn required_room(&self, entry_bytes: u32) -> usize {
+        let free = self.client.available_permits();
+        let share = if free < self.reserved_bytes { 0 } else { free.min(self.ledger_bytes) };
+        self.ledger_bytes - share.saturating_sub(entry_bytes as usize)
     }
 
     /// Returns what an entry takes of the budget.
@@ -140,25 +164,28 @@ mod tests {
 
     const BYTES: usize = 64 << 10;
 
-    #[tokio::test]
-    async fn one_ledger_leaves_a_part_of_the_budget_to_the_others() {
-        let client = Arc::new(Semaphore::new(BYTES));
-        let [first, second, third] = [(); 3].map(|()| InFlightBudget::new(&client, BYTES));
-        let mut of_first = InFlight::default();
-        of_first.push(first.acquire(1).await.unwrap(), Instant::now());
-        of_first.push(first.acquire(BYTES / 2 - ENTRY_BYTES_MIN).await.unwrap(), Instant::now());
-        assert!(first.acquire(1).now_or_never().is_none(), "the ledger's part is used up");
-        let of_second = second.acquire(BYTES / 2 - ENTRY_BYTES_MIN).await.unwrap();
-        let _of_third = third.acquire(1).await.unwrap();
-        assert!(third.acquire(1).now_or_never().is_none(), "the client's budget is used up");
+    /// Adds small entries until the budget refuses one.
+    fn fill(budget: &InFlightBudget) -> InFlight {
+        let mut in_flight = InFlight::default();
+        while let Some(permit) = budget.acquire(1).now_or_never() {
+            in_flight.push(permit.unwrap(), Instant::now());
+        }
+        in_flight
+    }
 
-        of_first.keep_newest(1);
-        of_first.push(first.acquire(1).await.unwrap(), Instant::now());
-        assert!(third.acquire(1).now_or_never().is_none(), "the client's budget is used up again");
-        drop(of_second);
-        assert!(third.acquire(1).now_or_never().is_some());
-        of_first.clear();
-        assert!(of_first.is_empty() && first.acquire(BYTES / 2).now_or_never().is_some());
+    #[tokio::test]
+    async fn stalled_ledgers_leave_a_part_of_the_budget_to_the_others() {
+        let client = Arc::new(Semaphore::new(BYTES));
+        let budgets = [(); 8].map(|()| InFlightBudget::new(&client, BYTES));
+        let mut stalled = budgets.each_ref().map(fill);
+        assert_eq!(stalled.each_ref().map(|it| it.size().1 >> 10), [32, 16, 8, 1, 1, 1, 1, 1]);
+
+        let mut waiting = Box::pin(budgets[7].acquire(1));
+        assert!(futures::poll!(&mut waiting).is_pending());
+        stalled[7].keep_newest(0);
+        assert!(waiting.now_or_never().is_some(), "a confirmation admits the next entry");
+        stalled.iter_mut().for_each(InFlight::clear);
+        assert!(stalled[0].is_empty() && budgets[0].acquire(BYTES).now_or_never().is_some());
     }
 
     #[tokio::test]

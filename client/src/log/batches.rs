@@ -1,7 +1,6 @@
 //! Batching of small commands into records.
 
 use std::fmt;
-use std::mem;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -45,9 +44,8 @@ const COMMAND_BYTES: usize = 64;
 /// for number in 0..1000 {
 ///     appends.push(writer.append(format!("set x {number}")).await?);
 /// }
-/// for append in appends {
-///     append.await?;
-/// }
+/// let first = appends.remove(0).await?; // the position of one command
+/// writer.close().await?; // waits for all of them
 ///
 /// let mut records = log.read(..);
 /// while let Some(record) = records.next().await {
@@ -60,7 +58,7 @@ const COMMAND_BYTES: usize = 64;
 /// ```
 pub struct BatchWriter {
     writer: Arc<LogWriter>,
-    commands: mpsc::UnboundedSender<Command>,
+    requests: mpsc::UnboundedSender<Request>,
     waiting: Arc<Semaphore>,
 }
 
@@ -80,23 +78,52 @@ pub struct CommandPosition {
 #[must_use = "a command is confirmed only when this future resolves to Ok"]
 pub struct CommandAppend(oneshot::Receiver<Result<CommandPosition, Error>>);
 
+enum Request {
+    Append(Command),
+    /// Reports the outcome of all earlier commands.
+    Flush(oneshot::Sender<Result<u64, Error>>),
+}
+
 struct Command {
-    /// None to wait only until all earlier ones are confirmed.
-    bytes: Option<Bytes>,
+    bytes: Bytes,
     confirmed: oneshot::Sender<Result<CommandPosition, Error>>,
     /// Its part of the bytes that may wait.
     _waiting: OwnedSemaphorePermit,
 }
 
+/// The task that collects commands into records.
+struct Batcher {
+    writer: Arc<LogWriter>,
+    next: Vec<Command>,
+    next_bytes: usize,
+    unconfirmed: FuturesUnordered<BoxFuture<'static, ()>>,
+    /// Why the writer has refused a record. It accepts no later one.
+    refusal: Option<Error>,
+}
+
 impl BatchWriter {
     /// Wraps a log's writer. Do not append to that writer directly while the `BatchWriter` exists.
     pub fn new(writer: LogWriter) -> Self {
-        let writer = Arc::new(writer);
+        let (writer, waiting) = (Arc::new(writer), Arc::new(Semaphore::new(WAITING_BYTES_MAX)));
         // Without a bound of its own: each command holds a part of `waiting`.
-        let (commands, received) = mpsc::unbounded_channel();
-        let runtime = writer.log().client.runtime().clone();
-        runtime.spawn(send(Arc::clone(&writer), received));
-        Self { writer, commands, waiting: Arc::new(Semaphore::new(WAITING_BYTES_MAX)) }
+        let (requests, received) = mpsc::unbounded_channel();
+        let (queue, accepting) = (requests.downgrade(), Arc::clone(&waiting));
+        writer.before_close.get_or_init(|| {
+            Box::new(move || {
+                accepting.close();
+                flush(queue.upgrade()).boxed()
+            })
+        });
+        let (next, unconfirmed) = Default::default();
+        let batcher = Batcher {
+            writer: Arc::clone(&writer),
+            next,
+            next_bytes: 0,
+            unconfirmed,
+            refusal: None,
+        };
+        writer.log().client.runtime().spawn(batcher.run(received));
+        Self { writer, requests, waiting }
     }
 
     /// Returns the underlying log writer.
@@ -112,34 +139,42 @@ impl BatchWriter {
         if bytes.len() > PAYLOAD_BYTES_MAX - COMMAND_BYTES {
             return Err(Error::EntryTooLarge(bytes.len()));
         }
-        self.send(Some(bytes)).await
+        let permits =
+            u32::try_from(bytes.len().clamp(COMMAND_BYTES, WAITING_BYTES_MAX)).unwrap_or(u32::MAX);
+        let closed = || Error::Closed(format!("log {}", self.writer.log().name()));
+        let _waiting =
+            Arc::clone(&self.waiting).acquire_many_owned(permits).await.map_err(|_| closed())?;
+        let (confirmed, confirmation) = oneshot::channel();
+        let command = Command { bytes, confirmed, _waiting };
+        self.requests.send(Request::Append(command)).map_err(|_| closed())?;
+        Ok(CommandAppend(confirmation))
+    }
+
+    /// Waits until every command appended so far is confirmed. Returns the position of the next record, or fails
+    /// like the first command that fails.
+    pub async fn flush(&self) -> Result<u64, Error> {
+        flush(Some(self.requests.clone())).await
     }
 
     /// Waits until every command appended so far is confirmed, and verifies that this is still the log's
     /// writer. See [`LogWriter::ensure_linearizable`].
     pub async fn ensure_linearizable(&self) -> Result<(), Error> {
-        self.send(None).await?.await?;
+        self.flush().await?;
         self.writer.ensure_linearizable().await.map(|_| ())
     }
 
-    async fn send(&self, bytes: Option<Bytes>) -> Result<CommandAppend, Error> {
-        let permits = bytes.as_ref().map_or(0, Bytes::len).clamp(COMMAND_BYTES, WAITING_BYTES_MAX);
-        let permits = u32::try_from(permits).unwrap_or(u32::MAX);
-        let closed = |_| Error::Closed(format!("log {}", self.writer.log().name()));
-        let waiting = Arc::clone(&self.waiting).acquire_many_owned(permits).await;
-        let _waiting = waiting.map_err(|_| closed(()))?;
-        let (confirmed, confirmation) = oneshot::channel();
-        let command = Command { bytes, confirmed, _waiting };
-        self.commands.send(command).map_err(|_| closed(()))?;
-        Ok(CommandAppend(confirmation))
+    /// Stops accepting commands, waits until the accepted ones are confirmed, and [closes](LogWriter::close) the
+    /// writer. Closing or sealing the [underlying writer](Self::writer) waits for them too.
+    pub async fn close(&self) -> Result<u64, Error> {
+        self.writer.close().await
     }
 }
 
-impl Command {
-    /// Returns about how many bytes it takes of a record.
-    fn record_bytes(&self) -> usize {
-        self.bytes.as_ref().map_or(0, |bytes| bytes.len() + COMMAND_BYTES)
-    }
+async fn flush(requests: Option<mpsc::UnboundedSender<Request>>) -> Result<u64, Error> {
+    let (flushed, outcome) = oneshot::channel();
+    // The task ends before its requests only with its runtime, which drops the request.
+    let _ = requests.map(|requests| requests.send(Request::Flush(flushed)));
+    outcome.await.unwrap_or(Err(Error::RuntimeEnded { begun: true }))
 }
 
 impl Future for CommandAppend {
@@ -153,12 +188,16 @@ impl Future for CommandAppend {
 }
 
 impl Record {
-    /// Returns the commands that a [`BatchWriter`] packed into the record. Fails if the record cannot be
-    /// decoded as a batch.
+    /// Returns the commands that a [`BatchWriter`] packed into the record: at least one. Fails if the record is not
+    /// exactly such a batch.
     pub fn commands(&self) -> Result<Vec<Bytes>, Error> {
-        Batch::decode(self.bytes.clone()).map(|batch| batch.commands).map_err(|error| {
-            Error::Invalid(format!("record {} is not a batch of commands: {error}", self.position))
-        })
+        // The decoder skips unknown fields, as which it can read almost any text.
+        let is_whole =
+            |batch: &Batch| !batch.commands.is_empty() && batch.encoded_len() == self.bytes.len();
+        let batch = Batch::decode(self.bytes.clone()).ok().filter(is_whole);
+        let invalid =
+            || Error::Invalid(format!("record {} is not a batch of commands", self.position));
+        batch.map(|batch| batch.commands).ok_or_else(invalid)
     }
 }
 
@@ -168,62 +207,75 @@ impl fmt::Debug for BatchWriter {
     }
 }
 
-/// Collects commands into records, until there are no more commands.
-async fn send(writer: Arc<LogWriter>, mut commands: mpsc::UnboundedReceiver<Command>) {
-    let mut unconfirmed: FuturesUnordered<BoxFuture<'static, ()>> = FuturesUnordered::new();
-    let mut next = Vec::new();
-    let mut next_bytes = 0;
-    let mut is_open = true;
-    while is_open || !next.is_empty() || !unconfirmed.is_empty() {
-        // What has arrived meanwhile goes into the same record.
-        while next_bytes < FULL_BYTES
-            && let Ok(command) = commands.try_recv()
-        {
-            next_bytes += command.record_bytes();
-            next.push(command);
-        }
-        if !next.is_empty() && (next_bytes >= FULL_BYTES || unconfirmed.len() < UNCONFIRMED_MAX) {
-            next_bytes = 0;
-            let appended = append(&writer, mem::take(&mut next)).await;
-            unconfirmed.push(appended);
-            continue;
-        }
-        tokio::select! {
-            command = commands.recv(), if is_open => match command {
-                Some(command) => {
-                    next_bytes += command.record_bytes();
-                    next.push(command);
-                }
-                None => is_open = false,
-            },
-            Some(()) = unconfirmed.next() => {}
+impl Batcher {
+    /// Runs until there are no more requests.
+    async fn run(mut self, mut requests: mpsc::UnboundedReceiver<Request>) {
+        let mut is_open = true;
+        while is_open || !self.next.is_empty() || !self.unconfirmed.is_empty() {
+            // What has arrived meanwhile goes into the same record.
+            while self.next_bytes < FULL_BYTES
+                && let Ok(request) = requests.try_recv()
+            {
+                self.on_request(request).await;
+            }
+            if !self.next.is_empty()
+                && (self.next_bytes >= FULL_BYTES || self.unconfirmed.len() < UNCONFIRMED_MAX)
+            {
+                self.send().await;
+                continue;
+            }
+            tokio::select! {
+                request = requests.recv(), if is_open => match request {
+                    Some(request) => self.on_request(request).await,
+                    None => is_open = false,
+                },
+                Some(()) = self.unconfirmed.next() => {}
+            }
         }
     }
-}
 
-/// Appends a record with these commands. Returns a future that waits for it, and tells each command.
-async fn append(writer: &Arc<LogWriter>, commands: Vec<Command>) -> BoxFuture<'static, ()> {
-    let batch = Batch { commands: commands.iter().filter_map(|it| it.bytes.clone()).collect() };
-    let appended = match batch.commands.is_empty() {
-        true => None,
-        false => Some(writer.append(batch.encode_to_vec()).await),
-    };
-    let writer = Arc::clone(writer);
-    let waiting = commands.into_iter().map(|command| (command.bytes.is_some(), command.confirmed));
-    let waiting: Vec<_> = waiting.collect();
-    async move {
-        let confirmed = match appended {
-            Some(Ok(append)) => append.await,
-            Some(Err(error)) => Err(error),
-            None => writer.flush().await,
-        };
-        let mut index = 0;
-        for (is_command, waiting) in waiting {
-            let position = confirmed.clone().map(|record| CommandPosition { record, index });
-            index += usize::from(is_command);
-            // Its caller may have gone.
-            let _ = waiting.send(position);
+    async fn on_request(&mut self, request: Request) {
+        match request {
+            Request::Append(command) => {
+                let bytes = command.bytes.len() + COMMAND_BYTES;
+                if self.next_bytes + bytes > PAYLOAD_BYTES_MAX {
+                    self.send().await;
+                }
+                self.next_bytes += bytes;
+                self.next.push(command);
+            }
+            Request::Flush(flushed) => {
+                self.send().await;
+                let (writer, refusal) = (Arc::clone(&self.writer.writer), self.refusal.clone());
+                let end = writer.driver().lock().next();
+                self.unconfirmed.push(Box::pin(async move {
+                    let outcome =
+                        writer.outcome(0..end).await.and_then(|()| refusal.map_or(Ok(end), Err));
+                    // Its caller may have gone.
+                    let _ = flushed.send(outcome);
+                }));
+            }
         }
     }
-    .boxed()
+
+    /// Appends the collected commands as a record, and later tells each its outcome.
+    async fn send(&mut self) {
+        if self.next.is_empty() {
+            return;
+        }
+        let batch =
+            Batch { commands: self.next.iter().map(|command| command.bytes.clone()).collect() };
+        let appended = self.writer.append(batch.encode_to_vec()).await;
+        self.refusal = self.refusal.take().or_else(|| appended.as_ref().err().cloned());
+        let waiting: Vec<_> = self.next.drain(..).map(|command| command.confirmed).collect();
+        self.next_bytes = 0;
+        self.unconfirmed.push(Box::pin(async move {
+            let confirmed = async { appended?.await }.await;
+            for (index, waiting) in waiting.into_iter().enumerate() {
+                // Its caller may have gone.
+                let _ =
+                    waiting.send(confirmed.clone().map(|record| CommandPosition { record, index }));
+            }
+        }));
+    }
 }

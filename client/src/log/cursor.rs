@@ -6,12 +6,17 @@ use inkfast_metastore::Version;
 use super::Log;
 use crate::Error;
 
-/// A consumer's position in a log, stored in the metastore under a name.
+/// How far a cursor may be beyond the start of the log's last segment: more than any segment has records.
+const AHEAD_MAX: u64 = 1 << 40;
+
+/// A consumer's position in a log, stored in the metastore under a name. A [`Consumer`](super::Consumer) does the
+/// reading too.
 ///
 /// A cursor belongs to the client that creates it, by the name in its certificate. That client needs the permission
 /// to read the log. Other clients need the permission to delete the log, because moving a cursor can delete records.
 ///
 /// ```
+/// # use inkfast::CursorVersion;
 /// # use inkfast_testing::Cluster;
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -20,10 +25,11 @@ use crate::Error;
 /// let log = client.log("orders");
 /// # log.take_over().await?.append("first").await?.await?;
 /// let cursor = log.cursor("billing");
-/// let (position, version) = cursor.get().await?; // initially 0
+/// let (position, version) = cursor.get().await?;
 ///
-/// let mut records = log.read(position..);
-/// let mut next = position;
+/// // A cursor that was never set reads as 0, which may have been trimmed.
+/// let mut next = if version == CursorVersion::UNSET { log.info().await?.first } else { position };
+/// let mut records = log.read(next..);
 /// while let Some(record) = records.next().await {
 ///     next = record?.position + 1;
 /// }
@@ -38,9 +44,26 @@ pub struct Cursor {
     name: String,
 }
 
-/// The version of a cursor, for compare-and-set with [`Cursor::set`].
+/// The version of a cursor, for compare-and-set with [`Cursor::set`]. It converts to and from a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CursorVersion(Option<Version>);
+
+impl CursorVersion {
+    /// The version of a cursor that does not exist. Its number is 0.
+    pub const UNSET: Self = Self(None);
+}
+
+impl From<u64> for CursorVersion {
+    fn from(number: u64) -> Self {
+        Self((number > 0).then(|| Version::new(number)))
+    }
+}
+
+impl From<CursorVersion> for u64 {
+    fn from(version: CursorVersion) -> Self {
+        version.0.map_or(0, Version::get)
+    }
+}
 
 impl Cursor {
     pub(super) fn new(log: Log, name: &str) -> Self {
@@ -59,7 +82,9 @@ impl Cursor {
     }
 
     /// Moves the cursor if it still has this version, and returns the new version. Fails with
-    /// [`Error::CursorMoved`] if another consumer has moved it.
+    /// [`Error::CursorMoved`] if another consumer has moved it, or an earlier call that has timed out.
+    ///
+    /// The name of a new cursor must not be empty, or contain control characters.
     pub async fn set(&self, position: u64, version: CursorVersion) -> Result<CursorVersion, Error> {
         let moved =
             self.log.client.runtime().run(self.change(Some(position), Some(version))).await?;
@@ -71,6 +96,22 @@ impl Cursor {
         self.log.client.runtime().run(self.change(None, None)).await.map(drop)
     }
 
+    fn check(&self, position: u64, is_new: bool, last_segment: u64) -> Result<(), Error> {
+        let Self { log, name } = self;
+        if is_new && (name.is_empty() || name.contains(char::is_control)) {
+            let why =
+                format!("{name:?} is not a valid cursor name: use text without control characters");
+            return Err(Error::Invalid(why));
+        }
+        if position.saturating_sub(last_segment) > AHEAD_MAX {
+            return Err(Error::Invalid(format!(
+                "position {position} is far beyond the end of log {}",
+                log.name
+            )));
+        }
+        Ok(())
+    }
+
     /// Moves or deletes the cursor if it has the expected version, or whatever its version is.
     async fn change(
         &self,
@@ -80,6 +121,9 @@ impl Cursor {
         let catalog = self.log.client.catalog();
         let mut log = self.log.metadata().await?;
         let (id, mut version) = (log.value.id, expected.and_then(|expected| expected.0));
+        if let Some(position) = position {
+            self.check(position, version.is_none(), log.value.last().first)?;
+        }
         loop {
             match catalog
                 .change_cursor((self.log.name(), &log), &self.name, version, position)
@@ -89,10 +133,7 @@ impl Cursor {
                 changed => return Ok(changed?),
             }
             // The conflict may be due to the log, its retention policy or another cursor.
-            log = self.log.metadata().await?;
-            if log.value.id != id {
-                return Err(Error::LogDeleted(self.log.name.to_string()));
-            }
+            log = self.log.metadata_of(id).await?;
             version = catalog.cursor(id, &self.name).await?.map(|(version, _)| version);
             if expected.is_some_and(|expected| expected.0 != version) {
                 return Err(Error::CursorMoved(self.name.clone()));

@@ -5,8 +5,8 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use futures::future::FutureExt;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use inkfast_protocol::log::Segment;
-use inkfast_protocol::{EntryId, LedgerState};
+use inkfast_protocol::log::{LogMetadata, Segment, VersionedLedger, VersionedLog};
+use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, LedgerState};
 
 use super::operations::existing;
 use super::{Log, records};
@@ -43,50 +43,110 @@ pub struct LogInfo {
     pub deleted_segments: usize,
     /// The total size of the records in all segments, in bytes.
     pub bytes: u64,
+    /// Whether the log is [sealed](Log::seal).
+    pub is_sealed: bool,
+}
+
+/// One segment of a log.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct SegmentInfo {
+    /// The id of its ledger.
+    pub ledger: LedgerId,
+    /// The position of its first record.
+    pub first: u64,
+    /// The position after its last record, once its ledger is closed.
+    pub end: Option<u64>,
+    /// The epoch of its writer.
+    pub epoch: u64,
+    /// When it was created, by the writer's clock.
+    pub created_at: SystemTime,
+    /// The metadata of its ledger, with its size and its bookies. `None` if the ledger was deleted without it.
+    pub metadata: Option<LedgerMetadata>,
+}
+
+impl LogInfo {
+    /// Sums up a log. `ledgers` has those of its segments, and `open_bytes` is the size of one that is not closed.
+    pub(super) fn new(
+        log: &LogMetadata,
+        ledgers: &[Option<&LedgerMetadata>],
+        announcement: Option<Bytes>,
+        (end, open_bytes): (u64, u64),
+    ) -> Self {
+        let length = |ledger: &&LedgerMetadata| match ledger.state {
+            LedgerState::Closed { length, .. } => length,
+            LedgerState::Open | LedgerState::InRecovery => open_bytes,
+        };
+        let last = ledgers.last().copied().flatten();
+        #[expect(deprecated, reason = "older programs read `next`")]
+        Self {
+            first: log.first(),
+            end,
+            next: end,
+            epoch: log.epoch.get(),
+            writer: last.map(|last| last.owner.clone()).unwrap_or_default(),
+            announcement,
+            segment_created_at: system_time(log.last().created_at_ms),
+            is_open: last.is_some_and(|last| last.state == LedgerState::Open),
+            segments: ledgers.len(),
+            deleted_segments: ledgers.iter().filter(|ledger| ledger.is_none()).count(),
+            bytes: ledgers.iter().flatten().map(length).sum(),
+            is_sealed: log.sealed,
+        }
+    }
 }
 
 pub(super) async fn read(log: &Log) -> Result<LogInfo, Error> {
-    let known = log.metadata().await?;
-    let metadata = &known.value;
-    let catalog = log.client.catalog();
-    let read = |segment: &Segment| existing(catalog.ledger(segment.ledger)).boxed();
-    let reads = metadata.segments.iter().map(read);
-    let reads: Vec<_> = reads.collect();
-    let ledgers: Vec<_> = stream::iter(reads).buffered(READS_MAX).try_collect().await?;
-    let length = |state| match state {
-        LedgerState::Closed { length, .. } => length,
-        LedgerState::Open | LedgerState::InRecovery => 0,
-    };
-    let deleted_segments = ledgers.iter().filter(|ledger| ledger.is_none()).count();
-    if deleted_segments > 0 && log.metadata().await?.version != known.version {
-        // They may have been trimmed, and the caller looks again.
-        return Err(Error::LedgerDeleted(metadata.segments[0].ledger));
-    }
-    let announced = catalog.announced_leader(log.name()).await?.0;
-    let announced = announced.filter(|leader| leader.epoch == metadata.epoch.get());
-    let last = ledgers.last().and_then(Option::as_ref).map(|last| &last.value);
+    let (known, ledgers) = with_ledgers(log).await?;
+    let announced = log.client.catalog().announced_leader(log.name()).await?.0;
+    let announced = announced.filter(|leader| leader.epoch == known.value.epoch.get());
+    let ledgers: Vec<_> =
+        ledgers.iter().map(|ledger| ledger.as_ref().map(|it| &it.value)).collect();
     let end = records::end(log, &known).await?;
-    let open_bytes = match last.map(|last| last.state) {
-        Some(LedgerState::Open | LedgerState::InRecovery) => {
-            open_bytes(log, metadata.last(), end).await?
+    let open_bytes = match ledgers.last() {
+        Some(Some(last)) if last.entry_count().is_none() => {
+            open_bytes(log, known.value.last(), end).await?
         }
-        Some(LedgerState::Closed { .. }) | None => 0,
+        _ => 0,
     };
-    let closed_bytes: u64 = ledgers.iter().flatten().map(|ledger| length(ledger.value.state)).sum();
-    #[expect(deprecated, reason = "older programs read `next`")]
-    Ok(LogInfo {
-        first: metadata.first(),
-        end,
-        next: end,
-        epoch: metadata.epoch.get(),
-        writer: last.map(|last| last.owner.clone()).unwrap_or_default(),
-        announcement: announced.map(|leader| leader.announcement),
-        segment_created_at: system_time(metadata.last().created_at_ms),
-        is_open: last.is_some_and(|last| last.state == LedgerState::Open),
-        segments: ledgers.len(),
-        deleted_segments,
-        bytes: closed_bytes + open_bytes,
-    })
+    Ok(LogInfo::new(
+        &known.value,
+        &ledgers,
+        announced.map(|leader| leader.announcement),
+        (end, open_bytes),
+    ))
+}
+
+pub(super) async fn segments(log: &Log) -> Result<Vec<SegmentInfo>, Error> {
+    let (known, ledgers) = with_ledgers(log).await?;
+    let segments = known.value.segments.into_iter().zip(ledgers).map(|(segment, ledger)| {
+        let Segment { ledger: id, first, epoch, created_at_ms, .. } = segment;
+        let metadata = ledger.map(|ledger| ledger.value);
+        let end =
+            metadata.as_ref().and_then(LedgerMetadata::entry_count).map(|count| first + count);
+        SegmentInfo {
+            ledger: id,
+            first,
+            end,
+            epoch: epoch.get(),
+            created_at: system_time(created_at_ms),
+            metadata,
+        }
+    });
+    Ok(segments.collect())
+}
+
+/// Reads a log, and the ledger of each segment.
+async fn with_ledgers(log: &Log) -> Result<(VersionedLog, Vec<Option<VersionedLedger>>), Error> {
+    let (known, catalog) = (log.metadata().await?, log.client.catalog());
+    let read = |segment: &Segment| existing(catalog.ledger(segment.ledger)).boxed();
+    let reads: Vec<_> = known.value.segments.iter().map(read).collect();
+    let ledgers: Vec<_> = stream::iter(reads).buffered(READS_MAX).try_collect().await?;
+    if ledgers.contains(&None) && log.metadata().await?.version != known.version {
+        // They may have been trimmed, and the caller looks again.
+        return Err(Error::LedgerDeleted(known.value.segments[0].ledger));
+    }
+    Ok((known, ledgers))
 }
 
 /// Returns how many bytes the records of a segment have that is not closed. Its last record tells.

@@ -2,23 +2,34 @@
 
 use futures::future::{FutureExt, join};
 use futures::stream::{self, StreamExt, TryStreamExt};
-use inkfast_catalog::METASTORE_BACKOFF;
 use inkfast_catalog::logs::ChangeDetails;
+use inkfast_catalog::{CatalogError, METASTORE_BACKOFF};
+use inkfast_metastore::Error as StoreError;
 use inkfast_protocol::log::{
-    LogAnswer, LogOperation, LogRequest, LogStep, VersionedLedger, check_name, check_new_name,
+    LogAnswer, LogOperation, LogRequest, LogStep, LogTransaction, VersionedLedger, VersionedLog,
+    check_name, check_new_name,
 };
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{LedgerId, LedgerMetadata};
 use tokio::time::Instant;
 
-use super::Log;
+use super::announcer::Announcer;
 use super::times::LastSegment;
+use super::{Log, LogOptions};
 use crate::client::{PreparedLedger, new_writer_id};
 use crate::clock::unix_time_ms;
 use crate::{Error, recover};
 
 /// How many ledgers are read at once.
 const READS_MAX: usize = 16;
+
+/// What a takeover needs besides its requests, and what it has found.
+#[derive(Default)]
+pub(super) struct NewWriter {
+    /// The options in force: those of the handle, or else the stored ones.
+    pub(super) options: LogOptions,
+    pub(super) announcer: Option<Announcer>,
+}
 
 /// Runs an operation that creates no ledger to completion, like [`run_with`].
 pub(super) async fn run<O: LogOperation>(log: &Log, operation: O) -> Result<O::Output, Error> {
@@ -35,13 +46,24 @@ pub(super) async fn run_with<O: LogOperation>(
     operation: O,
     details: &mut ChangeDetails,
 ) -> Result<O::Output, Error> {
-    log.client.runtime().run(carry_out(log, operation, details)).await
+    log.client.runtime().run(carry_out(log, operation, details, None)).await
+}
+
+/// Runs a takeover to completion, like [`run_with`].
+pub(super) async fn run_for<O: LogOperation>(
+    log: &Log,
+    operation: O,
+    details: &mut ChangeDetails,
+    writer: &mut NewWriter,
+) -> Result<O::Output, Error> {
+    log.client.runtime().run(carry_out(log, operation, details, Some(writer))).await
 }
 
 async fn carry_out<O: LogOperation>(
     log: &Log,
     mut operation: O,
     details: &mut ChangeDetails,
+    mut writer: Option<&mut NewWriter>,
 ) -> Result<O::Output, Error> {
     check_name(&log.name).map_err(Error::Invalid)?;
     let connections = log.client.bookies().connections();
@@ -56,7 +78,8 @@ async fn carry_out<O: LogOperation>(
             LogStep::Request(request) => request,
             LogStep::Done(output) => return Ok(output),
         };
-        let answer = match answer(log, &request, O::NEEDS_END, details, &mut last).await {
+        let answer = answer(log, &request, O::NEEDS_END, details, &mut last, writer.as_deref_mut());
+        let answer = match answer.await {
             // A transaction may have to be settled, so the operation must continue.
             Err(error) if error.is_metastore_unavailable() => {
                 tracing::warn!(log = %log.name, %error, "log operation failed, retrying");
@@ -85,8 +108,10 @@ async fn carry_out<O: LogOperation>(
 }
 
 /// Chooses the bookies of the log's next ledger.
-pub(super) async fn prepare_ledger(log: &Log) -> Result<PreparedLedger, Error> {
-    let options = &log.options;
+pub(super) async fn prepare_ledger(
+    log: &Log,
+    options: &LogOptions,
+) -> Result<PreparedLedger, Error> {
     let prepared =
         log.client.prepare_ledger(new_writer_id(), options.replication, options.strict_racks);
     let PreparedLedger { metadata, away } = prepared.await?;
@@ -120,8 +145,13 @@ pub(super) async fn prepare_in_place(
 }
 
 /// Prepares the ledger that follows the last segment of a log. It must not seem to be older.
-async fn prepare_next(log: &Log, last: &LastSegment) -> Result<PreparedLedger, Error> {
-    let (prepared, written_at_ms) = join(prepare_ledger(log), last.written_at_ms(log)).await;
+async fn prepare_next(
+    log: &Log,
+    options: &LogOptions,
+    last: &LastSegment,
+) -> Result<PreparedLedger, Error> {
+    let (prepared, written_at_ms) =
+        join(prepare_ledger(log, options), last.written_at_ms(log)).await;
     let PreparedLedger { mut metadata, away } = prepared?;
     metadata.created_at_ms = metadata.created_at_ms.max(written_at_ms);
     Ok(PreparedLedger { metadata, away })
@@ -133,12 +163,16 @@ async fn answer(
     needs_end: bool,
     details: &mut ChangeDetails,
     last: &mut Option<LastSegment>,
+    writer: Option<&mut NewWriter>,
 ) -> Result<LogAnswer, Error> {
     let catalog = log.client.catalog();
     Ok(match request {
         LogRequest::ReadLog => {
             let found = catalog.log(&log.name).await?;
             *last = found.as_ref().map(|found| LastSegment::new(&found.value));
+            if let Some(writer) = writer {
+                writer.choose_options(log, found.as_ref(), details).await?;
+            }
             LogAnswer::Log(found)
         }
         LogRequest::ReadLedgers(ledgers) => {
@@ -152,6 +186,10 @@ async fn answer(
             LogAnswer::Ledgers(existing(Box::pin(fenced)).await?.into_iter().collect())
         }
         LogRequest::Recover(ledger) => {
+            if let Some(NewWriter { options, .. }) = writer {
+                // Otherwise the previous writer would be fenced without a successor.
+                log.client.check_ensemble(options.replication, options.strict_racks).await?;
+            }
             let closed = recover(log, *ledger).await?;
             if let Some(last) = last {
                 last.on_closed(closed.first());
@@ -159,36 +197,90 @@ async fn answer(
             LogAnswer::Ledgers(closed)
         }
         LogRequest::CheckBookies => {
-            let missing = catalog.missing_since_restore().await?;
-            let missing: Vec<_> = missing.iter().map(ToString::to_string).collect();
-            if !missing.is_empty() {
-                return Err(Error::NotEnoughBookies(format!(
-                    "the metastore was restored, and these bookies may still accept pre-restore writers: {}; \
-                     start them, or decommission them if they are lost",
-                    missing.join(", ")
-                )));
-            }
+            check_bookies(log).await?;
             LogAnswer::BookiesRegistered
         }
         LogRequest::PrepareLedger => {
+            let options = writer.map(|writer| writer.options).unwrap_or_default();
             let PreparedLedger { metadata, away } = match last {
-                Some(last) => prepare_next(log, last).await?,
+                Some(last) => prepare_next(log, &options, last).await?,
                 None => {
                     check_new_name(&log.name).map_err(Error::Invalid)?;
-                    prepare_ledger(log).await?
+                    prepare_ledger(log, &options).await?
                 }
             };
             details.away = away;
             LogAnswer::Prepared(metadata)
         }
-        LogRequest::Commit(transaction) => {
-            LogAnswer::Committed(catalog.commit_log(&log.name, transaction, details).await?)
-        }
+        LogRequest::Commit(transaction) => LogAnswer::Committed(match writer {
+            Some(writer) => writer.commit(log, transaction, details).await?,
+            None => catalog.commit_log(&log.name, transaction, details).await?,
+        }),
         LogRequest::DeleteCursors(id) => {
             catalog.delete_dependents(&log.name, *id).await?;
             LogAnswer::CursorsDeleted
         }
     })
+}
+
+impl NewWriter {
+    /// Chooses the options for the log as it was just read, and whether the takeover stores them.
+    async fn choose_options(
+        &mut self,
+        log: &Log,
+        found: Option<&VersionedLog>,
+        details: &mut ChangeDetails,
+    ) -> Result<(), Error> {
+        let stored = match found.filter(|found| !found.value.deleting) {
+            Some(found) => log.stored_options(&found.value).await?,
+            None => LogOptions::default(),
+        };
+        self.options = log.options.unwrap_or(stored);
+        details.options = (self.options != stored).then(|| self.options.to_stored(log));
+        Ok(())
+    }
+
+    async fn commit(
+        &mut self,
+        log: &Log,
+        change: &LogTransaction,
+        details: &mut ChangeDetails,
+    ) -> Result<CasOutcome, Error> {
+        let catalog = log.client.catalog();
+        if change.log.as_ref().is_none_or(|changed| changed.deleting) {
+            // The takeover finishes the deletion of an earlier log.
+            return Ok(catalog.commit_log(&log.name, change, &ChangeDetails::default()).await?);
+        }
+        let commit = |announcement| async move {
+            details.announcement = announcement;
+            match catalog.commit_log(&log.name, change, details).await {
+                // A metastore of an earlier release refuses the key of the options.
+                Err(CatalogError::Metastore(StoreError::BadRequest { .. }))
+                    if details.options.take().is_some() =>
+                {
+                    catalog.commit_log(&log.name, change, details).await
+                }
+                outcome => outcome,
+            }
+        };
+        match &mut self.announcer {
+            Some(announcer) => announcer.commit(|announcement| commit(Some(announcement))).await,
+            None => Ok(commit(None).await?),
+        }
+    }
+}
+
+async fn check_bookies(log: &Log) -> Result<(), Error> {
+    let missing = log.client.catalog().missing_since_restore().await?;
+    let missing: Vec<_> = missing.iter().map(ToString::to_string).collect();
+    if !missing.is_empty() {
+        return Err(Error::NotEnoughBookies(format!(
+            "the metastore was restored, and these bookies may still accept pre-restore writers: {}; \
+                     start them, or decommission them if they are lost",
+            missing.join(", ")
+        )));
+    }
+    Ok(())
 }
 
 async fn recover(log: &Log, ledger: LedgerId) -> Result<Vec<VersionedLedger>, Error> {

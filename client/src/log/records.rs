@@ -1,17 +1,20 @@
 //! Reading a log across its segments.
 
-use std::ops::{Bound, RangeBounds};
+use std::ops::RangeBounds;
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures::TryFutureExt;
-use futures::stream::{self, TryStreamExt};
 use inkfast_catalog::METASTORE_BACKOFF;
 use inkfast_protocol::log::{Segment, VersionedLog, check_name};
 use inkfast_protocol::{Entry, EntryId, LedgerId, MetadataVersion};
+use tokio::time::sleep;
 
 use super::Log;
+use super::chain::Chain;
 use crate::clock::system_time;
+use crate::items::{RESUME_DELAY, bounds};
 use crate::{Error, Items, LedgerReader};
 
 /// A record of a log.
@@ -32,45 +35,27 @@ pub struct Record {
 /// A stream of a log's records.
 pub type Records = Items<Record>;
 
-/// Returns the records of a range.
-pub(super) fn read(log: Log, positions: impl RangeBounds<u64>) -> Records {
-    let from = match positions.start_bound() {
-        Bound::Included(first) => Some(*first),
-        Bound::Excluded(before) => Some(before.saturating_add(1)),
-        Bound::Unbounded => None,
-    };
-    let end = match positions.end_bound() {
-        Bound::Included(last) => last.saturating_add(1),
-        Bound::Excluded(end) => *end,
-        Bound::Unbounded => u64::MAX,
-    };
-    records(LogReader { end: Some(end), ..LogReader::new(log, from) })
+/// The next record of a read.
+#[derive(Clone, Copy)]
+pub(super) enum Next {
+    /// The first one that is left.
+    First,
+    /// The next one that is written.
+    End,
+    At(u64),
 }
 
-/// Returns the records from a position on, indefinitely.
-pub(super) fn tail(log: Log, from: u64) -> Records {
-    records(LogReader::new(log, Some(from)))
-}
-
-/// Returns the records that are written from now on, indefinitely.
-pub(super) fn tail_new(log: Log) -> Records {
-    let begun = async move {
-        let from = log.client.runtime().run(end_or_create(&log)).await?;
-        Ok::<_, Error>(tail(log, from))
-    };
-    Items::new(stream::once(begun).try_flatten())
-}
-
-/// Returns the position of the next record. If there is no log yet, waits for it, and returns its first.
-async fn end_or_create(log: &Log) -> Result<u64, Error> {
-    let mut backoff = METASTORE_BACKOFF;
-    loop {
-        match log.end().await {
-            Err(Error::LogNotFound(_)) => return created(log).await.map(|()| 0),
-            Err(error) if error.is_metastore_unavailable() => backoff.wait().await,
-            end => return end,
-        }
+/// Returns the records of a range, as far as they are before `limit`.
+pub(super) fn read(chain: Chain, positions: &impl RangeBounds<u64>, limit: u64) -> Records {
+    match bounds(positions.start_bound().cloned(), positions.end_bound().cloned()) {
+        Ok((from, end)) => Scan::start(chain, from.map_or(Next::First, Next::At), Some(end), limit),
+        Err(error) => Items::failed(error),
     }
+}
+
+/// Returns the records from a position on, until the log is sealed.
+pub(super) fn tail(chain: Chain, from: Next) -> Records {
+    Scan::start(chain, from, None, u64::MAX)
 }
 
 /// Waits until there is a log.
@@ -81,26 +66,16 @@ pub(super) async fn created(log: &Log) -> Result<(), Error> {
     Ok(())
 }
 
-fn records(reader: LogReader) -> Records {
-    Items::new(stream::unfold(Some(reader), async |reader| {
-        let mut reader = reader?;
-        match reader.next().await {
-            Ok(record) => record.map(|record| (Ok(record), Some(reader))),
-            Err(error) => Some((Err(error), None)),
-        }
-    }))
-}
-
-struct LogReader {
-    log: Log,
-    /// The position of the next record; none for the first one that is left.
-    position: Option<u64>,
-    /// The position to stop at; none to wait for further records.
+/// A read in progress.
+struct Scan {
+    chain: Chain,
+    next: Next,
+    /// The end of the range; none to wait for further records.
     end: Option<u64>,
-    /// The id of the log that was found first.
-    id: Option<LedgerId>,
-    /// The log as it was last read.
-    chain: Option<VersionedLog>,
+    /// A position at which to stop even before that.
+    limit: u64,
+    /// The log as it was last read; none if it has to be read again.
+    log: Option<Arc<VersionedLog>>,
     /// The ledger that was found deleted before the log was last read. If the log still has it, it was
     /// deleted without its segment.
     deleted: Option<LedgerId>,
@@ -132,16 +107,21 @@ enum Opened {
     Nothing,
 }
 
-impl LogReader {
-    const fn new(log: Log, position: Option<u64>) -> Self {
-        Self { log, position, end: None, id: None, chain: None, deleted: None, segment: None }
+impl Scan {
+    fn start(chain: Chain, next: Next, end: Option<u64>, limit: u64) -> Records {
+        let scan =
+            Self { log: chain.cached(), chain, next, end, limit, deleted: None, segment: None };
+        Items::resuming(scan, |mut scan, has_failed| async move {
+            let record = scan.next(has_failed).await;
+            (scan, record)
+        })
     }
 
-    async fn next(&mut self) -> Result<Option<Record>, Error> {
+    async fn next(&mut self, has_failed: bool) -> Result<Option<Record>, Error> {
         loop {
             let Some(OpenedSegment { segment, entries }) = &mut self.segment else {
-                let runtime = self.log.client.runtime().clone();
-                if !runtime.run(self.open_segment()).await? {
+                let runtime = self.chain.log.client.runtime().clone();
+                if !runtime.run(self.open_segment(has_failed)).await? {
                     return Ok(None);
                 }
                 continue;
@@ -149,7 +129,7 @@ impl LogReader {
             match entries.next().await {
                 Some(Ok(entry)) => {
                     let position = segment.first + entry.id().get();
-                    self.position = Some(position + 1);
+                    self.next = Next::At(position + 1);
                     return Ok(Some(Record {
                         position,
                         epoch: segment.epoch.get(),
@@ -158,7 +138,11 @@ impl LogReader {
                     }));
                 }
                 // It was trimmed, or the log was deleted.
-                Some(Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_))) => self.chain = None,
+                Some(Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_))) => {
+                    self.chain.forget_ledger(segment.ledger);
+                    self.log = None;
+                }
+                // The entries resume after a retryable error.
                 Some(Err(error)) => return Err(error),
                 None => {}
             }
@@ -166,9 +150,12 @@ impl LogReader {
         }
     }
 
-    /// Opens the segment of the next record. Waits for the record if the reader has no end. Returns false
+    /// Opens the segment of the next record. Waits for the record if the read has no end. Returns false
     /// at the end.
-    async fn open_segment(&mut self) -> Result<bool, Error> {
+    async fn open_segment(&mut self, has_failed: bool) -> Result<bool, Error> {
+        if has_failed {
+            sleep(RESUME_DELAY).await;
+        }
         let mut backoff = METASTORE_BACKOFF;
         loop {
             match self.try_open_segment().await {
@@ -176,7 +163,7 @@ impl LogReader {
                 Ok(Opened::End) => return Ok(false),
                 Ok(Opened::Nothing) => {}
                 Err(error) if self.end.is_none() && error.is_metastore_unavailable() => {
-                    tracing::debug!(log = %self.log.name, %error, "failed to read log, retrying");
+                    tracing::debug!(log = %self.chain.log.name, %error, "failed to read log, retrying");
                     backoff.wait().await;
                 }
                 Err(error) => return Err(error),
@@ -185,122 +172,115 @@ impl LogReader {
     }
 
     async fn try_open_segment(&mut self) -> Result<Opened, Error> {
-        let is_new = self.chain.is_none();
-        if is_new {
-            self.read_chain().await?;
+        if let Next::End = self.next {
+            self.next = Next::At(end_or_create(&self.chain.log).await?);
         }
-        let Some(VersionedLog { version, value: chain }) = &self.chain else {
-            return Ok(Opened::Nothing);
+        let (log, is_new) = match &self.log {
+            Some(log) => (Arc::clone(log), false),
+            None => (self.read_log().await?, true),
         };
-        let version = *version;
-        let first = chain.first();
-        // Nothing is left of a range without a beginning.
-        if self.position.is_none() && self.end.is_some_and(|end| 0 < end && end <= first) {
-            return Err(Error::Trimmed { log: self.log.name.to_string(), first });
-        }
-        let position = self.position.unwrap_or(first);
-        if self.end.is_some_and(|end| end <= position) {
+        let (VersionedLog { version, value: log }, name) =
+            (&*log, Arc::clone(&self.chain.log.name));
+        let trimmed = || Error::Trimmed { log: name.to_string(), first: log.first() };
+        let position = match self.next {
+            Next::At(position) => position,
+            // Nothing is left of a range without a beginning.
+            _ if self.end.is_some_and(|end| 0 < end && end <= log.first()) => return Err(trimmed()),
+            Next::First | Next::End => log.first(),
+        };
+        let end = self.end.map(|end| end.min(self.limit));
+        if end.is_some_and(|end| end <= position) {
             return Ok(Opened::End);
         }
-        let Some(index) = chain.segment_of(position) else {
-            return Err(Error::Trimmed { log: self.log.name.to_string(), first: chain.first() });
-        };
-        let segment = chain.segments[index];
-        let next = chain.segments.get(index + 1).map(|next| next.first);
-        self.position = Some(position);
-        let readable = if self.deleted == Some(segment.ledger) {
-            let end = chain.end_of_deleted(index);
-            if position < end {
-                let log = self.log.name.to_string();
-                return Err(Error::Lost { log, from: position, to: end });
+        let index = log.segment_of(position).ok_or_else(trimmed)?;
+        let segment = log.segments[index];
+        let readable = match log.end_of_deleted(index) {
+            _ if self.deleted != Some(segment.ledger) => {
+                entries(&self.chain, end, &segment, position).await
             }
-            Ok(Readable::Ended(end))
-        } else {
-            entries(&self.log, self.end, &segment, position).await
+            to if position < to => Err(Error::Lost { log: name.to_string(), from: position, to }),
+            to => Ok(Readable::Ended(to)),
         };
-        match readable {
-            Ok(Readable::Entries(entries)) => {
+        match (readable, log.segments.get(index + 1)) {
+            (Ok(Readable::Entries(entries)), _) => {
                 self.segment = Some(OpenedSegment { segment, entries });
-                Ok(Opened::Segment)
+                return Ok(Opened::Segment);
             }
-            Ok(Readable::Nothing) => Ok(Opened::End),
-            Ok(Readable::Ended(from)) => match next {
-                Some(to) => Err(Error::Lost { log: self.log.name.to_string(), from, to }),
-                None if self.end.is_none() => {
-                    // The next writer adds another segment.
-                    self.wait_for_change(version).await?;
-                    Ok(Opened::Nothing)
-                }
-                None if is_new => Ok(Opened::End),
-                None => {
-                    // There may be another segment by now.
-                    self.chain = None;
-                    Ok(Opened::Nothing)
-                }
-            },
-            Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_)) => {
-                // It was trimmed, or deleted alone. The log tells.
-                self.deleted = Some(segment.ledger);
-                self.chain = None;
-                Ok(Opened::Nothing)
+            (Ok(Readable::Nothing), _) => return Ok(Opened::End),
+            (Ok(Readable::Ended(from)), Some(next)) => {
+                return Err(Error::Lost { log: name.to_string(), from, to: next.first });
             }
-            Err(error) => Err(error),
+            (Ok(Readable::Ended(_)), None) if log.sealed || (is_new && end.is_some()) => {
+                return Ok(Opened::End);
+            }
+            // The next writer adds another segment.
+            (Ok(Readable::Ended(_)), None) if end.is_none() => {
+                self.wait_for_change(*version).await?
+            }
+            // There may be another segment by now.
+            (Ok(Readable::Ended(_)), None) => self.log = None,
+            // It was trimmed, or deleted alone. The log tells.
+            (Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_)), _) => {
+                (self.deleted, self.log) = (Some(segment.ledger), None);
+            }
+            (Err(error), _) => return Err(error),
         }
+        Ok(Opened::Nothing)
     }
 
-    async fn read_chain(&mut self) -> Result<(), Error> {
-        check_name(&self.log.name).map_err(Error::Invalid)?;
-        let (found, _) = self.log.client.catalog().log_at(&self.log.name).await?;
-        self.set_chain(found)
+    async fn read_log(&mut self) -> Result<Arc<VersionedLog>, Error> {
+        let Log { client, name, .. } = &self.chain.log;
+        check_name(name).map_err(Error::Invalid)?;
+        let (found, _) = client.catalog().log_at(name).await?;
+        Ok(Arc::clone(self.log.insert(self.chain.note_log(found)?)))
     }
 
     /// Waits until the log has another version, and reads it.
     async fn wait_for_change(&mut self, known: MetadataVersion) -> Result<(), Error> {
-        let Log { client, name, .. } = &self.log;
+        let Log { client, name, .. } = &self.chain.log;
         let mut versions = client.catalog().subscribe_to_log(name);
         loop {
             let found = client.while_permitted(name, versions.next().err_into()).await?;
             if found.as_ref().is_none_or(|found| found.version != known) {
-                return self.set_chain(found);
+                self.log = Some(self.chain.note_log(found)?);
+                return Ok(());
             }
-        }
-    }
-
-    /// Continues with the log that was just read, which must be the same one as before.
-    fn set_chain(&mut self, found: Option<VersionedLog>) -> Result<(), Error> {
-        let name = &self.log.name;
-        match (found.filter(|log| !log.value.deleting), self.id) {
-            (Some(log), id) if id.is_none_or(|id| id == log.value.id) => {
-                self.id = Some(log.value.id);
-                self.chain = Some(log);
-                Ok(())
-            }
-            (_, Some(_)) => Err(Error::LogDeleted(name.to_string())),
-            _ => Err(Error::LogNotFound(name.to_string())),
         }
     }
 }
 
-/// Returns the entries of a segment from a position on.
+/// Returns the position of the next record. If there is no log yet, waits for it, and returns its first.
+async fn end_or_create(log: &Log) -> Result<u64, Error> {
+    match log.end().await {
+        Err(Error::LogNotFound(_)) => created(log).await.map(|()| 0),
+        end => end,
+    }
+}
+
+/// Returns the entries of a segment from a position on. Asks no server for those that are known to be confirmed.
 async fn entries(
-    log: &Log,
+    chain: &Chain,
     end: Option<u64>,
     segment: &Segment,
     position: u64,
 ) -> Result<Readable, Error> {
-    let reader = log.client.open_ledger(segment.ledger).await?;
-    let from = EntryId::new(position - segment.first);
-    let readable = match reader.metadata().entry_count() {
-        Some(count) if count <= from.get() => {
-            return Ok(Readable::Ended(segment.first + count));
-        }
-        Some(count) => count,
-        None if end.is_none() => return Ok(Readable::Entries(reader.tail(from))),
-        None => EntryId::after(reader.last_add_confirmed().await?).get(),
+    let from = position - segment.first;
+    let suffices = |reader: &LedgerReader| matches!(reader.known_count(), (count, is_closed) if is_closed || from < count);
+    let reader = match chain.cached_ledger(segment.ledger).filter(suffices) {
+        Some(reader) => reader,
+        None => chain.note_ledger((chain.log.client.catalog().ledger(segment.ledger).await?, None)),
     };
-    let end = end.map_or(readable, |end| readable.min(end - segment.first));
-    let last = EntryId::new(end).previous().filter(|last| *last >= from);
-    Ok(last.map_or(Readable::Nothing, |last| Readable::Entries(reader.read(from..=last))))
+    if end.is_some() && !suffices(&reader) {
+        reader.last_add_confirmed().await?;
+    }
+    let (count, is_closed) = reader.known_count();
+    let last = EntryId::new(end.map_or(count, |end| count.min(end - segment.first))).previous();
+    Ok(match last.filter(|last| last.get() >= from) {
+        _ if end.is_none() && !is_closed => Readable::Entries(reader.tail(EntryId::new(from))),
+        Some(last) => Readable::Entries(reader.read(EntryId::new(from)..=last)),
+        None if is_closed => Readable::Ended(segment.first + count),
+        None => Readable::Nothing,
+    })
 }
 
 /// Returns the position after the last record of the log's last segment.

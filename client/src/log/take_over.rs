@@ -8,13 +8,13 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
 use inkfast_catalog::access::Right;
-use inkfast_catalog::leaders::Announcement;
 use inkfast_catalog::logs::ChangeDetails;
-use inkfast_protocol::{LedgerId, log};
+use inkfast_protocol::log;
 use tokio::time::Duration;
 
-use super::operations::run_with;
-use super::{Log, LogWriter};
+use super::announcer::Announcer;
+use super::operations::{NewWriter, run_for};
+use super::{Log, LogWriter, parse_epoch};
 use crate::Error;
 
 /// The maximum size of an announcement.
@@ -26,6 +26,8 @@ const LEASE_MIN: Duration = Duration::from_millis(500);
 
 /// A takeover, returned by [`Log::take_over`]. It starts when it is awaited.
 ///
+/// To take over only when the leader has failed, use [`Log::campaign`].
+///
 /// ```
 /// # use inkfast_testing::Cluster;
 /// # #[tokio::main]
@@ -33,21 +35,11 @@ const LEASE_MIN: Duration = Duration::from_millis(500);
 /// # let cluster = Cluster::start(3).await?;
 /// # let client = cluster.client().await?;
 /// let log = client.log("orders");
-/// let mut leaders = log.leaders();
-/// while let Some(leader) = leaders.next().await {
-///     let leader = leader?;
-///     if let Some(address) = leader.announcement {
-///         println!("clients find the leader at {address:?}");
-///         # break;
-///     } else {
-///         // No leader. If another standby is faster, this call is fenced: keep watching.
-///         match log.take_over().after(leader.epoch).announce("10.0.0.5:8080").await {
-///             Ok(writer) => println!("this is the leader, with epoch {}", writer.epoch()),
-///             Err(error) if error.is_fenced() => {}
-///             Err(error) => return Err(error.into()),
-///         }
-///     }
-/// }
+/// let first = log.take_over().after(None).announce("10.0.0.5:8080").await?; // only if there is no log
+///
+/// // A handover, for example on an operator's request. It is fenced if another process was faster.
+/// let second = log.take_over().after(first.epoch()).announce("10.0.0.6:8080").await?;
+/// assert!(first.closed().await.is_fenced());
 /// # Ok(())
 /// # }
 /// ```
@@ -115,29 +107,31 @@ impl fmt::Debug for TakeOver {
     }
 }
 
-async fn run(log: Log, request: Request) -> Result<LogWriter, Error> {
-    let Request { after, announcement, lease } = request;
-    let lease = lease.unwrap_or(LEASE);
-    let announcement = announcement.map(|bytes| Announcement { bytes, lease });
-    if let Some(Announcement { bytes, .. }) = &announcement
-        && bytes.len() > ANNOUNCEMENT_BYTES_MAX
-    {
-        return Err(Error::Invalid(format!(
+/// Fails if an announcement is too large.
+pub(super) fn check_announcement(bytes: &Bytes) -> Result<(), Error> {
+    if bytes.len() > ANNOUNCEMENT_BYTES_MAX {
+        let why = format!(
             "announcement of {} bytes exceeds the limit of {ANNOUNCEMENT_BYTES_MAX}",
             bytes.len()
-        )));
+        );
+        return Err(Error::Invalid(why));
     }
+    Ok(())
+}
+
+async fn run(log: Log, request: Request) -> Result<LogWriter, Error> {
+    let Request { after, announcement, lease } = request;
+    announcement.iter().try_for_each(check_announcement)?;
     let operation = match after {
         None => log::TakeOver::new(),
-        Some(None) => log::TakeOver::after(None),
-        Some(Some(epoch)) => match LedgerId::new(epoch) {
-            Some(epoch) => log::TakeOver::after(Some(epoch)),
-            None => return Err(Error::Invalid(format!("{epoch} is not a valid epoch"))),
-        },
+        Some(epoch) => log::TakeOver::after(epoch.map(parse_epoch).transpose()?),
     };
-    let mut details =
-        ChangeDetails { announcement: announcement.clone(), ..ChangeDetails::default() };
-    let taken = log.needing(&[Right::Write], run_with(&log, operation, &mut details)).await?;
+    let announcer =
+        announcement.map(|bytes| Announcer::new(log.clone(), bytes, lease.unwrap_or(LEASE)));
+    let (mut details, mut writer) =
+        (ChangeDetails::default(), NewWriter { announcer, ..NewWriter::default() });
+    let taken =
+        log.needing(&[Right::Write], run_for(&log, operation, &mut details, &mut writer)).await?;
     let segment = taken.map_err(|error| log.error(error))?;
-    Ok(LogWriter::start(log, segment, details.away, announcement))
+    Ok(LogWriter::start(log, segment, details.away, writer))
 }

@@ -15,13 +15,12 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock};
 use tokio::time::{Duration, Instant, sleep_until};
 
-use super::Log;
-use super::leader::failed;
+use super::chain::Chain;
 use super::operations::{prepare_in_place, prepare_ledger, run, run_with};
+use super::{Log, LogOptions};
 use crate::Error;
 use crate::client::PreparedLedger;
 use crate::directives::DirectiveWatch;
-use crate::read::metadata_watch::MetadataWatch;
 use crate::write::{LogTaskRequest, WriterDriver, continue_in};
 
 /// The least age at which a segment is ended.
@@ -39,6 +38,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct LogTask {
     log: Log,
+    options: LogOptions,
+    /// What the writer's own reads know.
+    chain: Chain,
     /// The log as the writer knows it.
     known: VersionedLog,
     driver: Weak<Mutex<WriterDriver>>,
@@ -56,15 +58,19 @@ pub(super) struct LogTask {
 
 impl LogTask {
     pub(super) fn new(
-        log: Log,
+        chain: Chain,
+        options: LogOptions,
         known: VersionedLog,
         driver: &Arc<Mutex<WriterDriver>>,
         rolling: Arc<RwLock<()>>,
     ) -> Self {
-        let wake = driver.lock().enable_rolling(log.options.segment_bytes);
+        let log = chain.log.clone();
+        let wake = driver.lock().enable_rolling(options.segment_bytes);
         let directives = log.client.watch_directives(known.value.id);
         let mut task = Self {
             log,
+            options,
+            chain,
             known,
             driver: Arc::downgrade(driver),
             wake,
@@ -75,6 +81,7 @@ impl LogTask {
             is_due: false,
             warn_at: WARNING_SEGMENTS,
         };
+        task.set_known(task.known.clone());
         task.apply_limits(&mut driver.lock());
         task
     }
@@ -86,18 +93,18 @@ impl LogTask {
                 true => self.directives.current().limits.age.unwrap_or(AGE_MAX),
                 false => TRIM_CHECK_INTERVAL,
             };
-            let age = self.log.options.segment_age.min(age).clamp(AGE_MIN, AGE_MAX);
+            let age = self.options.segment_age.min(age).clamp(AGE_MIN, AGE_MAX);
             tokio::select! {
                 () = self.wake.notified() => {}
                 () = self.directives.changed() => {
                     let Some(driver) = self.driver.upgrade() else { return };
-                    self.refresh(&driver).await;
+                    Box::pin(self.refresh(&driver)).await;
                 }
                 () = sleep_until(self.rolled_at + age) => {
                     self.rolled_at = Instant::now();
                     let Some(driver) = self.driver.upgrade() else { return };
                     if !driver.lock().is_empty() {
-                        self.refresh(&driver).await;
+                        Box::pin(self.refresh(&driver)).await;
                         self.end_segment(&mut driver.lock(), "segment age limit reached");
                     }
                 }
@@ -109,18 +116,24 @@ impl LogTask {
                     biased;
                     // The appends wait no longer. Whether the next ledger comes is settled with them.
                     () = failed(self.driver.clone()) => {}
-                    () = self.roll(&driver, why) => {}
+                    () = Box::pin(self.roll(&driver, why)) => {}
                 },
-                Some(LogTaskRequest::Settle) => return self.settle(&driver).await,
+                Some(LogTaskRequest::Settle) => return Box::pin(self.settle(&driver)).await,
                 None => {}
             }
         }
     }
 
+    fn set_known(&mut self, known: VersionedLog) {
+        // It fails if the log is being deleted, which a read then reports.
+        let _ = self.chain.note_log(Some(known.clone()));
+        self.known = known;
+    }
+
     /// Applies the size limit and a roll request to the current segment.
     fn apply_limits(&mut self, driver: &mut WriterDriver) {
         let (segments, directives) = (self.known.value.segments.len(), self.directives.current());
-        let bytes = self.log.options.segment_bytes.min(directives.limits.bytes.unwrap_or(u64::MAX));
+        let bytes = self.options.segment_bytes.min(directives.limits.bytes.unwrap_or(u64::MAX));
         driver.enable_rolling(if segments < ROLLED_SEGMENTS_MAX { bytes } else { u64::MAX });
         if directives.roll == Some(driver.ledger()) {
             self.end_segment(driver, "roll requested");
@@ -144,7 +157,7 @@ impl LogTask {
     /// Chooses the bookies of the next ledger. An idle writer ends a segment that is due also while all disks are
     /// full, so that space can be freed.
     async fn prepare(&self, driver: &Mutex<WriterDriver>) -> Result<PreparedLedger, Error> {
-        let shortage = match prepare_ledger(&self.log).await {
+        let shortage = match prepare_ledger(&self.log, &self.options).await {
             Err(shortage @ Error::NotEnoughBookies(_)) if self.is_due => shortage,
             prepared => return prepared,
         };
@@ -166,6 +179,8 @@ impl LogTask {
         let ledger = next.ledger;
         let turn = Arc::clone(&self.rolling).write_owned().await;
         let Some(closed) = driver.lock().detach() else { return };
+        let readable = driver.lock().readable();
+        self.chain.note_ledger(readable);
         next.created_at_ms = next.created_at_ms.max(driver.lock().written_at_ms());
         let incomplete = driver.lock().incomplete_bookies();
         let mut details = ChangeDetails { away, incomplete, ..ChangeDetails::default() };
@@ -174,7 +189,7 @@ impl LogTask {
             Ok(Ok(segment)) => {
                 tracing::info!(%log, %ledger, why, "log rolled");
                 self.backoff.reset();
-                self.known = segment.log.clone();
+                self.set_known(segment.log.clone());
                 (self.rolled_at, self.is_due) = (Instant::now(), false);
                 continue_in(driver, self.log.client.catalog().clone(), segment, &details.away);
                 self.apply_limits(&mut driver.lock());
@@ -199,7 +214,7 @@ impl LogTask {
         // If there is another writer, the next roll fails.
         if let Ok(Some(found)) = catalog.log_of_writer(&self.log.name, self.known.value.epoch).await
         {
-            self.known = found;
+            self.set_known(found);
         }
         self.apply_limits(&mut driver.lock());
     }
@@ -273,23 +288,44 @@ impl LogTask {
 }
 
 /// Has the writer look at its ledger when another client changes the metadata. So it learns that it was
-/// fenced although it appends nothing.
+/// fenced although it appends nothing. `created` is the version of a ledger that was just created.
 pub(super) async fn watch_fence(
     catalog: Catalog,
     driver: Weak<Mutex<WriterDriver>>,
     rolling: Arc<RwLock<()>>,
+    mut created: Option<MetadataVersion>,
 ) {
     let ledger = || driver.upgrade().map(|driver| driver.lock().ledger());
     while let Some(watched) = ledger() {
-        let mut watch = MetadataWatch::start(catalog.clone(), watched, MetadataVersion(0));
-        while watch.next().await.is_ok_and(|found| found.value.state == LedgerState::Open) {}
-        // The writer itself closes a ledger when it continues in the next one.
-        let _turn = rolling.read().await;
-        if ledger() == Some(watched) {
-            if let Some(driver) = driver.upgrade() {
-                driver.lock().on_event(Writer::check_owner);
+        let mut versions = catalog.subscribe_to_ledger_after(watched, created.take());
+        loop {
+            if versions.next().await.is_ok_and(|found| found.value.state == LedgerState::Open) {
+                continue;
             }
+            // The writer itself closes a ledger when it continues in the next one.
+            let _turn = rolling.read().await;
+            let Some(driver) = driver.upgrade() else { return };
+            let mut driver = driver.lock();
+            if driver.failure().is_some() {
+                return;
+            }
+            if driver.ledger() != watched {
+                break;
+            }
+            driver.on_event(Writer::check_owner);
+        }
+    }
+}
+
+/// Waits until a writer has failed.
+pub(super) async fn failed(driver: Weak<Mutex<WriterDriver>>) {
+    let Some(notify) = driver.upgrade().map(|driver| driver.lock().failed()) else { return };
+    loop {
+        let failed = notify.notified();
+        let has_failed = |driver: Arc<Mutex<WriterDriver>>| driver.lock().failure().is_some();
+        if driver.upgrade().is_none_or(has_failed) {
             return;
         }
+        failed.await;
     }
 }

@@ -1,25 +1,31 @@
 //! The writer of a log.
 
 use std::fmt;
+use std::ops::RangeBounds;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use inkfast_catalog::away::AwayBookie;
-use inkfast_catalog::leaders::Announcement;
-use inkfast_protocol::LedgerState;
-use inkfast_protocol::log::OpenSegment;
+use inkfast_protocol::log::{OpenSegment, Seal};
 use inkfast_protocol::writer::{WriteError, Writer};
-use tokio::sync::{RwLock, oneshot};
+use inkfast_protocol::{LedgerId, LedgerState, MetadataVersion};
+use tokio::sync::{RwLock, RwLockReadGuard, watch};
 use tokio::task::AbortHandle;
 
 use super::Log;
-use super::leader::keep_announced;
-use super::task::{LogTask, watch_fence};
-use crate::bookies::InFlightPermit;
+use super::announcer::Announcer;
+use super::chain::Chain;
+use super::operations::{NewWriter, run};
+use super::records::{self, Records};
+use super::task::{LogTask, failed, watch_fence};
 use crate::write::{Confirmations, NewLedger, PendingAppend, WriterStatus};
 use crate::{Error, LedgerWriter};
+
+/// Appends what a wrapper of the writer has accepted, and waits for the outcome.
+type Drain = Box<dyn Fn() -> BoxFuture<'static, Result<u64, Error>> + Send + Sync>;
 
 /// The only writer of a log, until another client [takes over](Log::take_over).
 ///
@@ -27,30 +33,23 @@ use crate::{Error, LedgerWriter};
 /// ([`Error::Fenced`]), or when too many bookies or the metastore are unavailable for longer than the
 /// [deadlines](crate::Deadlines::quorum) allow ([`Error::WriterEnded`]). It also terminates when the client is
 /// blocked or loses its permission ([`Error::PermissionDenied`]). To write again, take over again.
-/// [`closed`](Self::closed) returns the reason.
+/// [`is_closed`](Self::is_closed) is true after each of these, and [`closed`](Self::closed) returns the reason.
 ///
 /// Dropping a writer without calling [`close`](Self::close) is like a crash: the next writer has to recover the
 /// last ledger, which takes a few more milliseconds. Appends that are still unconfirmed fail with
 /// [`Error::Unknown`].
 pub struct LogWriter {
-    log: Log,
-    epoch: u64,
-    writer: LedgerWriter,
+    chain: Chain,
+    epoch: LedgerId,
+    pub(super) writer: Arc<LedgerWriter>,
     /// Held for writing while the log continues in another ledger.
     rolling: Arc<RwLock<()>>,
     task: AbortHandle,
     /// Watches the ledger's metadata, from the first call of [`closed`](Self::closed) on.
     fence_watch: OnceLock<AbortHandle>,
-    /// Ends the announcement when it is dropped.
-    announced: Option<oneshot::Sender<()>>,
-}
-
-/// A reservation for one record in a writer's budget. Dropping it releases the reservation.
-#[must_use = "a reservation is released when it is dropped"]
-pub struct Reserved<'a> {
-    writer: &'a LedgerWriter,
-    bytes: usize,
-    permit: InFlightPermit,
+    /// Ends the announcement when it is dropped, and is closed when the announcement has ended.
+    announced: Option<watch::Sender<()>>,
+    pub(super) before_close: OnceLock<Drain>,
 }
 
 /// An in-flight append whose record has a position.
@@ -59,7 +58,7 @@ pub struct Reserved<'a> {
 /// of bookies. Dropping it does not cancel the append.
 #[derive(Debug)]
 #[must_use = "an append is confirmed only when this future resolves to Ok"]
-pub struct Append(PendingAppend);
+pub struct Append(pub(super) PendingAppend);
 
 impl Append {
     /// Returns the record's position.
@@ -83,51 +82,70 @@ impl LogWriter {
         log: Log,
         segment: OpenSegment,
         away: Vec<AwayBookie>,
-        announcement: Option<Announcement>,
+        NewWriter { options, announcer }: NewWriter,
     ) -> Self {
         let OpenSegment { log: known, ledger: created } = segment;
-        let id = known.value.epoch;
-        let epoch = id.get();
-        let unknown = move |position| Err(Error::Unknown { epoch, position });
+        let (epoch, version) = (known.value.epoch, created.version);
+        let unknown = move |position| Err(Error::Unknown { epoch: epoch.get(), position });
         let confirmations = Confirmations::new(known.value.last().first, unknown);
-        let strict_racks = log.options.strict_racks;
-        let (bookies, catalog) = (log.client.bookies(), log.client.catalog().clone());
-        let ledger = NewLedger {
-            created,
-            away,
-            strict_racks,
-            confirmations,
-            link: Some(known.value.link()),
+        let (strict_racks, link) = (options.strict_racks, Some(known.value.link()));
+        let ledger = NewLedger { created, away, strict_racks, confirmations, link };
+        let writer =
+            LedgerWriter::start_with(log.client.bookies(), log.client.catalog().clone(), ledger);
+        let (chain, rolling) = (Chain::new(log), Arc::default());
+        let task =
+            LogTask::new(chain.clone(), options, known, writer.driver(), Arc::clone(&rolling));
+        let task = chain.log.client.runtime().spawn(task.run()).abort_handle();
+        let (writer, fence_watch, before_close) =
+            (Arc::new(writer), OnceLock::new(), OnceLock::new());
+        let mut writer = Self {
+            chain,
+            epoch,
+            writer,
+            rolling,
+            task,
+            fence_watch,
+            announced: None,
+            before_close,
         };
-        let writer = LedgerWriter::start_with(bookies, catalog, ledger);
-        let rolling = Arc::default();
-        let task = LogTask::new(log.clone(), known, writer.driver(), Arc::clone(&rolling));
-        let task = log.client.runtime().spawn(task.run()).abort_handle();
-        let announced = announcement.map(|announcement| {
-            let (announced, dropped) = oneshot::channel();
-            let driver = Arc::downgrade(writer.driver());
-            let keep = keep_announced(log.clone(), id, announcement, driver, dropped);
-            log.client.runtime().spawn(keep);
-            announced
-        });
-        let fence_watch = OnceLock::new();
-        let writer = Self { log, epoch, writer, rolling, task, fence_watch, announced };
-        if writer.announced.is_some() {
+        if let Some(announcer) = announcer {
+            writer.announced = Some(writer.keep_announced(announcer));
             // Or an idle writer that was fenced would seem to lead.
-            writer.watch_fence();
+            writer.watch_fence(Some(version));
         }
         writer
     }
 
+    /// Keeps the announcement until the writer fails, is closed or is dropped.
+    fn keep_announced(&self, announcer: Announcer) -> watch::Sender<()> {
+        let announced = watch::Sender::new(());
+        let (mut dropped, running) = (announced.subscribe(), announced.subscribe());
+        let (driver, rolling) = (Arc::downgrade(self.writer.driver()), Arc::clone(&self.rolling));
+        let ended = async move {
+            tokio::select! {
+                _ = dropped.changed() => {}
+                () = failed(driver) => {}
+            }
+            // A standby must not fence a close or a seal that is in progress.
+            drop(rolling.write().await);
+        };
+        let epoch = self.epoch;
+        self.log().client.runtime().spawn(async move {
+            announcer.run(epoch, ended).await;
+            drop(running);
+        });
+        announced
+    }
+
     /// Returns the log.
     pub const fn log(&self) -> &Log {
-        &self.log
+        &self.chain.log
     }
 
     /// Returns the writer's epoch. It is higher than that of every earlier writer, including those of a deleted
     /// log with the same name, so other systems can use it as a fencing token.
     pub const fn epoch(&self) -> u64 {
-        self.epoch
+        self.epoch.get()
     }
 
     /// Returns the writer's current status: the amount and age of unconfirmed data, the confirmation latency,
@@ -149,8 +167,8 @@ impl LogWriter {
     /// after 36 s by default.
     ///
     /// To time out sooner, drop the future. The append continues and, as after [`Error::Unknown`], the record
-    /// may be in the log: keep its [position](Append::position) and the writer's [epoch](Self::epoch) to look
-    /// it up.
+    /// may be in the log: keep its [position](Append::position) and the writer's [epoch](Self::epoch) to [look
+    /// it up](Log::outcome).
     ///
     /// ```
     /// # use inkfast_testing::Cluster;
@@ -194,46 +212,43 @@ impl LogWriter {
         Ok(appends)
     }
 
-    /// Appends a record without waiting. Fails with [`Error::BudgetFull`] where [`append`](Self::append)
-    /// would wait.
+    /// Appends a record without waiting. Fails with [`Error::BudgetFull`] if the budget is full, or
+    /// another append is waiting for it.
     pub fn try_append(&self, record: impl Into<Bytes>) -> Result<Append, Error> {
         self.writer.try_send(&record.into()).map(Append)
     }
 
-    /// Waits until a record of up to `bytes` bytes can be appended without waiting, and reserves that capacity.
-    /// The call is cancel-safe and does not need the record yet, so it suits `select!` loops.
-    ///
-    /// ```
-    /// # use inkfast_testing::Cluster;
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = Cluster::start(3).await?;
-    /// # let client = cluster.client().await?;
-    /// # let (sender, mut orders) = tokio::sync::mpsc::channel(1);
-    /// # sender.send("first").await?;
-    /// # drop(sender);
-    /// let writer = client.log("orders").take_over().await?;
-    /// loop {
-    ///     let reserved = tokio::select! {
-    ///         reserved = writer.reserve(1024) => reserved?,
-    ///         error = writer.closed() => return Err(error.into()),
-    ///     };
-    ///     let Some(order) = orders.recv().await else { break };
-    ///     reserved.append(order)?.await?;
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn reserve(&self, bytes: usize) -> Result<Reserved<'_>, Error> {
-        let permit = self.writer.reserve(bytes).await?;
-        Ok(Reserved { writer: &self.writer, bytes, permit })
-    }
-
     /// Waits until every record appended so far is confirmed. Returns the position of the next record.
+    ///
+    /// It agrees with the appends. It succeeds if all their records are in the log, even after a takeover. Otherwise
+    /// it fails like the first [`Append`] that fails, and the records before that one are in the log.
     pub async fn flush(&self) -> Result<u64, Error> {
         let next = self.writer.driver().lock().next();
-        self.writer.confirmed_up_to(next).await?;
-        Ok(next)
+        self.writer.outcome(0..next).await.map(|()| next)
+    }
+
+    /// Waits for the outcome of the record that this writer has appended at a position, like its [`Append`]. Returns
+    /// the position after the last confirmed record. Any number of tasks can wait.
+    pub async fn confirmed(&self, position: u64) -> Result<u64, Error> {
+        if position >= self.writer.driver().lock().next() {
+            return Err(Error::Invalid(format!(
+                "no record has been appended at position {position} yet"
+            )));
+        }
+        self.writer.outcome(position..position + 1).await?;
+        Ok(self.writer.driver().lock().confirmed().max(position + 1))
+    }
+
+    /// Reads a range of records, up to the last one that is confirmed to this writer now.
+    ///
+    /// The writer's own records need no request to the metastore. Those of earlier writers need one for each
+    /// segment, like a [`LogReader`](super::LogReader).
+    pub fn read(&self, positions: impl RangeBounds<u64>) -> Records {
+        let driver = self.writer.driver().lock();
+        let (readable, confirmed) = (driver.readable(), driver.confirmed());
+        drop(driver);
+        self.chain.note_ledger(readable);
+        records::read(self.chain.clone(), &positions, confirmed)
     }
 
     /// Waits until every record appended so far is confirmed, and verifies that no other client has taken over.
@@ -241,23 +256,26 @@ impl LogWriter {
     ///
     /// To serve a linearizable read, a replicated service computes the response, calls this method, and then
     /// sends the response. One call covers all responses computed before it. It costs one round trip to the
-    /// metastore.
+    /// metastore. Its error says nothing about the records: ask [`flush`](Self::flush).
     pub async fn ensure_linearizable(&self) -> Result<u64, Error> {
-        self.flush().await?;
-        self.log.client.runtime().run(self.check_current()).await
+        // The caller needs the reason why the writer has failed, not the outcome of a record.
+        self.flush()
+            .await
+            .map_err(|error| self.writer.driver().lock().failure().unwrap_or(error))?;
+        self.log().client.runtime().run(self.check_current()).await
     }
 
     /// Verifies with the metastore that no other client has taken over, like
     /// [`ensure_linearizable`](Self::ensure_linearizable), but does not wait for unconfirmed records.
     #[deprecated = "use `ensure_linearizable`"]
     pub async fn current(&self) -> Result<u64, Error> {
-        self.log.client.runtime().run(self.check_current()).await
+        self.log().client.runtime().run(self.check_current()).await
     }
 
     async fn check_current(&self) -> Result<u64, Error> {
         // While the log is rolled, it has no open ledger.
         let turn = self.rolling.read().await;
-        let read = self.log.client.catalog().ledger(self.writer.id()).await;
+        let read = self.log().client.catalog().ledger(self.writer.id()).await;
         match read.map_err(Error::from) {
             Ok(ledger) if ledger.value.state == LedgerState::Open => {}
             Ok(_) | Err(Error::LedgerNotFound(_) | Error::LedgerDeleted(_)) => {
@@ -275,8 +293,18 @@ impl LogWriter {
     /// Waits until another client takes over or deletes the log, or until the writer fails or is closed.
     /// Returns the error with which further appends fail.
     pub async fn closed(&self) -> Error {
-        self.watch_fence();
+        self.watch_fence(None);
         self.writer.closed().await
+    }
+
+    /// Returns whether the writer has terminated, for any reason: a leader must then step down. It is true
+    /// whenever an append has failed, unless the record was too large or the budget full. Sends no request.
+    ///
+    /// An idle writer learns of a takeover asynchronously, from the first call on. Before you serve a read, use
+    /// [`ensure_linearizable`](Self::ensure_linearizable).
+    pub fn is_closed(&self) -> bool {
+        self.watch_fence(None);
+        self.writer.is_closed()
     }
 
     /// The former name of [`closed`](Self::closed).
@@ -288,32 +316,66 @@ impl LogWriter {
     /// Waits until all records are confirmed, and closes the log's ledger so that the next writer does not have
     /// to recover it. Returns the position of the next record.
     ///
-    /// Further appends fail with [`Error::Closed`]. Calling it again returns the same result.
+    /// Further appends fail with [`Error::Closed`]. After a timeout, calling it again continues the close.
+    /// Otherwise it returns the same result. It fails with [`Error::Fenced`] after a takeover, even if all records
+    /// are in the log: [`flush`](Self::flush) tells whether they are.
     pub async fn close(&self) -> Result<u64, Error> {
-        self.log.client.runtime().run(self.flush_and_close()).await
-    }
-
-    async fn flush_and_close(&self) -> Result<u64, Error> {
         let close = async {
-            self.flush().await?;
-            let _turn = self.rolling.read().await;
-            self.writer.close().await?;
+            drop(self.close_ledger().await?);
+            self.withdrawn().await;
             Ok(self.writer.driver().lock().confirmed())
         };
-        let connections = self.log.client.bookies().connections();
+        self.log().client.runtime().run(close).await
+    }
+
+    /// Closes the writer and [seals](Log::seal) the log, unless another client has taken it over. Returns the
+    /// position after the last record. It is safe to repeat.
+    pub async fn seal(&self) -> Result<u64, Error> {
+        let seal = async {
+            let turn = self.close_ledger().await?;
+            let sealed = run(self.log(), Seal::after(Some(self.epoch))).await;
+            drop(turn);
+            self.withdrawn().await;
+            sealed?.map_err(|error| self.log().error(error))
+        };
+        self.log().client.runtime().run(seal).await
+    }
+
+    /// Flushes the writer, and closes its ledger. The announcement stays as long as the result is held.
+    async fn close_ledger(&self) -> Result<RwLockReadGuard<'_, ()>, Error> {
+        let close = async {
+            match self.before_close.get() {
+                Some(drain) => drain().await?,
+                None => self.flush().await?,
+            };
+            let turn = self.rolling.read().await;
+            self.writer.close().await.map(|_| turn)
+        };
+        let connections = self.log().client.bookies().connections();
         let deadline = connections.deadlines().close;
         connections.clock().timeout(deadline, close).await.unwrap_or_else(|| {
-            Err(Error::of_writer(format!("log {}", self.log.name), WriteError::CloseUnknown))
+            Err(Error::of_writer(format!("log {}", self.log().name), WriteError::CloseUnknown))
         })
     }
 
+    /// Waits for the withdrawal of the announcement, so that the process can exit without delaying the standbys.
+    async fn withdrawn(&self) {
+        if let Some(announced) = &self.announced {
+            let connections = self.log().client.bookies().connections();
+            connections
+                .clock()
+                .timeout(connections.deadlines().metastore, announced.closed())
+                .await;
+        }
+    }
+
     /// Has the writer learn that it was fenced although it appends nothing.
-    fn watch_fence(&self) {
+    fn watch_fence(&self, created: Option<MetadataVersion>) {
         self.fence_watch.get_or_init(|| {
-            let driver = Arc::downgrade(self.writer.driver());
+            let (client, driver) = (&self.log().client, Arc::downgrade(self.writer.driver()));
             let watch =
-                watch_fence(self.log.client.catalog().clone(), driver, Arc::clone(&self.rolling));
-            self.log.client.runtime().spawn(watch).abort_handle()
+                watch_fence(client.catalog().clone(), driver, Arc::clone(&self.rolling), created);
+            client.runtime().spawn(watch).abort_handle()
         });
     }
 
@@ -321,28 +383,6 @@ impl LogWriter {
     async fn check_owner(&self) -> Error {
         self.writer.driver().lock().on_event(Writer::check_owner);
         self.writer.closed().await
-    }
-}
-
-impl Reserved<'_> {
-    /// Appends a record, which must not be larger than the reservation.
-    pub fn append(self, record: impl Into<Bytes>) -> Result<Append, Error> {
-        let record = record.into();
-        if record.len() > self.bytes {
-            let why = format!(
-                "record of {} bytes exceeds the {} bytes reserved",
-                record.len(),
-                self.bytes
-            );
-            return Err(Error::Invalid(why));
-        }
-        self.writer.send_reserved(&record, self.permit).map(Append)
-    }
-}
-
-impl fmt::Debug for Reserved<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Reserved").field("bytes", &self.bytes).finish_non_exhaustive()
     }
 }
 
@@ -355,10 +395,10 @@ impl Drop for LogWriter {
 
 impl fmt::Debug for LogWriter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let log = &self.log.name;
+        let log = &self.log().name;
         f.debug_struct("LogWriter")
             .field("log", log)
-            .field("epoch", &self.epoch)
+            .field("epoch", &self.epoch())
             .finish_non_exhaustive()
     }
 }

@@ -1,25 +1,63 @@
 //! Passes entries from the reading task to the caller's stream.
 
 use futures::stream::{self, StreamExt};
-use inkfast_protocol::Entry;
+use inkfast_protocol::{Entry, EntryId};
 use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
 
+use crate::items::RESUME_DELAY;
 use crate::runtime::ClientRuntime;
 use crate::{Error, Items};
 
-/// Takes one batch at a time. The next one waits until the user has taken this one.
-pub(super) type Delivery = mpsc::Sender<Vec<Result<Entry, Error>>>;
+type Batch = Vec<Result<Entry, Error>>;
 
-/// Runs `read` in a task of its own, until it ends or the stream is dropped. Its error becomes the
-/// last item of the stream.
+/// Takes one batch at a time. The next one waits until the user has taken this one.
+pub(super) type Delivery = mpsc::Sender<Batch>;
+
+/// Runs `read` from an entry on, in a task of its own, until it ends or the stream is dropped. Its error becomes an
+/// item of the stream. After a retryable one, the next poll runs it again, from the first entry that is missing.
 pub(super) fn spawn<F: Future<Output = Result<(), Error>> + Send>(
     runtime: &ClientRuntime,
-    read: impl FnOnce(Delivery) -> F + Send + 'static,
+    first: EntryId,
+    read: impl FnOnce(EntryId, Delivery) -> F + Clone + Send + 'static,
 ) -> Items<Entry> {
+    let running = start(runtime, first, false, read.clone());
+    let state = (runtime.clone(), read, first, Some(running));
+    let batches = stream::unfold(Some(state), async |state| {
+        let (runtime, read, next, running) = state?;
+        let (mut delivered, task) =
+            running.unwrap_or_else(|| start(&runtime, next, true, read.clone()));
+        let Some(batch) = delivered.recv().await else {
+            // A task that ended with its runtime has not read everything.
+            return task
+                .await
+                .is_err()
+                .then(|| (vec![Err(Error::RuntimeEnded { begun: false })], None));
+        };
+        let state = match batch.last() {
+            Some(Err(error)) => error.is_retryable().then_some((runtime, read, next, None)),
+            Some(Ok(last)) => Some((runtime, read, last.id().next(), Some((delivered, task)))),
+            None => Some((runtime, read, next, Some((delivered, task)))),
+        };
+        Some((batch, state))
+    });
+    Items::new(batches.flat_map(stream::iter))
+}
+
+fn start<F: Future<Output = Result<(), Error>> + Send>(
+    runtime: &ClientRuntime,
+    first: EntryId,
+    is_retry: bool,
+    read: impl FnOnce(EntryId, Delivery) -> F + Send + 'static,
+) -> (mpsc::Receiver<Batch>, JoinHandle<()>) {
     let (delivery, delivered) = mpsc::channel(1);
     let task = runtime.spawn(async move {
+        if is_retry {
+            sleep(RESUME_DELAY).await;
+        }
         let ended = tokio::select! {
-            ended = read(delivery.clone()) => ended,
+            ended = read(first, delivery.clone()) => ended,
             () = delivery.closed() => return,
         };
         if let Err(error) = ended {
@@ -27,17 +65,7 @@ pub(super) fn spawn<F: Future<Output = Result<(), Error>> + Send>(
             let _ = delivery.send(vec![Err(error)]).await;
         }
     });
-    let batches = stream::unfold(Some((delivered, task)), async |state| {
-        let (mut delivered, task) = state?;
-        match delivered.recv().await {
-            Some(batch) => Some((batch, Some((delivered, task)))),
-            // A task that ended with its runtime has not read everything.
-            None => {
-                task.await.is_err().then(|| (vec![Err(Error::RuntimeEnded { begun: false })], None))
-            }
-        }
-    });
-    Items::new(batches.flat_map(stream::iter))
+    (delivered, task)
 }
 
 #[cfg(test)]
@@ -48,10 +76,11 @@ mod tests {
 
     #[tokio::test]
     async fn an_error_waits_until_the_batch_before_it_is_taken() {
-        let mut entries = spawn(&ClientRuntime::current(), |delivery: Delivery| async move {
-            delivery.send(Vec::new()).await.unwrap();
-            Err(Error::Closed("the reader".to_owned()))
-        });
+        let mut entries =
+            spawn(&ClientRuntime::current(), EntryId::FIRST, |_, delivery: Delivery| async move {
+                delivery.send(Vec::new()).await.unwrap();
+                Err(Error::Closed("the reader".to_owned()))
+            });
         yield_now().await;
         assert!(matches!(entries.next().await, Some(Err(Error::Closed(_)))));
     }

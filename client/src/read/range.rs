@@ -17,6 +17,7 @@ use super::delivery::{self, Delivery};
 use super::reader::{End, LedgerReader};
 use crate::bookies::read_stream::{self, ReadAnswer, ReadStream};
 use crate::bookies::{Connections, denial};
+use crate::items::bounds;
 use crate::{Error, Items};
 
 /// How many requests may wait for one stream: more than the protocol's reader has entries under
@@ -38,21 +39,22 @@ impl LedgerReader {
     /// Reads a range of entries in order. A range without an upper bound stops at the [last add
     /// confirmed](Self::last_add_confirmed).
     ///
-    /// The stream stops after the last entry or after an error. If the range extends past the readable entries,
-    /// its only item is [`Error::BeyondEnd`] or [`Error::NotConfirmed`]. Each entry's checksum is verified; if
+    /// The stream stops after the last entry, and [resumes](Items) after a retryable error. If the range extends past the
+    /// readable entries, it fails with [`Error::BeyondEnd`] or [`Error::NotConfirmed`], and if it is reversed, with
+    /// [`Error::Invalid`]. Each entry's checksum is verified; if
     /// a replica is corrupt or missing, the entry is read from another bookie.
     ///
     /// While too many bookies or the metastore are unreachable, the read is retried until no new entry has
     /// arrived for [`Deadlines::quorum`](crate::Deadlines::quorum) (30 s by default).
     pub fn read(&self, entries: impl RangeBounds<EntryId>) -> Items<Entry> {
-        let first = match entries.start_bound() {
-            Bound::Included(first) => *first,
-            Bound::Excluded(before) => before.next(),
-            Bound::Unbounded => EntryId::FIRST,
+        let number = |bound: Bound<&EntryId>| bound.map(|entry| entry.get());
+        let first = match bounds(number(entries.start_bound()), number(entries.end_bound())) {
+            Ok((first, _)) => first.map_or(EntryId::FIRST, EntryId::new),
+            Err(error) => return Items::failed(error),
         };
         let end = entries.end_bound().cloned();
         let reader = self.clone();
-        delivery::spawn(self.connections.runtime(), move |delivery| async move {
+        delivery::spawn(self.connections.runtime(), first, move |first, delivery| async move {
             let last = match end {
                 Bound::Included(last) => Some(last),
                 Bound::Excluded(end) => end.previous(),

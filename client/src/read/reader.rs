@@ -127,7 +127,7 @@ impl LedgerReader {
     }
 
     /// Notes metadata that was read, unless newer metadata is known.
-    pub(super) fn note_metadata(&self, metadata: VersionedLedger) {
+    pub(crate) fn note_metadata(&self, metadata: VersionedLedger) {
         self.known(|known| {
             if metadata.version > known.metadata.version {
                 known.metadata = metadata;
@@ -148,6 +148,12 @@ impl LedgerReader {
                 End { last: known.confirmed, is_closed: false }
             }
         })
+    }
+
+    /// Returns how many entries are known to be confirmed, and whether the ledger is known to be closed.
+    pub(crate) fn known_count(&self) -> (u64, bool) {
+        let End { last, is_closed } = self.known_end();
+        (EntryId::after(last).get(), is_closed)
     }
 
     /// Determines how far the ledger can be read. Asks the metastore and, unless the ledger is

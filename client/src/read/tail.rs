@@ -42,9 +42,9 @@ impl LedgerReader {
     /// Tails the ledger starting at an entry, which need not exist yet. Yields each entry in order once it is
     /// confirmed, until the ledger is closed.
     ///
-    /// The stream stops after the ledger's last entry or after an error: [`Error::LedgerDeleted`] if the ledger
-    /// was deleted, [`Error::PermissionDenied`] if the client is blocked or loses its permission, or
-    /// [`Error::Unreadable`] if no bookie can return a confirmed entry. While no new entry is
+    /// The stream stops after the ledger's last entry, with [`Error::LedgerDeleted`] if the ledger was deleted, or
+    /// with [`Error::PermissionDenied`] if the client is blocked or loses its permission. If no bookie can return
+    /// a confirmed entry, it yields [`Error::Unreadable`] and then [tries again](Items). While no new entry is
     /// confirmed, it waits, even if all bookies and the metastore are unreachable.
     ///
     /// The bookies push the entries. If one fails, is slow or is missing an entry, another takes over. The
@@ -74,7 +74,7 @@ impl LedgerReader {
     /// ```
     pub fn tail(&self, from: EntryId) -> Items<Entry> {
         let reader = self.clone();
-        delivery::spawn(self.connections.runtime(), move |delivery| async move {
+        delivery::spawn(self.connections.runtime(), from, move |from, delivery| async move {
             TailDriver::new(reader, from).run(&delivery).await
         })
     }

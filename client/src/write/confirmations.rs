@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::mem;
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -133,6 +134,16 @@ impl Confirmations {
         // A woken task may poll at once, and needs the lock.
         drop(shared);
         woken.into_iter().for_each(Waker::wake);
+    }
+
+    /// Returns the error of the first append at some positions that has failed; none until all have ended.
+    pub(super) fn outcome(&self, positions: Range<u64>) -> Option<Result<(), Error>> {
+        let shared = self.shared.lock();
+        let mut unconfirmed = positions.start.max(shared.confirmed)..positions.end;
+        match unconfirmed.is_empty() {
+            true => Some(Ok(())),
+            false => shared.outcome.as_ref().map(|outcome| unconfirmed.try_for_each(outcome)),
+        }
     }
 
     /// Ends all appends that are not confirmed, and all later ones. Only the first outcome counts.

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
+use std::ops::Range;
 use std::sync::{Arc, Weak};
 
 use inkfast_catalog::away::AwayBookie;
@@ -182,7 +183,10 @@ impl WriterDriver {
 
     /// Begins to close the ledger. [`closed`](Self::closed) returns the outcome once there is one.
     pub(super) fn close(&mut self) {
-        self.writer.close();
+        match self.closed.take_if(|closed| closed.as_ref().is_err_and(Error::is_retryable)) {
+            Some(_) => self.writer.resume_close(),
+            None => self.writer.close(),
+        }
         self.run_actions();
     }
 
@@ -203,6 +207,19 @@ impl WriterDriver {
     /// Returns the position before which everything is confirmed.
     pub(crate) const fn confirmed(&self) -> u64 {
         self.confirmations.position(EntryId::after(self.last_add_confirmed()))
+    }
+
+    pub(super) fn outcome(&self, positions: Range<u64>) -> Option<Result<(), Error>> {
+        self.confirmations.outcome(positions)
+    }
+
+    /// Returns the ledger's metadata, and its last add confirmed.
+    pub(crate) fn readable(&self) -> (VersionedLedger, Option<EntryId>) {
+        let ledger = VersionedLedger {
+            version: self.writer.version(),
+            value: self.writer.metadata().clone(),
+        };
+        (ledger, self.last_add_confirmed())
     }
 
     pub(crate) fn ledger(&self) -> LedgerId {

@@ -1,8 +1,10 @@
 //! The public API of a ledger's writer.
 
 use std::fmt;
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -14,6 +16,7 @@ use inkfast_protocol::writer::WriteError;
 use inkfast_protocol::{EntryId, LedgerId, PAYLOAD_BYTES_MAX};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::task::consume_budget;
 
 use super::WriterStatus;
 use super::confirmations::{Confirmations, PendingAppend};
@@ -36,6 +39,17 @@ pub struct LedgerWriter {
     /// Held while an append waits for the budget. The lock is fair, so entries are numbered in the
     /// order of the calls.
     append_turn: tokio::sync::Mutex<()>,
+    /// How many appends wait for the budget. No other append overtakes them.
+    waiting: AtomicUsize,
+}
+
+/// Counts an append that waits for the budget, until it is dropped.
+struct Waiting<'a>(&'a AtomicUsize);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::SeqCst);
+    }
 }
 
 /// An in-flight append whose entry has an id.
@@ -86,7 +100,15 @@ impl LedgerWriter {
         let failed = driver.lock().failed();
         let connections = bookies.connections().clone();
         let append_turn = tokio::sync::Mutex::default();
-        Self { driver, connections, budget, changed, failed, append_turn }
+        Self {
+            driver,
+            connections,
+            budget,
+            changed,
+            failed,
+            append_turn,
+            waiting: AtomicUsize::new(0),
+        }
     }
 
     /// Returns the ledger's id.
@@ -138,18 +160,14 @@ impl LedgerWriter {
         check_size(&payload)?;
         Footprint::of(&*self.driver).prefetch();
         let span = spans::begin(payload.len());
-        let turn = self.append_turn.lock().await;
-        let permit = self.acquire(payload.len()).await?;
-        let append = self.driver.lock().append(&payload, permit, span);
-        drop(turn);
-        append
+        self.with_permit(payload.len(), |permit| self.driver.lock().append(&payload, permit, span))
+            .await
     }
 
     /// Appends an entry if the budget has room for it, and no other append waits for that.
     pub(crate) fn try_send(&self, payload: &Bytes) -> Result<PendingAppend, Error> {
         check_size(payload)?;
-        let Ok(_turn) = self.append_turn.try_lock() else { return Err(Error::BudgetFull) };
-        let permit = self.budget.try_acquire(payload.len());
+        let permit = self.try_acquire(payload.len());
         let mut driver = self.driver.lock();
         match (permit, driver.failure()) {
             (_, Some(failure)) => Err(failure),
@@ -160,8 +178,7 @@ impl LedgerWriter {
 
     /// Waits until the budget has room for an entry of this size.
     pub(crate) async fn reserve(&self, bytes: usize) -> Result<InFlightPermit, Error> {
-        let _turn = self.append_turn.lock().await;
-        self.acquire(bytes).await
+        self.with_permit(bytes, Ok).await
     }
 
     /// Appends an entry for which the budget has room.
@@ -170,15 +187,38 @@ impl LedgerWriter {
         payload: &Bytes,
         permit: InFlightPermit,
     ) -> Result<PendingAppend, Error> {
+        check_size(payload)?;
         self.driver.lock().append(payload, permit, spans::begin(payload.len()))
     }
 
-    async fn acquire(&self, bytes: usize) -> Result<InFlightPermit, Error> {
-        let permit = self.budget.acquire(bytes).await;
-        permit.ok_or_else(|| {
-            let failure = self.driver.lock().failure();
-            failure.unwrap_or_else(|| Error::Closed("the ledger".to_owned()))
-        })
+    fn try_acquire(&self, bytes: usize) -> Option<InFlightPermit> {
+        (self.waiting.load(Ordering::SeqCst) == 0).then(|| self.budget.try_acquire(bytes))?
+    }
+
+    /// Waits until the budget has room for an entry, and uses it before any later call does.
+    async fn with_permit<T>(
+        &self,
+        bytes: usize,
+        with: impl FnOnce(InFlightPermit) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        consume_budget().await;
+        if let Some(permit) = self.try_acquire(bytes) {
+            return with(permit);
+        }
+        self.waiting.fetch_add(1, Ordering::SeqCst);
+        let _waiting = Waiting(&self.waiting);
+        let _turn = self.append_turn.lock().await;
+        tokio::select! {
+            biased;
+            Some(permit) = self.budget.acquire(bytes) => with(permit),
+            failure = self.closed() => Err(failure),
+        }
+    }
+
+    /// Returns whether the writer has stopped accepting entries, for any reason. [`closed`](Self::closed) returns
+    /// the reason.
+    pub fn is_closed(&self) -> bool {
+        self.driver.lock().failure().is_some()
     }
 
     /// Returns the writer's current status.
@@ -204,17 +244,13 @@ impl LedgerWriter {
     /// nothing was ever appended.
     pub async fn flush(&self) -> Result<Option<EntryId>, Error> {
         let next = self.driver.lock().next();
-        self.confirmed_up_to(next).await?;
+        self.outcome(0..next).await?;
         Ok(self.last_add_confirmed())
     }
 
-    /// Waits until everything before a position is confirmed.
-    pub(crate) async fn confirmed_up_to(&self, position: u64) -> Result<(), Error> {
-        let is_confirmed = |driver: &WriterDriver| match driver.confirmed() >= position {
-            true => Some(Ok(())),
-            false => driver.failure().map(Err),
-        };
-        self.wait_for(is_confirmed).await
+    /// Waits for the outcome of the appends at some positions. Fails like the first one that fails.
+    pub(crate) async fn outcome(&self, positions: Range<u64>) -> Result<(), Error> {
+        self.wait_for(|driver| driver.outcome(positions.clone())).await
     }
 
     pub(crate) const fn driver(&self) -> &Arc<Mutex<WriterDriver>> {
@@ -235,8 +271,8 @@ impl LedgerWriter {
     /// Closes the ledger at the last add confirmed, and returns that entry. Unconfirmed appends fail: call
     /// [`flush`](Self::flush) first to include them.
     ///
-    /// [`Error::Fenced`] means that another client has recovered or deleted the ledger. Calling it again
-    /// returns the same result.
+    /// [`Error::Fenced`] means that another client has recovered or deleted the ledger. After a timeout,
+    /// calling it again continues the close. Otherwise it returns the same result.
     pub async fn close(&self) -> Result<Option<EntryId>, Error> {
         self.driver.lock().close();
         let close = async {

@@ -36,6 +36,8 @@ use crate::storage::Storage;
 use crate::storage::identity::LocalMember;
 use crate::storage::state_store::StateStore;
 
+/// The most keep-alives of clients in progress. Further ones wait.
+const CLIENT_KEEP_ALIVES_MAX: usize = 64;
 /// The most reads in progress. Further callers wait.
 const READS_MAX: usize = 64;
 /// How often the gauges are refreshed.
@@ -52,6 +54,8 @@ pub(crate) struct MetastoreService {
     feed: ChangeFeed,
     /// The budget of [`READS_MAX`].
     reads: Arc<Semaphore>,
+    /// The budget of [`CLIENT_KEEP_ALIVES_MAX`].
+    client_keep_alives: Arc<Semaphore>,
     clock: Arc<Mutex<CommandClock>>,
     /// The newest version of the operations that this member knows: [`OPERATIONS_VERSION`], except in tests.
     version: u32,
@@ -109,6 +113,7 @@ impl MetastoreService {
             leases,
             feed,
             reads: Arc::new(Semaphore::new(READS_MAX)),
+            client_keep_alives: Arc::new(Semaphore::new(CLIENT_KEEP_ALIVES_MAX)),
             clock: Arc::new(Mutex::new(clock)),
             version: OPERATIONS_VERSION,
             known_by_all: Arc::new(AtomicU32::new(1)),

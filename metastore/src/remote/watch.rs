@@ -21,8 +21,10 @@ use crate::state::PROGRESS_INTERVAL;
 use crate::validation::check_watch;
 use crate::watch::ChangeSource;
 
-/// The most watches of a process. Each takes a stream, and requests need some as well.
+/// The most watches that a process has on the leader. Each takes a stream, and requests need some as well.
 const WATCHES_MAX: usize = 10_000;
+/// With this many, further watches share [relays](super::relay) where they can.
+const RELAY_FROM: usize = 128;
 /// The leader answers a watch at least every [`PROGRESS_INTERVAL`]. It is late after this much more.
 const PROGRESS_MARGIN: Duration = Duration::from_secs(1);
 /// The shortest interval of the heartbeat; the longest is twice as long.
@@ -72,6 +74,11 @@ impl WatchContext {
         Self { leader, timeout, permits, heartbeat: Mutex::default() }
     }
 
+    /// Returns whether further watches should use a relay.
+    pub(super) fn is_crowded(&self) -> bool {
+        WATCHES_MAX - self.permits.available_permits() >= RELAY_FROM
+    }
+
     /// Starts the heartbeat if it does not run. It runs at least as long as the result is held.
     ///
     /// A watch without changes is silent for seconds. The heartbeat notices a lost leader earlier,
@@ -105,20 +112,34 @@ impl RemoteWatch {
         prefix: &str,
         after: Version,
     ) -> Result<Self, Error> {
+        let mut watch = Self::new(context, prefix, after)?;
+        watch.opened().await?;
+        Ok(watch)
+    }
+
+    /// Creates a watch that opens when it is first read.
+    pub(super) fn new(
+        context: &Arc<WatchContext>,
+        prefix: &str,
+        after: Version,
+    ) -> Result<Self, Error> {
         check_watch(prefix)?;
         let permit = context.permits.clone().try_acquire_owned().map_err(|_| {
             Error::bad_request(format!("this client already has {WATCHES_MAX} watches: drop some"))
         })?;
-        let mut watch = Self {
+        Ok(Self {
             context: context.clone(),
             prefix: prefix.into(),
             seen: after,
             state: State::Closed,
             _permit: permit,
             _heartbeat: context.heartbeat(),
-        };
-        watch.opened().await?;
-        Ok(watch)
+        })
+    }
+
+    /// Returns the revision up to which every change was returned.
+    pub(super) const fn seen(&self) -> Version {
+        self.seen
     }
 
     /// Returns the open watch, and opens it at the leader if it is closed.

@@ -44,6 +44,9 @@ pub struct ChangeFeed(Arc<Mutex<State>>);
 
 #[derive(Debug)]
 struct State {
+    /// The limits of `recent_changes` and `recent_bytes`.
+    recent_max: (usize, usize),
+    watchers_max: usize,
     /// The recent revisions that changed a key, in order.
     recent: VecDeque<Revision>,
     recent_changes: usize,
@@ -80,7 +83,18 @@ struct Registration {
 impl ChangeFeed {
     /// Creates a feed of the changes after a revision.
     pub fn new(revision: Version) -> Self {
+        Self::with_limits(revision, (RECENT_CHANGES_MAX, RECENT_BYTES_MAX), WATCHERS_MAX)
+    }
+
+    /// Creates a feed with limits on the number and the bytes of its recent changes, and on its watchers.
+    pub(crate) fn with_limits(
+        revision: Version,
+        recent_max: (usize, usize),
+        watchers_max: usize,
+    ) -> Self {
         Self(Arc::new(Mutex::new(State {
+            recent_max,
+            watchers_max,
             recent: VecDeque::new(),
             recent_changes: 0,
             recent_bytes: 0,
@@ -142,9 +156,10 @@ impl ChangeFeed {
         if after < state.compacted {
             return Err(Error::Compacted);
         }
-        if state.watchers.len() >= WATCHERS_MAX {
+        if state.watchers.len() >= state.watchers_max {
             return Err(Error::unavailable(format!(
-                "too many watches: the limit is {WATCHERS_MAX}"
+                "too many watches: the limit is {}",
+                state.watchers_max
             )));
         }
         let prefix: Arc<str> = prefix.into();
@@ -195,7 +210,8 @@ impl State {
 
     /// Removes the oldest changes beyond the limits.
     fn forget(&mut self) {
-        while (self.recent_changes > RECENT_CHANGES_MAX || self.recent_bytes > RECENT_BYTES_MAX)
+        let (changes_max, bytes_max) = self.recent_max;
+        while (self.recent_changes > changes_max || self.recent_bytes > bytes_max)
             && let Some(oldest) = self.recent.pop_front()
         {
             self.recent_changes -= oldest.changes.len();

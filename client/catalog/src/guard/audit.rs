@@ -46,6 +46,7 @@ impl Change<'_> {
     fn describe_log(&self, name: &str) -> Result<Option<String>, StateError> {
         Ok(match self.log_change(name)? {
             Some(LogChange::Delete) => Some(format!("delete log {name}")),
+            Some(LogChange::Seal) => Some(format!("seal log {name}")),
             Some(LogChange::Trim(first)) => {
                 let policy = self.policy(name)?.filter(|_| self.caller.role == Role::Bookie);
                 let cause =

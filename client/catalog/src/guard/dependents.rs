@@ -1,4 +1,4 @@
-//! The keys that depend on a log: its retention policy, cursors, close times and roll request.
+//! The keys that depend on a log: its retention policy, cursors, close times, roll request, options and properties.
 //!
 //! These keys contain the id of the log, and permissions are granted for its name.
 
@@ -31,6 +31,15 @@ impl Change<'_> {
         let Some(name) = log_of(key, value) else { return Ok(false) };
         self.check_rights(rights, &name)?;
         Ok(self.is_live(&name, id)?)
+    }
+
+    /// Returns whether a key is written for a log that the transaction creates.
+    pub(super) fn is_of_new_log(&self, key: &Key, write: &Write) -> Result<bool, StateError> {
+        let Some(name) = value(write).and_then(|value| log_of(key, value)) else {
+            return Ok(false);
+        };
+        Ok(self.log(&name)?.is_none()
+            && self.resulting_log(&name)?.is_some_and(|log| Some(log.id) == key.log_id()))
     }
 
     /// Returns whether a write deletes a key that is absent, or whose log was deleted or is being deleted.

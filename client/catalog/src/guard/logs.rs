@@ -1,8 +1,7 @@
 //! Changes of a log's metadata. The guard recognizes the operation, and checks the permission for it.
 
 use inkfast_metastore::state::StateError;
-use inkfast_protocol::log::{GAP, LogMetadata, Segment};
-use inkfast_protocol::metadata::FORMAT_VERSION;
+use inkfast_protocol::log::{GAP, LOG_FORMAT_VERSION, LogMetadata, Segment};
 use inkfast_protocol::{LedgerId, LedgerMetadata, LedgerState};
 
 use super::{Change, Objection, written};
@@ -17,6 +16,8 @@ pub(super) enum LogChange {
     Write,
     /// Appends an empty, closed segment after a closed one, for the same writer.
     EndSegment,
+    /// Seals the log, whose last ledger is closed.
+    Seal,
     /// Removes the segments before this position.
     Trim(u64),
     /// Begins the deletion of the log, or deletes it at once.
@@ -32,7 +33,7 @@ impl Change<'_> {
             self.replaced(&Key::Log(name.to_owned()))?.is_some() && self.log(name)?.is_none();
         let Some(change) = self.log_change(name)?.filter(|_| !is_corrupt) else { return Ok(false) };
         let rights: &[_] = match change {
-            LogChange::Write | LogChange::EndSegment => &[Right::Write],
+            LogChange::Write | LogChange::EndSegment | LogChange::Seal => &[Right::Write],
             LogChange::Trim(_) | LogChange::Delete => &[Right::Delete],
             // A takeover finishes the deletion of the earlier log with its name.
             LogChange::FinishDeletion => &[Right::Delete, Right::Write],
@@ -41,7 +42,7 @@ impl Change<'_> {
         let may_be_automatic = self.log(name)?.is_some_and(|log| !log.restored);
         Ok(match change {
             _ if self.is_client() => true,
-            LogChange::Write | LogChange::Delete => false,
+            LogChange::Write | LogChange::Seal | LogChange::Delete => false,
             LogChange::EndSegment => may_be_automatic,
             LogChange::Trim(_) => may_be_automatic && self.policy(name)?.is_some(),
             LogChange::FinishDeletion => true,
@@ -63,10 +64,13 @@ impl Change<'_> {
         Ok(match (before.as_deref(), &after) {
             (None, None) => None,
             // No client or bookie of this release could change the log again.
-            (_, Some(after)) if after.modifiable_from > FORMAT_VERSION => None,
+            (_, Some(after)) if after.modifiable_from > LOG_FORMAT_VERSION => None,
             (None, Some(after)) => self.is_new(name, after)?.then_some(LogChange::Write),
             (Some(before), None) if before.deleting => Some(LogChange::FinishDeletion),
             (Some(_), None) => Some(LogChange::Delete),
+            (Some(before), Some(after)) if before.sealed != after.sealed => {
+                self.is_seal(before, after)?.then_some(LogChange::Seal)
+            }
             (Some(before), Some(after)) => {
                 let is_trimmed = before.segments.ends_with(&after.segments)
                     && (before.id, before.epoch, before.restored)
@@ -77,7 +81,9 @@ impl Change<'_> {
                     (false, true) => is_trimmed.then_some(LogChange::Delete),
                     _ if before == after => Some(LogChange::Write),
                     _ if is_trimmed => Some(LogChange::Trim(after.first())),
-                    _ => self.extension(name, before, after)?,
+                    _ => self
+                        .extension(name, before, after)?
+                        .filter(|change| !before.sealed || *change == LogChange::EndSegment),
                 }
             }
         })
@@ -103,6 +109,15 @@ impl Change<'_> {
             || self.entry(&Key::CloseTimes(log.id))?.is_some();
         let first = self.created(name, log.id)?;
         Ok(!is_taken && first.is_some_and(|first| *log == LogMetadata::new(&first)))
+    }
+
+    /// Returns whether a change only adds a seal, at an end that is certain. No change removes a seal.
+    fn is_seal(&self, before: &LogMetadata, after: &LogMetadata) -> Result<bool, StateError> {
+        let last = self.stored::<LedgerMetadata>(&Key::Ledger(before.last().ledger))?;
+        let closed = last.filter(|last| last.entry_count().is_some());
+        Ok(*after == before.with_seal()
+            && !before.deleting
+            && !before.has_uncertain_end(closed.as_ref()))
     }
 
     /// Recognizes a new segment that hides no record of the others.

@@ -12,9 +12,10 @@ use crate::input::confirm;
 use crate::output::{Format, Output, note, print_line, say_if_long};
 use print::Printer;
 use trim::Before;
-use view::{ListedLog, LogOrder, LogView, log_table, read_logs};
+use view::{ListedLog, LogOrder, LogView, all_logs, log_table};
 
 mod cursors;
+mod options;
 mod policy;
 pub(crate) mod print;
 mod retain;
@@ -30,11 +31,12 @@ pub(crate) enum LogCommand {
     /// Takes over a log and appends standard input, one record per line, including the newline
     ///
     /// Prints `log NAME epoch EPOCH position POSITION` first. Creates the log if it does not exist.
-    /// Fails if another writer takes over the log.
+    /// Fails if another writer takes over the log. The options are stored with the log, like those of
+    /// `log options`.
     Write(write::WriteArgs),
     /// Prints a log's records, byte for byte
     Read(ReadArgs),
-    /// Prints a log's records as they are confirmed, across writer failovers, until interrupted
+    /// Prints a log's records as they are confirmed, across writer failovers, until interrupted or the log is sealed
     Tail(TailArgs),
     /// Deletes the records before a position, in whole segments
     ///
@@ -57,6 +59,21 @@ pub(crate) enum LogCommand {
     Roll {
         /// The name of the log
         name: String,
+    },
+    /// Sets or prints the options for a log's writers
+    ///
+    /// Options that are not given keep their stored values, but the ensemble size and the quorums change together:
+    /// once one is given, the others default to 3, 3 and 2. A change applies from the next takeover on.
+    Options(options::OptionsArgs),
+    /// Ends a log permanently. Prompts for confirmation
+    ///
+    /// The writer is fenced, tails end, and takeovers are refused. The log can still be read, trimmed and deleted.
+    Seal {
+        /// The name of the log
+        name: String,
+        /// Skips the confirmation prompt
+        #[arg(long)]
+        yes: bool,
     },
     /// Lists logs
     ///
@@ -127,6 +144,10 @@ pub(crate) struct FormatArgs {
     /// base64 if it is not UTF-8
     #[arg(long, conflicts_with = "headers")]
     json: bool,
+    /// Unpacks the records of a batch writer, and prints each command on a line of its own. Headers and JSON
+    /// objects also have its index in the record
+    #[arg(long)]
+    commands: bool,
 }
 
 impl LogCommand {
@@ -151,6 +172,15 @@ impl LogCommand {
             Self::Trim { name, before } => before.trim(&client.log(&name)).await,
             Self::List { sort, output } => list(client, sort, &output).await,
             Self::Cursors(args) => args.run(client).await,
+            Self::Options(args) => args.run(client).await,
+            Self::Seal { name, yes } => {
+                let log = client.log(&name);
+                // Fails before the prompt if the log does not exist.
+                log.needing(&[Right::Write], log.options()).await?;
+                confirm(format_args!("log {name}: it will never accept another record"), yes)?;
+                let end = say_if_long("waiting to recover the last segment", log.seal()).await?;
+                Ok(print_line(format_args!("log {name} sealed before position {end}"))?)
+            }
             Self::Roll { name } => {
                 let waiting = "waiting for the writer, or for a bookie to find that it is gone";
                 let first = say_if_long(waiting, client.log(&name).roll()).await?;
@@ -172,7 +202,8 @@ impl ReadArgs {
         let from = self.format.first(&log, self.from).await?;
         let to = self.to.unwrap_or(u64::MAX - 1);
         let mut records = match from {
-            Some(from) => log.read(from..=to),
+            // --since may be later than --to.
+            Some(from) => log.read(from..from.max(to.saturating_add(1))),
             None => log.read(..=to),
         };
         let mut printer = Printer::new(&self.format);
@@ -216,7 +247,7 @@ impl FormatArgs {
 }
 
 async fn list(client: &Client, order: LogOrder, output: &Output) -> Result<(), CommandError> {
-    let mut views = read_logs(client, client.list_logs().await?).await;
+    let mut views = all_logs(client).await?;
     for view in &views {
         if let ListedLog::Unreadable { log, error } = view {
             note(format_args!("warning: cannot read log {log}: {error}"));

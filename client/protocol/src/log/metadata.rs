@@ -1,8 +1,13 @@
 //! The metadata of a log: its segments and its writer's epoch.
 
 use super::{GAP, SEGMENTS_MAX, stored};
-use crate::metadata::{FORMAT_VERSION, METADATA_BYTES_MAX};
+use crate::metadata::METADATA_BYTES_MAX;
 use crate::{LedgerId, LedgerMetadata, MetadataError};
+
+/// The newest format version of a log's metadata. Version 2 adds the seal.
+pub const LOG_FORMAT_VERSION: u32 = 2;
+/// The format version of a log that is not sealed, which earlier releases can modify too.
+pub(super) const UNSEALED_VERSION: u32 = 1;
 
 /// The metadata of a log, as the metastore stores it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -16,6 +21,8 @@ pub struct LogMetadata {
     /// Whether the metastore was restored from a backup since the last takeover. If so, the latest records may
     /// be missing.
     pub restored: bool,
+    /// Whether the log gets no more records. Its last ledger is closed.
+    pub sealed: bool,
     /// The segments, oldest first. Never empty.
     pub segments: Vec<Segment>,
     /// The minimum format version that a program must support to modify this metadata.
@@ -52,8 +59,18 @@ impl LogMetadata {
             epoch: ledger.ledger,
             deleting: false,
             restored: false,
+            sealed: false,
             segments: vec![first],
-            modifiable_from: FORMAT_VERSION,
+            modifiable_from: UNSEALED_VERSION,
+        }
+    }
+
+    /// Returns the log with a seal.
+    pub fn with_seal(&self) -> Self {
+        Self {
+            sealed: true,
+            modifiable_from: self.modifiable_from.max(LOG_FORMAT_VERSION),
+            ..self.clone()
         }
     }
 
@@ -89,7 +106,7 @@ impl LogMetadata {
     /// Encodes the metadata for the metastore. Fails if it is invalid or too large, or has a newer format whose
     /// fields this version would drop.
     pub fn encode(&self) -> Result<Vec<u8>, MetadataError> {
-        if self.modifiable_from > FORMAT_VERSION {
+        if self.modifiable_from > LOG_FORMAT_VERSION {
             return Err(MetadataError::TooNew { found: self.modifiable_from });
         }
         self.check().map_err(MetadataError::Invalid)?;
@@ -140,7 +157,8 @@ impl LogMetadata {
         log
     }
 
-    fn has_uncertain_end(&self, closed: Option<&LedgerMetadata>) -> bool {
+    /// Returns whether confirmed records may be missing after those of the last ledger.
+    pub fn has_uncertain_end(&self, closed: Option<&LedgerMetadata>) -> bool {
         self.restored || closed.is_none_or(|closed| closed.forced_end.is_some())
     }
 

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use super::metadata::UNSEALED_VERSION;
 use super::{GAP, LogMetadata, Segment};
 use crate::LedgerId;
-use crate::metadata::FORMAT_VERSION;
 use crate::rebuild::End;
 
 /// The place of a segment in its log, when it was appended.
@@ -57,8 +57,9 @@ pub fn relink(
         epoch: id,
         deleting: false,
         restored: false,
+        sealed: false,
         segments: Vec::new(),
-        modifiable_from: FORMAT_VERSION,
+        modifiable_from: UNSEALED_VERSION,
     });
     links.retain(|link| link.log == id && !log.deleting);
     links.sort_by_key(|link| link.segment.ledger);

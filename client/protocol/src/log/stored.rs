@@ -3,8 +3,8 @@
 
 use prost::Message;
 
-use super::{LogMetadata, Segment};
-use crate::metadata::FORMAT_VERSION;
+use super::metadata::UNSEALED_VERSION;
+use super::{LOG_FORMAT_VERSION, LogMetadata, Segment};
 use crate::proto;
 use crate::{LedgerId, MetadataError};
 
@@ -17,11 +17,12 @@ pub(super) fn encode(log: &LogMetadata) -> Vec<u8> {
         created_at_ms: segment.created_at_ms,
     });
     let stored = proto::LogMetadata {
-        readable_from: FORMAT_VERSION,
+        readable_from: UNSEALED_VERSION,
         id: log.id.get(),
         epoch: log.epoch.get(),
         deleting: log.deleting,
         restored: log.restored,
+        sealed: log.sealed,
         segments: segments.collect(),
         modifiable_from: log.modifiable_from,
     };
@@ -31,7 +32,7 @@ pub(super) fn encode(log: &LogMetadata) -> Vec<u8> {
 pub(super) fn decode(bytes: &[u8]) -> Result<LogMetadata, MetadataError> {
     let stored = proto::LogMetadata::decode(bytes)
         .map_err(|error| MetadataError::Invalid(error.to_string()))?;
-    if stored.readable_from > FORMAT_VERSION {
+    if stored.readable_from > LOG_FORMAT_VERSION {
         return Err(MetadataError::TooNew { found: stored.readable_from });
     }
     let segments = stored.segments.iter().map(|segment| {
@@ -48,6 +49,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<LogMetadata, MetadataError> {
         epoch: ledger_id(stored.epoch)?,
         deleting: stored.deleting,
         restored: stored.restored,
+        sealed: stored.sealed,
         segments: segments.collect::<Result<_, _>>()?,
         // Earlier releases do not store it.
         modifiable_from: stored.modifiable_from.max(1),
@@ -83,8 +85,9 @@ mod tests {
             epoch: segments[9].epoch,
             deleting: true,
             restored: true,
+            sealed: true,
             segments,
-            modifiable_from: FORMAT_VERSION,
+            modifiable_from: LOG_FORMAT_VERSION,
         }
     }
 
@@ -96,11 +99,11 @@ mod tests {
 
     #[test]
     fn metadata_of_a_newer_format_is_read_but_not_changed() {
-        let newer = LogMetadata { modifiable_from: FORMAT_VERSION + 1, ..largest() };
+        let newer = LogMetadata { modifiable_from: LOG_FORMAT_VERSION + 1, ..largest() };
         let read = LogMetadata::decode(&encode(&newer)).unwrap();
         assert_eq!(read, newer);
         let refused = read.encode().unwrap_err();
-        assert_eq!(refused, MetadataError::TooNew { found: FORMAT_VERSION + 1 });
+        assert_eq!(refused, MetadataError::TooNew { found: LOG_FORMAT_VERSION + 1 });
     }
 
     #[test]

@@ -61,6 +61,9 @@ impl TakeOver {
             let step = deletion.begin();
             return self.continue_deletion(deletion, step);
         }
+        if log.value.sealed {
+            return LogStep::Done(Err(LogError::Sealed));
+        }
         if log.value.segments.len() >= SEGMENTS_MAX {
             return LogStep::Done(Err(LogError::Full));
         }

@@ -22,3 +22,6 @@ impl Fence {
         ledger(self.ledger)
     }
 }
+
+/// The maximum number of ledgers in one [`GetEnds`](super::GetEnds).
+pub const ENDS_MAX: usize = 1000;

@@ -48,7 +48,8 @@ pub enum WriterAction {
         /// The ledger's last entry.
         last: Option<EntryId>,
     },
-    /// The writer could not close the ledger. This is the last action.
+    /// The writer could not close the ledger. This is the last action, unless the close is
+    /// [resumed](Writer::resume_close).
     NotClosed(WriteError),
 }
 

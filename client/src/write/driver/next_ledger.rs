@@ -160,6 +160,7 @@ impl WriterDriver {
         self.writer.detach();
         self.abandon(Error::RuntimeEnded { begun: false });
         self.confirmations.end_as_dropped();
+        self.changed.notify_waiters();
     }
 
     /// Returns whether the appends wait for another ledger.

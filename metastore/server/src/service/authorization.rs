@@ -62,6 +62,10 @@ enum Judgement {
 }
 
 impl Caller {
+    pub(super) fn is_client(&self) -> bool {
+        self.name.role == Role::Client
+    }
+
     pub(crate) fn new(peer: &Peer, stream: &Stream) -> Self {
         Self { name: peer.name.clone(), instance: peer.instance, address: stream.peer_address() }
     }

@@ -72,6 +72,11 @@ impl MetastoreService {
 
     /// Gives a lease its whole TTL again.
     pub(super) async fn keep_alive(&self, caller: &Caller, lease: LeaseId) -> Outcome {
+        // Bookies do not wait here, so no number of clients makes their registrations expire.
+        let _turn = match caller.is_client() {
+            true => self.client_keep_alives.acquire().await.ok(),
+            false => None,
+        };
         self.check_lease(caller, lease).await?;
         // Before leadership is confirmed, so that the lease cannot expire here during the round. If
         // another member leads after that, it has given the lease its whole TTL anyway.

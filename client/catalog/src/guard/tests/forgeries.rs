@@ -93,6 +93,21 @@ async fn a_new_segment_changes_nothing_else() {
 }
 
 #[tokio::test]
+async fn a_seal_needs_a_certain_end_and_is_permanent() {
+    let seal = Step::Seal.last_after(&[Step::Close(3)]).await;
+    seal.clone().with_stored_ledger(3, |it| it.state = LedgerState::Open).assert_forged();
+    seal.clone().with_log(|log| log.segments = log.segments.split_off(1)).assert_forged();
+
+    // Release 0.1.1 drops the seal when it changes a log.
+    let trim = Step::Trim.last_after(&[Step::Close(3), Step::Seal]).await;
+    trim.clone().with_log(|log| log.sealed = false).assert_forged();
+    let takeover = Step::TakeOver.last_after(&[Step::Close(3)]).await;
+    let takeover = Request { keys: trim.keys, ..takeover };
+    takeover.clone().assert_forged();
+    takeover.with_log(|log| *log = log.with_seal()).assert_forged();
+}
+
+#[tokio::test]
 async fn only_an_empty_segment_is_replaced() {
     let request = Step::Roll(0).last_after(&[]).await;
     let with_records: [fn(&mut LedgerMetadata); 3] = [

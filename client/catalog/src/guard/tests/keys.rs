@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use super::fixture::{Cluster, id, owner};
 use super::*;
-use crate::proto::{CloseTimes, LogRetention, RollRequest};
+use crate::proto::{CloseTimes, LogRetention, RollRequest, StoredOptions, StoredProperties};
 use crate::store::{at, provided};
 use crate::value::encode_number;
 use crate::{Cookie, Kind, Registration};
@@ -68,6 +68,14 @@ fn row(kind: Kind, name: &str, keys: &Keys) -> Row {
         Kind::Roll => {
             let request = RollRequest { log, ledger: 3 };
             (Key::Roll(id(1)), request.encode_to_vec(), ALL, unleased(WRITE | DELETE | BOOKIES))
+        }
+        Kind::Options => {
+            let options = StoredOptions { log, ..StoredOptions::default() };
+            (Key::Options(id(1)), options.encode_to_vec(), ALL, unleased(WRITE))
+        }
+        Kind::Properties => {
+            let properties = StoredProperties { log, properties: Vec::new() };
+            (Key::Properties(id(1)), properties.encode_to_vec(), ALL, unleased(WRITE))
         }
         Kind::Cookie => {
             (Key::Cookie(BOOKIE), cookie("own"), ALL, [BOOKIES, BOOKIES, NOBODY, NOBODY])

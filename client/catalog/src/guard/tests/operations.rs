@@ -42,6 +42,8 @@ pub(super) enum Step {
     RemoveRollRequest,
     CloseTimes,
     Announce,
+    Withdraw,
+    Seal,
 }
 
 /// The earlier steps, an operation, and who may perform it.
@@ -60,6 +62,11 @@ const OPERATIONS: &[(&[Step], Step, Who)] = {
         (&[], Roll(3), WRITE),
         (&[], Roll(0), WRITE),
         (&[], Announce, WRITE),
+        (&[Announce], Withdraw, WRITE),
+        (&[Close(3)], Seal, WRITE),
+        (&[Close(3), Seal], EndSegment, WRITE | BOOKIES),
+        (&[Close(3), Seal, Retain], Trim, DELETE | BOOKIES),
+        (&[Close(3), Seal], Delete, DELETE),
         (&[], Fence, WRITE | DELETE | BOOKIES),
         (&[Fence], Close(3), WRITE | DELETE | BOOKIES),
         (&[], ForceEnd, NOBODY),
@@ -151,10 +158,15 @@ impl Step {
                 catalog.remove_roll_request(cluster.id, version).await.unwrap();
             }
             Self::CloseTimes => cluster.record_close_times().await,
+            Self::Withdraw => catalog.withdraw(name, id(1)).await.unwrap(),
+            Self::Seal => {
+                drop(cluster.run(inkfast_protocol::log::Seal::after(None)).await.unwrap())
+            }
             Self::Announce => {
-                let announcement =
-                    Announcement { bytes: "a".into(), lease: Duration::from_secs(60) };
-                catalog.announce(name, id(1), &announcement).await.unwrap().unwrap();
+                let lease =
+                    catalog.grant_announcement_lease(Duration::from_secs(60)).await.unwrap();
+                let announcement = Announcement { bytes: "a".into(), lease };
+                catalog.announce((name, &cluster.log().await), &announcement).await.unwrap();
             }
         }
     }

@@ -12,9 +12,14 @@ use serde::Serialize;
 use tokio::time::sleep;
 use uuid::Uuid;
 
-use super::{CONCURRENT_LEDGERS_MAX, LEDGERS_MAX, check_range, with_client};
+use super::{check_range, with_client};
 use crate::error::CommandError;
 use crate::output::{Output, note};
+
+/// The maximum number of logs.
+const LOGS_MAX: usize = 1_000_000;
+/// How many logs are opened, closed or deleted at once.
+const CONCURRENT_LOGS: usize = 512;
 
 #[derive(clap::Args)]
 pub(crate) struct IdleArgs {
@@ -25,6 +30,9 @@ pub(crate) struct IdleArgs {
     #[arg(long, value_name = "N", default_value_t = 10,
         value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
+    /// Announces each writer, as the leaders of a service do
+    #[arg(long)]
+    announce: bool,
     #[command(flatten)]
     output: Output,
 }
@@ -40,14 +48,14 @@ struct IdleReport {
 
 impl IdleArgs {
     pub(super) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
-        check_range("logs", self.logs, 1..=LEDGERS_MAX)?;
+        check_range("logs", self.logs, 1..=LOGS_MAX)?;
         let measure = async |client: &Client| {
             let run = Uuid::new_v4();
             let names = (0..self.logs).map(|number| format!("bench-{run}-{number}"));
             let logs: Vec<_> = names.map(|name| client.log(&name)).collect();
             let report = self.measure(&logs).await;
             // After a failure, some of the logs do not exist.
-            let deleting = iter(&logs).map(Log::delete).buffer_unordered(CONCURRENT_LEDGERS_MAX);
+            let deleting = iter(&logs).map(Log::delete).buffer_unordered(CONCURRENT_LOGS);
             let deleted = deleting.try_for_each(async |_| Ok(())).await;
             Ok(report.and_then(|report| deleted.map(|()| report))?)
         };
@@ -57,10 +65,13 @@ impl IdleArgs {
     async fn measure(&self, logs: &[Log]) -> Result<IdleReport, Error> {
         let start = Instant::now();
         let open = async |log: &Log| {
-            let writer = log.take_over().await?;
+            let writer = match self.announce {
+                true => log.take_over().announce("10.0.0.1:8080").await?,
+                false => log.take_over().await?,
+            };
             writer.append("first").await?.await.map(|_| writer)
         };
-        let opening = iter(logs).map(open).buffer_unordered(CONCURRENT_LEDGERS_MAX);
+        let opening = iter(logs).map(open).buffer_unordered(CONCURRENT_LOGS);
         let writers: Vec<_> = opening.try_collect().await?;
         let opened_per_second = logs.len() as f64 / start.elapsed().as_secs_f64();
         note(format_args!("{} writers are idle for {} s", writers.len(), self.seconds));
@@ -68,7 +79,7 @@ impl IdleArgs {
         sleep(Duration::from_secs(self.seconds.into())).await;
         let cpu_percent = (cpu_seconds() - before) / f64::from(self.seconds) * 100.0;
         let closing = iter(writers).map(async |writer| writer.close().await);
-        closing.buffer_unordered(CONCURRENT_LEDGERS_MAX).try_for_each(async |_| Ok(())).await?;
+        closing.buffer_unordered(CONCURRENT_LOGS).try_for_each(async |_| Ok(())).await?;
         Ok(IdleReport { opened_per_second, cpu_percent })
     }
 }

@@ -14,6 +14,7 @@ pub(super) struct Printer {
     output: BufWriter<StdoutLock<'static>>,
     headers: bool,
     json: bool,
+    commands: bool,
 }
 
 /// A record as JSON. The field names are part of the output.
@@ -22,6 +23,9 @@ pub(crate) struct RecordView<'a> {
     position: u64,
     epoch: u64,
     time_ms: u128,
+    /// The index of a command in its record.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    index: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
     text: Option<&'a str>,
     /// In place of `text`, if the record is not UTF-8.
@@ -31,32 +35,56 @@ pub(crate) struct RecordView<'a> {
 
 impl<'a> RecordView<'a> {
     pub(crate) fn new(record: &'a Record) -> Self {
-        let text = std::str::from_utf8(&record.bytes).ok();
+        Self::of(record, None, &record.bytes)
+    }
+
+    fn of(record: &Record, index: Option<usize>, bytes: &'a [u8]) -> Self {
+        let text = std::str::from_utf8(bytes).ok();
         Self {
             position: record.position,
             epoch: record.epoch,
             time_ms: time_ms(record),
+            index,
             text,
-            base64: text.is_none().then(|| BASE64_STANDARD.encode(&record.bytes)),
+            base64: text.is_none().then(|| BASE64_STANDARD.encode(bytes)),
         }
     }
 }
 
 impl Printer {
-    pub(super) fn new(&FormatArgs { headers, json, .. }: &FormatArgs) -> Self {
-        Self { output: BufWriter::new(io::stdout().lock()), headers, json }
+    pub(super) fn new(&FormatArgs { headers, json, commands, .. }: &FormatArgs) -> Self {
+        Self { output: BufWriter::new(io::stdout().lock()), headers, json, commands }
     }
 
-    pub(super) fn print(&mut self, record: &Record) -> io::Result<()> {
+    pub(super) fn print(&mut self, record: &Record) -> Result<(), CommandError> {
+        if !self.commands {
+            return Ok(self.print_payload(record, None, &record.bytes)?);
+        }
+        for (index, command) in record.commands()?.iter().enumerate() {
+            self.print_payload(record, Some(index), command)?;
+            if !self.json && !command.ends_with(b"\n") {
+                self.output.write_all(b"\n")?;
+            }
+        }
+        Ok(())
+    }
+
+    fn print_payload(
+        &mut self,
+        record: &Record,
+        index: Option<usize>,
+        bytes: &[u8],
+    ) -> io::Result<()> {
         if self.json {
-            serde_json::to_writer(&mut self.output, &RecordView::new(record))?;
+            serde_json::to_writer(&mut self.output, &RecordView::of(record, index, bytes))?;
             return self.output.write_all(b"\n");
         }
         if self.headers {
             let Record { position, epoch, .. } = record;
             write!(self.output, "{position}\t{epoch}\t{}\t", time_ms(record))?;
+            index.into_iter().try_for_each(|index| write!(self.output, "{index}\t"))?;
         }
-        self.output.write_all(&record.bytes)
+        self.output.write_all(bytes)
     }
 
     /// Prints records until there are no more. Flushes whenever none is ready, so that a fast log is

@@ -35,6 +35,7 @@ pub(crate) struct LogView {
     announcement: Option<String>,
     /// Whether the writer has neither closed the log nor lost it.
     open: bool,
+    sealed: bool,
     segment_created_at_ms: u64,
     /// Null if the log keeps its records forever.
     retention: Option<PolicyView>,
@@ -61,6 +62,21 @@ pub(crate) enum LogOrder {
     Size,
     /// By the creation time of the last segment, newest first
     Time,
+}
+
+/// Reads all logs.
+pub(super) async fn all_logs(client: &Client) -> Result<Vec<ListedLog>, Error> {
+    let (mut logs, mut others) = (Vec::new(), Vec::new());
+    for (name, info) in client.scan_logs().await? {
+        match info {
+            Some(info) => logs.push(ListedLog::Read(Box::new(LogView::new(&name, &info, None)))),
+            None => others.push(name),
+        }
+    }
+    logs.extend(read_logs(client, others).await);
+    // The order of the keys in the metastore, in which a colon ends the name.
+    logs.sort_by_cached_key(|log| format!("{}:", log.name()));
+    Ok(logs)
 }
 
 /// Reads the logs with these names, except those that were deleted. One log never fails the list.
@@ -108,6 +124,13 @@ fn without_retention<T>(row: [T; 10]) -> [T; 8] {
 }
 
 impl ListedLog {
+    fn name(&self) -> &str {
+        match self {
+            Self::Read(view) => &view.log,
+            Self::Unreadable { log, .. } => log,
+        }
+    }
+
     const fn view(&self) -> Option<&LogView> {
         match self {
             Self::Read(view) => Some(view),
@@ -161,6 +184,7 @@ impl LogView {
             writer: info.writer.clone(),
             announcement: info.announcement.as_deref().map(printable),
             open: info.is_open,
+            sealed: info.is_sealed,
             segment_created_at_ms: u64::try_from(created.as_millis()).unwrap_or(u64::MAX),
             retention,
         }
@@ -184,7 +208,7 @@ impl fmt::Display for LogView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "log       {}", self.log)?;
         writeln!(f, "first     {}", self.first)?;
-        writeln!(f, "next      {}", self.next)?;
+        writeln!(f, "next      {}{}", self.next, if self.sealed { ", sealed" } else { "" })?;
         let created = date(self.segment_created_at_ms);
         writeln!(f, "segments  {}, {} bytes", self.segments, self.bytes)?;
         writeln!(f, "          the last one was created {created} UTC")?;

@@ -4,11 +4,11 @@ use std::fmt;
 
 use futures::future::try_join;
 use inkfast::{Append, Client, Error, LogOptions, LogWriter, PAYLOAD_BYTES_MAX};
-use inkfast_disk::parse_bytes;
+use inkfast_catalog::access::Right;
 use tokio::io::stdin;
 use tokio::sync::mpsc;
 
-use crate::commands::ReplicationArgs;
+use super::options::OptionChanges;
 use crate::error::CommandError;
 use crate::input::{InputEntries, parse_size};
 use crate::output::{print_line, say_if_long};
@@ -21,21 +21,18 @@ pub(crate) struct WriteArgs {
     /// The name of the log
     name: String,
     #[command(flatten)]
-    replication: ReplicationArgs,
+    options: OptionChanges,
     /// Splits the input into records of this size, instead of lines
     #[arg(long, value_name = "BYTES", value_parser = parse_size)]
     chunk_bytes: Option<usize>,
     /// Prints `confirmed POSITION` for each confirmed record
     #[arg(long)]
     confirmations: bool,
-    /// Starts a new segment when the current one reaches this size [default: 1 GiB]
-    #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
-    segment_bytes: Option<u64>,
 }
 
 impl WriteArgs {
     pub(super) fn check(&self) -> Result<(), CommandError> {
-        self.replication.replication()?;
+        self.options.apply(LogOptions::default())?;
         match self.chunk_bytes {
             Some(bytes) if !(1..=PAYLOAD_BYTES_MAX).contains(&bytes) => Err(CommandError::Usage(
                 format!("--chunk-bytes {bytes} is out of range: use 1 to {PAYLOAD_BYTES_MAX}"),
@@ -45,14 +42,14 @@ impl WriteArgs {
     }
 
     pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let ledger = self.replication.options()?;
-        let mut options = LogOptions::default()
-            .with_replication(ledger.replication)
-            .with_strict_racks(ledger.strict_racks);
-        if let Some(bytes) = self.segment_bytes {
-            options = options.with_segment_bytes(bytes);
+        let mut log = client.log(&self.name);
+        if !self.options.is_empty() {
+            let stored = match log.needing(&[Right::Write], log.options()).await {
+                Err(Error::LogNotFound(_)) => LogOptions::default(),
+                stored => stored?,
+            };
+            log = log.with_options(self.options.apply(stored)?);
         }
-        let log = client.log(&self.name).with_options(options);
         let what = format_args!("waiting to take over log {}", self.name).to_string();
         let writer = say_if_long(&what, log.take_over()).await?;
         let (epoch, position) = (writer.epoch(), writer.ensure_linearizable().await?);

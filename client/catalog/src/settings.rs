@@ -1,0 +1,59 @@
+//! The settings of a log: the options for its writers, and the application's properties.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use inkfast_metastore::Version;
+use inkfast_protocol::LedgerId;
+use inkfast_protocol::log::VersionedLog;
+use prost::Message;
+
+pub use crate::proto::StoredOptions;
+use crate::proto::{Property, StoredProperties};
+use crate::store::{at, provided, unchanged};
+use crate::{Catalog, CatalogError, Key};
+
+impl Catalog {
+    /// Returns the options of the log with this id; none if none were stored.
+    pub async fn options(&self, log: LedgerId) -> Result<Option<StoredOptions>, CatalogError> {
+        self.get(Key::Options(log)).await
+    }
+
+    /// Stores the options of a log. Fails with a conflict if the log has changed since it was read.
+    pub async fn set_options(
+        &self,
+        log: &VersionedLog,
+        options: &StoredOptions,
+    ) -> Result<(), CatalogError> {
+        let transaction = provided([unchanged(&options.log, log)]);
+        self.commit(transaction.put(Key::Options(log.value.id), options.encode_to_vec()))
+            .await
+            .map(drop)
+    }
+
+    /// Returns the properties of the log with this id, with their version unless they were never set.
+    pub async fn properties(
+        &self,
+        log: LedgerId,
+    ) -> Result<(Option<Version>, BTreeMap<String, Bytes>), CatalogError> {
+        let (version, stored) =
+            self.get_versioned::<StoredProperties>(Key::Properties(log)).await?.unzip();
+        let properties = stored.unwrap_or_default().properties.into_iter();
+        Ok((version, properties.map(|Property { name, value }| (name, value)).collect()))
+    }
+
+    /// Replaces the properties of a log. Fails with a conflict if they have another version, or if the log has changed.
+    pub async fn set_properties(
+        &self,
+        (name, log): (&str, &VersionedLog),
+        version: Option<Version>,
+        properties: &BTreeMap<String, Bytes>,
+    ) -> Result<Version, CatalogError> {
+        let key = Key::Properties(log.value.id);
+        let properties =
+            properties.clone().into_iter().map(|(name, value)| Property { name, value });
+        let stored = StoredProperties { log: name.to_owned(), properties: properties.collect() };
+        let transaction = provided([at(key.clone(), version), unchanged(name, log)]);
+        self.commit(transaction.put(key, stored.encode_to_vec())).await
+    }
+}

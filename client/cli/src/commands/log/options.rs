@@ -1,0 +1,112 @@
+//! `inkfast log options`, and the same options of `inkfast log write`.
+
+use std::fmt;
+use std::time::Duration;
+
+use inkfast::config::parse_duration;
+use inkfast::{Client, LogOptions, Replication};
+use inkfast_disk::parse_bytes;
+use serde::Serialize;
+
+use crate::error::CommandError;
+use crate::output::Output;
+
+#[derive(clap::Args)]
+pub(crate) struct OptionsArgs {
+    /// The name of the log
+    name: String,
+    #[command(flatten)]
+    changes: OptionChanges,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(clap::Args, Default, PartialEq, Eq)]
+pub(super) struct OptionChanges {
+    /// The number of bookies that each segment is striped over [default for a new log: 3]
+    #[arg(long, value_name = "E")]
+    ensemble: Option<usize>,
+    /// The number of replicas of each record (the replication factor) [default for a new log: 3]
+    #[arg(long, value_name = "QW")]
+    write_quorum: Option<usize>,
+    /// The number of replicas that must be durable before a record is confirmed [default for a new log: 2]
+    #[arg(long, value_name = "QA")]
+    ack_quorum: Option<usize>,
+    /// Requires replicas of each record in at least two racks. For a new log, this is best effort
+    #[arg(long)]
+    strict_racks: bool,
+    /// Makes two racks best effort again
+    #[arg(long, conflicts_with = "strict_racks")]
+    no_strict_racks: bool,
+    /// Starts a new segment when the current one reaches this size [default for a new log: 1 GiB]
+    #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
+    segment_bytes: Option<u64>,
+    /// Starts a new segment when the current one reaches this age [default for a new log: 1h]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    segment_age: Option<Duration>,
+}
+
+/// The printed options. The field names are part of the JSON output.
+#[derive(Serialize)]
+struct OptionsView {
+    ensemble: usize,
+    write_quorum: usize,
+    ack_quorum: usize,
+    strict_racks: bool,
+    segment_bytes: u64,
+    segment_age_ms: u128,
+}
+
+impl OptionsArgs {
+    pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let log = client.log(&self.name);
+        let options = self.changes.apply(log.options().await?)?;
+        if !self.changes.is_empty() {
+            log.set_options(options).await?;
+        }
+        Ok(self.output.print(&OptionsView {
+            ensemble: options.replication.ensemble(),
+            write_quorum: options.replication.write_quorum(),
+            ack_quorum: options.replication.ack_quorum(),
+            strict_racks: options.strict_racks,
+            segment_bytes: options.segment_bytes,
+            segment_age_ms: options.segment_age.as_millis(),
+        })?)
+    }
+}
+
+impl OptionChanges {
+    pub(super) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns options with these changes. If only some of the three numbers of the replication are given, the others
+    /// have the defaults of a new log, so that the result does not depend on the log.
+    pub(super) fn apply(&self, stored: LogOptions) -> Result<LogOptions, CommandError> {
+        let replication = match (self.ensemble, self.write_quorum, self.ack_quorum) {
+            (None, None, None) => stored.replication,
+            (ensemble, write_quorum, ack_quorum) => Replication::new(
+                ensemble.unwrap_or(Replication::DEFAULT.ensemble()),
+                write_quorum.unwrap_or(Replication::DEFAULT.write_quorum()),
+                ack_quorum.unwrap_or(Replication::DEFAULT.ack_quorum()),
+            )
+            .map_err(CommandError::Usage)?,
+        };
+        Ok(stored
+            .with_replication(replication)
+            .with_strict_racks(self.strict_racks || (stored.strict_racks && !self.no_strict_racks))
+            .with_segment_bytes(self.segment_bytes.unwrap_or(stored.segment_bytes))
+            .with_segment_age(self.segment_age.unwrap_or(stored.segment_age)))
+    }
+}
+
+impl fmt::Display for OptionsView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "ensemble       {}", self.ensemble)?;
+        writeln!(f, "write quorum   {}", self.write_quorum)?;
+        writeln!(f, "ack quorum     {}", self.ack_quorum)?;
+        writeln!(f, "strict racks   {}", if self.strict_racks { "yes" } else { "no" })?;
+        writeln!(f, "segment bytes  {}", self.segment_bytes)?;
+        write!(f, "segment age    {} ms", self.segment_age_ms)
+    }
+}

@@ -1,0 +1,117 @@
+//! Log sealing: ends a log permanently.
+
+use std::mem;
+
+use super::{
+    LogAnswer, LogError, LogOperation, LogRequest, LogStep, LogTransaction, VersionedLog, commit,
+    unexpected,
+};
+use crate::writer::CasOutcome;
+use crate::{LedgerId, LedgerMetadata};
+
+/// Recovers the last ledger of a log, which fences its writer, and marks the log as sealed.
+///
+/// The mark is conditional on the version of the log in which that ledger was the last. A concurrent roll or
+/// takeover therefore either comes first, and the seal begins again, or fails.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Seal {
+    /// For a conditional seal, the expected epoch.
+    after: Option<LedgerId>,
+    /// The id of the log. A later log with the same name is left alone.
+    log: Option<LedgerId>,
+    /// The last ledger, if it was found deleted.
+    deleted: Option<LedgerId>,
+    phase: Phase,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+enum Phase {
+    #[default]
+    Reading,
+    Recovering(VersionedLog),
+    /// Commits the seal of a log with this end.
+    Committing(Box<LogTransaction>, u64),
+}
+
+impl Seal {
+    /// Creates a seal that succeeds only if the log's writer has this epoch or, with `None`, any epoch.
+    pub fn after(epoch: Option<LedgerId>) -> Self {
+        Self { after: epoch, ..Self::default() }
+    }
+
+    fn on_log(&mut self, log: VersionedLog) -> LogStep<<Self as LogOperation>::Output> {
+        if self.after.is_some_and(|after| after != log.value.epoch) {
+            return LogStep::Done(Err(LogError::Fenced));
+        }
+        if log.value.deleting || *self.log.get_or_insert(log.value.id) != log.value.id {
+            return LogStep::Done(Err(LogError::NotFound));
+        }
+        let last = log.value.last().ledger;
+        if self.deleted == Some(last) {
+            return self.on_closed(&log, None);
+        }
+        self.phase = Phase::Recovering(log);
+        LogStep::Request(LogRequest::Recover(last))
+    }
+
+    fn on_closed(
+        &mut self,
+        VersionedLog { version, value: log }: &VersionedLog,
+        closed: Option<&LedgerMetadata>,
+    ) -> LogStep<<Self as LogOperation>::Output> {
+        let end =
+            log.last().first + closed.and_then(LedgerMetadata::entry_count).unwrap_or_default();
+        if log.sealed {
+            return LogStep::Done(Ok(end));
+        }
+        if log.has_uncertain_end(closed) {
+            return LogStep::Done(Err(LogError::UncertainEnd));
+        }
+        let log = Some(log.with_seal());
+        self.commit(
+            Box::new(LogTransaction { version: Some(*version), log, ledgers: Vec::new() }),
+            end,
+        )
+    }
+
+    fn commit(
+        &mut self,
+        transaction: Box<LogTransaction>,
+        end: u64,
+    ) -> LogStep<<Self as LogOperation>::Output> {
+        let step = commit(&transaction);
+        self.phase = Phase::Committing(transaction, end);
+        step
+    }
+}
+
+impl LogOperation for Seal {
+    /// The position after the last record.
+    type Output = Result<u64, LogError>;
+
+    fn begin(&mut self) -> LogStep<Self::Output> {
+        self.phase = Phase::Reading;
+        LogStep::Request(LogRequest::ReadLog)
+    }
+
+    fn on_answer(&mut self, answer: LogAnswer) -> LogStep<Self::Output> {
+        match (mem::take(&mut self.phase), answer) {
+            (Phase::Reading, LogAnswer::Log(Some(log))) => self.on_log(log),
+            (Phase::Reading, LogAnswer::Log(None)) => LogStep::Done(Err(LogError::NotFound)),
+            (Phase::Recovering(log), LogAnswer::Ledgers(mut closed)) => match closed.pop() {
+                Some(closed) => self.on_closed(&log, Some(&closed.value)),
+                // Another client replaced the ledger or deleted it directly. Reread the log to find out which.
+                None => {
+                    self.deleted = Some(log.value.last().ledger);
+                    self.begin()
+                }
+            },
+            (Phase::Committing(transaction, end), LogAnswer::Committed(outcome)) => match outcome {
+                CasOutcome::Won(_) => LogStep::Done(Ok(end)),
+                CasOutcome::Unknown => self.commit(transaction, end),
+                CasOutcome::Lost => self.begin(),
+            },
+            (_, answer) => unexpected(&answer),
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Lists the logs, the ledgers and the bookies of a cluster.
+
+use std::collections::BTreeMap;
+
+use futures::TryFutureExt;
+use futures::future::try_join;
+use futures::stream::TryStreamExt;
+use inkfast_catalog::{CatalogError, Listing};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
+use tokio::time::sleep;
+
+use crate::items::RESUME_DELAY;
+use crate::{Client, Error, Items};
+
+/// A bookie of the cluster, as the metastore knows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BookieInfo {
+    /// The bookie's id.
+    pub id: BookieId,
+    /// Whether it is registered. A bookie that has crashed remains so until its lease expires.
+    pub is_running: bool,
+    /// Its addresses, as `host:port`. Empty unless it is running.
+    pub addresses: Vec<String>,
+    /// Its rack, if it is running and has one.
+    pub rack: Option<String>,
+    /// Why it accepts no new entries, if it is running but read-only.
+    pub read_only: Option<String>,
+    /// The size of its disks in bytes, or 0 unless it is running.
+    pub capacity_bytes: u64,
+    /// The free space on them.
+    pub free_bytes: u64,
+}
+
+/// A list of ledgers that is being read.
+struct LedgerList {
+    client: Client,
+    namespace: Option<String>,
+    ledgers: Listing<LedgerMetadata>,
+    last: Option<LedgerId>,
+}
+
+impl Client {
+    /// Returns the names of all logs, sorted.
+    pub async fn list_logs(&self) -> Result<Vec<String>, Error> {
+        self.runtime().run(self.catalog.log_names().try_collect().err_into()).await
+    }
+
+    /// Returns all bookies that have not been decommissioned, running or not, sorted by id.
+    pub async fn list_bookies(&self) -> Result<Vec<BookieInfo>, Error> {
+        let read = try_join(self.catalog.bookies(), self.catalog.registrations());
+        let (known, running) = self.runtime().run(read.err_into()).await?;
+        let mut bookies: BTreeMap<_, _> = known.into_iter().map(|id| (id, None)).collect();
+        bookies.extend(running.into_iter().map(|(id, found)| (id, Some(found))));
+        let bookies = bookies.into_iter().map(|(id, found)| {
+            let (is_running, found) = (found.is_some(), found.unwrap_or_default());
+            BookieInfo {
+                id,
+                is_running,
+                addresses: found.addresses,
+                rack: found.rack,
+                read_only: found.read_only,
+                capacity_bytes: found.capacity_bytes,
+                free_bytes: found.free_bytes,
+            }
+        });
+        Ok(bookies.collect())
+    }
+
+    /// Lists the ledgers of one namespace, or of all namespaces, in ascending id order. The stream fetches them
+    /// from the metastore page by page. Ledgers whose metadata cannot be decoded are skipped with a warning, and
+    /// the list of a namespace omits those that the client may not read.
+    pub fn list_ledgers(&self, namespace: Option<&str>) -> Items<LedgerMetadata> {
+        let ledgers = self.catalog.ledgers(namespace);
+        let list = LedgerList {
+            client: self.clone(),
+            namespace: namespace.map(str::to_owned),
+            ledgers,
+            last: None,
+        };
+        Items::resuming(list, |mut list, has_failed| async move {
+            let runtime = list.client.runtime().clone();
+            let next = runtime.run(list.next(has_failed)).await;
+            (list, next)
+        })
+    }
+}
+
+impl LedgerList {
+    async fn next(&mut self, has_failed: bool) -> Result<Option<LedgerMetadata>, Error> {
+        if has_failed {
+            sleep(RESUME_DELAY).await;
+            self.ledgers = self.client.catalog.ledgers(self.namespace.as_deref());
+        }
+        loop {
+            match self.ledgers.try_next().await {
+                Err(error @ CatalogError::Corrupt { .. }) => {
+                    tracing::warn!(%error, "ledger skipped")
+                }
+                Ok(Some(found)) if Some(found.ledger) <= self.last => {}
+                found => return Ok(found?.inspect(|found| self.last = Some(found.ledger))),
+            }
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! The leases of a client's announcements. Writers share them, so that the renewals do not grow with the number
+//! of logs.
+//!
+//! A shared lease outlives its writers. An announcement that was not certainly withdrawn would therefore stay, and
+//! keep the standbys waiting. So its lease is *retired*: the other writers move to another one, and it is revoked.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use inkfast_catalog::{Catalog, METASTORE_BACKOFF};
+use inkfast_metastore::limits::LEASE_KEYS_MAX;
+use inkfast_metastore::{Error as StoreError, LeaseId};
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot, watch};
+use tokio::time::{sleep, timeout};
+
+use crate::Error;
+use crate::bookies::Connections;
+
+/// How many announcements are moved or withdrawn at once.
+const CHANGES_MAX: usize = 256;
+
+/// The leases of a client.
+pub(crate) struct LeasePool {
+    /// By their TTL.
+    leases: Mutex<BTreeMap<Duration, Vec<Weak<Lease>>>>,
+    /// Held while a lease is granted.
+    granting: tokio::sync::Mutex<()>,
+    changes: Semaphore,
+}
+
+/// A lease that is renewed until it is dropped.
+struct Lease {
+    id: LeaseId,
+    is_retired: watch::Sender<bool>,
+    _renewed: oneshot::Sender<()>,
+}
+
+/// Room for one announcement under a lease. Dropping it retires the lease, unless it is [released](Self::release).
+pub(crate) struct LeaseShare {
+    lease: Arc<Lease>,
+    may_be_used: bool,
+}
+
+impl Default for LeasePool {
+    fn default() -> Self {
+        Self {
+            leases: Mutex::default(),
+            granting: tokio::sync::Mutex::default(),
+            changes: Semaphore::new(CHANGES_MAX),
+        }
+    }
+}
+
+impl LeasePool {
+    /// Returns a share of a lease with this TTL.
+    pub(crate) async fn share(
+        &self,
+        catalog: &Catalog,
+        connections: &Connections,
+        ttl: Duration,
+    ) -> Result<LeaseShare, Error> {
+        if let Some(share) = self.existing_share(ttl) {
+            return Ok(share);
+        }
+        let turn = timeout(connections.deadlines().metastore, self.granting.lock()).await;
+        let _turn = turn.map_err(|_| StoreError::unavailable("no lease was granted in time"))?;
+        if let Some(share) = self.existing_share(ttl) {
+            return Ok(share);
+        }
+        let id = catalog.grant_announcement_lease(ttl).await?;
+        let (_renewed, dropped) = oneshot::channel();
+        let lease = Arc::new(Lease { id, is_retired: watch::Sender::new(false), _renewed });
+        connections.runtime().spawn(renew(
+            catalog.clone(),
+            (id, ttl),
+            lease.is_retired.clone(),
+            dropped,
+        ));
+        let mut leases = self.leases.lock();
+        leases.retain(|_, leases| {
+            leases.retain(|lease| lease.strong_count() > 0);
+            !leases.is_empty()
+        });
+        leases.entry(ttl).or_default().push(Arc::downgrade(&lease));
+        Ok(LeaseShare { lease, may_be_used: true })
+    }
+
+    fn existing_share(&self, ttl: Duration) -> Option<LeaseShare> {
+        let leases = self.leases.lock();
+        let with_room =
+            leases.get(&ttl)?.iter().rev().filter(|lease| lease.strong_count() < LEASE_KEYS_MAX);
+        let lease =
+            with_room.filter_map(Weak::upgrade).find(|lease| !*lease.is_retired.borrow())?;
+        Some(LeaseShare { lease, may_be_used: true })
+    }
+
+    /// Waits until an announcement may be moved or withdrawn.
+    pub(crate) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
+        self.changes.acquire().await.ok()
+    }
+
+    pub(crate) fn ids(&self) -> Vec<LeaseId> {
+        self.leases
+            .lock()
+            .values()
+            .flatten()
+            .filter_map(Weak::upgrade)
+            .map(|lease| lease.id)
+            .collect()
+    }
+}
+
+impl LeaseShare {
+    pub(crate) fn id(&self) -> LeaseId {
+        self.lease.id
+    }
+
+    pub(crate) fn retire(&self) {
+        self.lease.is_retired.send_if_modified(|is_retired| !std::mem::replace(is_retired, true));
+    }
+
+    /// Waits until the lease is retired or has expired.
+    pub(crate) async fn retired(&self) {
+        // It cannot fail: the sender is in `self`.
+        let _ = self.lease.is_retired.subscribe().wait_for(|is_retired| *is_retired).await;
+    }
+
+    /// Returns the share, under which certainly nothing is or will be stored.
+    pub(crate) fn release(mut self) {
+        self.may_be_used = false;
+    }
+}
+
+impl Drop for LeaseShare {
+    fn drop(&mut self) {
+        if self.may_be_used {
+            self.retire();
+        }
+    }
+}
+
+/// Renews a lease until it has expired, or revokes it when its last share is dropped.
+async fn renew(
+    catalog: Catalog,
+    (lease, ttl): (LeaseId, Duration),
+    is_retired: watch::Sender<bool>,
+    mut dropped: oneshot::Receiver<()>,
+) {
+    let (interval, mut backoff) = (ttl * 3 / 10, METASTORE_BACKOFF);
+    let mut delay = interval;
+    loop {
+        tokio::select! {
+            _ = &mut dropped => break,
+            () = sleep(delay) => {}
+        }
+        match catalog.renew_announcements(lease).await {
+            Ok(()) => (delay, backoff) = (interval, METASTORE_BACKOFF),
+            Err(error) if error.is_lease_ended() => {
+                is_retired.send_replace(true);
+                return;
+            }
+            Err(error) => {
+                tracing::debug!(%lease, %error, "failed to renew announcements, retrying");
+                delay = backoff.next_delay().min(interval);
+            }
+        }
+    }
+    if let Err(error) = catalog.end_announcements(lease).await {
+        tracing::debug!(%lease, %error, "failed to revoke a lease, leaving it to expire");
+    }
+}

@@ -1,0 +1,118 @@
+//! Keeps the announcement of a log's writer stored, under a [shared lease](crate::leases).
+//!
+//! The announcement is written with the takeover. When its lease expires, the writer has probably crashed. Safety
+//! does not depend on this: if the writer is alive, the next takeover fences it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use inkfast_catalog::leaders::Announcement;
+use inkfast_catalog::{CatalogError, METASTORE_BACKOFF};
+use inkfast_protocol::LedgerId;
+use inkfast_protocol::writer::CasOutcome;
+
+use super::Log;
+use crate::Error;
+use crate::leases::LeaseShare;
+
+/// How often a withdrawal is tried that conflicts with other changes of the log.
+const WITHDRAWAL_TRIES_MAX: usize = 3;
+
+pub(super) struct Announcer {
+    log: Log,
+    bytes: Bytes,
+    ttl: Duration,
+    /// The leases under which the announcement may be stored. All are retired, unless one certainly has it.
+    shares: Vec<LeaseShare>,
+}
+
+impl Announcer {
+    pub(super) const fn new(log: Log, bytes: Bytes, ttl: Duration) -> Self {
+        Self { log, bytes, ttl, shares: Vec::new() }
+    }
+
+    /// Runs a transaction that stores the announcement.
+    pub(super) async fn commit<F>(
+        &mut self,
+        commit: impl FnOnce(Announcement) -> F,
+    ) -> Result<CasOutcome, Error>
+    where
+        F: Future<Output = Result<CasOutcome, CatalogError>>,
+    {
+        let client = &self.log.client;
+        let share = client
+            .leases()
+            .share(client.catalog(), client.bookies().connections(), self.ttl)
+            .await?;
+        let outcome = commit(Announcement { bytes: self.bytes.clone(), lease: share.id() }).await;
+        match outcome {
+            Ok(CasOutcome::Won(_)) => self.shares = vec![share],
+            Ok(CasOutcome::Unknown) => {
+                share.retire();
+                self.shares.push(share);
+            }
+            Ok(CasOutcome::Lost) | Err(_) => share.release(),
+        }
+        Ok(outcome?)
+    }
+
+    /// Keeps the announcement of the writer with this epoch until `ended` completes, and then withdraws it.
+    pub(super) async fn run(mut self, epoch: LedgerId, ended: impl Future<Output = ()>) {
+        tokio::select! {
+            () = self.keep(epoch) => return,
+            () = ended => {}
+        }
+        if let Err(error) = Box::pin(self.withdraw(epoch)).await {
+            tracing::debug!(log = %self.log.name, %error, "failed to withdraw announcement, retiring its lease");
+        }
+    }
+
+    /// Stores the announcement again whenever its lease is retired, until another client has taken over.
+    async fn keep(&mut self, epoch: LedgerId) {
+        let mut backoff = METASTORE_BACKOFF;
+        loop {
+            if let Some(share) = self.shares.last() {
+                share.retired().await;
+            }
+            match Box::pin(self.announce(epoch)).await {
+                Ok(None) => return,
+                Ok(Some(CasOutcome::Won(_))) => backoff.reset(),
+                // The log was rolled or trimmed.
+                Ok(Some(CasOutcome::Lost)) => {}
+                Ok(Some(CasOutcome::Unknown)) => backoff.wait().await,
+                Err(error) => {
+                    tracing::debug!(log = %self.log.name, %error, "failed to renew announcement, retrying");
+                    if !error.is_metastore_unavailable() {
+                        // The retired lease must end.
+                        self.shares.clear();
+                    }
+                    backoff.wait().await;
+                }
+            }
+        }
+    }
+
+    async fn announce(&mut self, epoch: LedgerId) -> Result<Option<CasOutcome>, Error> {
+        let Log { client, name, .. } = self.log.clone();
+        let _turn = client.leases().turn().await;
+        let Some(log) = client.catalog().log_of_writer(&name, epoch).await? else {
+            return Ok(None);
+        };
+        let (catalog, log) = (client.catalog(), (&*name, &log));
+        self.commit(|announcement| async move { catalog.announce(log, &announcement).await })
+            .await
+            .map(Some)
+    }
+
+    async fn withdraw(&mut self, epoch: LedgerId) -> Result<(), CatalogError> {
+        let Log { client, name, .. } = &self.log;
+        let _turn = client.leases().turn().await;
+        let mut withdrawn = client.catalog().withdraw(name, epoch).await;
+        for _ in 1..WITHDRAWAL_TRIES_MAX {
+            if let Err(CatalogError::Conflict { .. }) = withdrawn {
+                withdrawn = client.catalog().withdraw(name, epoch).await;
+            }
+        }
+        withdrawn.map(|()| self.shares.drain(..).for_each(LeaseShare::release))
+    }
+}

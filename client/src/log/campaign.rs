@@ -1,0 +1,118 @@
+//! Leader election: waits until a log has no leader, and takes it over.
+
+use std::fmt;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, FutureExt};
+use inkfast_catalog::access::Right;
+use inkfast_wire::Backoff;
+
+use super::take_over::check_announcement;
+use super::{Leader, Log, LogWriter};
+use crate::Error;
+
+/// The backoff after a takeover has failed for a temporary reason.
+const BACKOFF: Backoff = Backoff::from_millis(100, 1000);
+
+/// A leader election, returned by [`Log::campaign`]. It starts when it is awaited.
+///
+/// It waits, without a timeout, while the log's writer has an announcement. Then it takes over, unless another
+/// candidate is faster. A writer without an announcement counts as no leader, and is fenced at once.
+///
+/// Retryable errors are logged and retried, such as too few bookies. It fails only if retrying cannot help, for
+/// example with [`Error::Sealed`] or [`Error::PermissionDenied`]. Drop it to give up.
+///
+/// ```
+/// # use inkfast_testing::Cluster;
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let cluster = Cluster::start(3).await?;
+/// # let log = cluster.client().await?.log("orders");
+/// let leader = log.campaign("10.0.0.5:8080").await?;
+/// let standby = tokio::spawn(log.campaign("10.0.0.6:8080"));
+///
+/// leader.close().await?; // or it crashes, and its lease expires
+/// assert!(standby.await??.epoch() > leader.epoch());
+/// # Ok(())
+/// # }
+/// ```
+#[must_use = "a campaign begins when it is awaited"]
+pub struct Campaign {
+    candidate: Candidate,
+    /// From the first poll on.
+    running: Option<BoxFuture<'static, Result<LogWriter, Error>>>,
+}
+
+#[derive(Clone, Debug)]
+struct Candidate {
+    log: Log,
+    announcement: Bytes,
+    lease: Option<Duration>,
+}
+
+impl Campaign {
+    pub(super) const fn new(log: Log, announcement: Bytes) -> Self {
+        Self { candidate: Candidate { log, announcement, lease: None }, running: None }
+    }
+
+    /// Sets the [lease](super::TakeOver::with_lease) of the announcement. Default: 5 s.
+    pub const fn with_lease(mut self, lease: Duration) -> Self {
+        self.candidate.lease = Some(lease);
+        self
+    }
+}
+
+impl Future for Campaign {
+    type Output = Result<LogWriter, Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let Self { candidate, running } = &mut *self;
+        let running = running.get_or_insert_with(|| {
+            let candidate = candidate.clone();
+            async move { candidate.log.needing(&[Right::Write], candidate.run()).await }.boxed()
+        });
+        running.as_mut().poll(context)
+    }
+}
+
+impl fmt::Debug for Campaign {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Campaign").field("log", &self.candidate.log.name).finish_non_exhaustive()
+    }
+}
+
+impl Candidate {
+    async fn run(&self) -> Result<LogWriter, Error> {
+        check_announcement(&self.announcement)?;
+        let mut backoff = BACKOFF;
+        loop {
+            match self.take_vacant_log().await {
+                Err(error) if error.is_fenced() => {}
+                Err(error) if error.is_retryable() => {
+                    tracing::warn!(log = %self.log.name, %error, "failed to take over, retrying");
+                    self.log.client.runtime().run(backoff.wait().map(Ok)).await?;
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    async fn take_vacant_log(&self) -> Result<LogWriter, Error> {
+        // A new stream starts with the current state, even if that equals the state of the last attempt.
+        let mut leaders = self.log.leaders();
+        let epoch = loop {
+            if let Some(Leader { epoch, announcement: None }) = leaders.next().await.transpose()? {
+                break epoch;
+            }
+        };
+        drop(leaders);
+        let take_over = self.log.take_over().after(epoch).announce(self.announcement.clone());
+        match self.lease {
+            Some(lease) => take_over.with_lease(lease).await,
+            None => take_over.await,
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! What the reads of one log handle know about its segments.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use inkfast_protocol::log::{VersionedLedger, VersionedLog};
+use inkfast_protocol::{EntryId, LedgerId};
+use parking_lot::Mutex;
+
+use super::Log;
+use crate::{Error, LedgerReader};
+
+/// How many ledgers are remembered. The oldest are forgotten first.
+const LEDGERS_MAX: usize = 1024;
+
+/// The cached metadata of a log and its ledgers. It may be stale, but what it knows to be confirmed is. Clones
+/// share the cache.
+#[derive(Clone)]
+pub(super) struct Chain {
+    pub(super) log: Log,
+    cache: Arc<Mutex<Cache>>,
+}
+
+#[derive(Default)]
+struct Cache {
+    /// The newest version of the log that was found first. A later log with its name is another one.
+    log: Option<Arc<VersionedLog>>,
+    ledgers: BTreeMap<LedgerId, LedgerReader>,
+}
+
+impl Chain {
+    pub(super) fn new(log: Log) -> Self {
+        Self { log, cache: Arc::default() }
+    }
+
+    pub(super) fn cached(&self) -> Option<Arc<VersionedLog>> {
+        self.cache.lock().log.clone()
+    }
+
+    /// Notes the log as it was read. Fails if it does not exist, or is not the one that was read before.
+    pub(super) fn note_log(&self, found: Option<VersionedLog>) -> Result<Arc<VersionedLog>, Error> {
+        let (name, mut cache) = (&self.log.name, self.cache.lock());
+        match (found.filter(|log| !log.value.deleting), &cache.log) {
+            (Some(found), Some(known))
+                if found.value.id == known.value.id && found.version <= known.version =>
+            {
+                Ok(Arc::clone(known))
+            }
+            (Some(found), known)
+                if known.as_ref().is_none_or(|known| known.value.id == found.value.id) =>
+            {
+                cache.ledgers = cache.ledgers.split_off(&found.value.segments[0].ledger);
+                Ok(Arc::clone(cache.log.insert(Arc::new(found))))
+            }
+            (_, Some(_)) => Err(Error::LogDeleted(name.to_string())),
+            _ => Err(Error::LogNotFound(name.to_string())),
+        }
+    }
+
+    pub(super) fn cached_ledger(&self, ledger: LedgerId) -> Option<LedgerReader> {
+        self.cache.lock().ledgers.get(&ledger).cloned()
+    }
+
+    /// Notes the metadata of a ledger, and an entry that is confirmed. Returns its reader.
+    pub(super) fn note_ledger(
+        &self,
+        (ledger, confirmed): (VersionedLedger, Option<EntryId>),
+    ) -> LedgerReader {
+        let ledgers = &mut self.cache.lock().ledgers;
+        let reader = ledgers
+            .entry(ledger.value.ledger)
+            .or_insert_with(|| self.log.client.reader(ledger.clone()))
+            .clone();
+        reader.note_metadata(ledger);
+        reader.note_confirmed(confirmed);
+        if ledgers.len() > LEDGERS_MAX {
+            ledgers.pop_first();
+        }
+        reader
+    }
+
+    pub(super) fn forget_ledger(&self, ledger: LedgerId) {
+        self.cache.lock().ledgers.remove(&ledger);
+    }
+}

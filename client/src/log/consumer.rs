@@ -1,0 +1,144 @@
+//! A consumer: a tail that stores its position in a cursor.
+
+use std::collections::BTreeSet;
+use std::mem;
+
+use inkfast_protocol::LedgerId;
+
+use super::{Cursor, CursorVersion, Log, LogReader, Record, Records};
+use crate::Error;
+
+/// Where a consumer starts if its cursor does not exist.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Start {
+    /// At the first record that has not been trimmed.
+    Beginning,
+    /// At the next record that is written.
+    End,
+}
+
+/// Reads a log from a [cursor](Cursor) on, across takeovers and outages. Returned by [`Log::consumer`].
+///
+/// Delivery is at least once: after a crash, the next consumer with this cursor gets the records since the last
+/// [commit](Self::commit) again. If two consumers use one cursor, both get the records, and the one that commits
+/// later fails with [`Error::CursorMoved`].
+///
+/// ```
+/// # use inkfast::Start;
+/// # use inkfast_testing::Cluster;
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let cluster = Cluster::start(3).await?;
+/// # let log = cluster.client().await?.log("orders");
+/// # log.take_over().await?.append("first").await?.await?;
+/// # log.seal().await?;
+/// let mut consumer = log.consumer("billing", Start::Beginning).await?;
+/// while let Some(record) = consumer.next().await {
+///     println!("{:?}", record?.bytes);
+///     consumer.commit().await?; // a write to the metastore: under load, commit less often
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct Consumer {
+    log: Log,
+    id: LedgerId,
+    cursor: Cursor,
+    reader: LogReader,
+    /// The records from `position` on; none until they are needed.
+    records: Option<Records>,
+    position: u64,
+    /// The cursor as it was last read or written.
+    committed: (u64, CursorVersion),
+    /// The positions of commits with an unknown outcome. At most one of them can take effect.
+    unsettled: BTreeSet<u64>,
+}
+
+impl Consumer {
+    pub(super) async fn open(log: Log, name: &str, start: Start) -> Result<Self, Error> {
+        let (cursor, reader) = (log.cursor(name), log.reader());
+        let known = reader.0.note_log(Some(log.client.runtime().run(log.metadata()).await?))?;
+        let committed = loop {
+            let position = match (cursor.get().await?, start) {
+                ((_, CursorVersion::UNSET), Start::Beginning) => known.value.first(),
+                ((_, CursorVersion::UNSET), Start::End) => log.end().await?,
+                (committed, _) => break committed,
+            };
+            // From now on retention waits for the consumer, and a restart does not move its start.
+            match cursor.set(position, CursorVersion::UNSET).await {
+                Err(Error::CursorMoved(_)) => {}
+                version => break (position, version?),
+            }
+        };
+        let (id, position, unsettled) = (known.value.id, committed.0, BTreeSet::new());
+        Ok(Self { log, id, cursor, reader, records: None, position, committed, unsettled })
+    }
+
+    /// Waits for the next record. Returns `None` only at the end of a [sealed](Log::seal) log. Cancel-safe.
+    ///
+    /// While servers are unreachable, it logs the errors and keeps trying. Any other error is returned, and skips no
+    /// record: the next call tries the same position again. To continue after [`Error::Trimmed`] or
+    /// [`Error::Lost`], [seek](Self::seek) to the position in the error.
+    pub async fn next(&mut self) -> Option<Result<Record, Error>> {
+        loop {
+            match self.records.get_or_insert_with(|| self.reader.tail(self.position)).next().await?
+            {
+                Ok(record) => {
+                    self.position = record.position + 1;
+                    return Some(Ok(record));
+                }
+                Err(error) if error.is_temporary() => {
+                    tracing::warn!(log = %self.log.name, %error, "failed to read the next record, retrying");
+                }
+                Err(error) => {
+                    self.records.take_if(|_| !error.is_retryable());
+                    return Some(Err(error));
+                }
+            }
+        }
+    }
+
+    /// Returns the position of the next record. Sends no request.
+    pub const fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// Continues at another position. The cursor moves with the next commit.
+    pub fn seek(&mut self, position: u64) {
+        (self.position, self.records) = (position, None);
+    }
+
+    /// Stores the [position](Self::position) in the cursor: all records returned so far count as processed.
+    ///
+    /// It is safe to retry after a retryable error, and to cancel. After [`Error::CursorMoved`], another consumer
+    /// uses the cursor or an operator has moved it: open a new consumer, or stop.
+    pub async fn commit(&mut self) -> Result<(), Error> {
+        while self.position != self.committed.0 || !self.unsettled.is_empty() {
+            let is_first_try = self.unsettled.insert(self.position);
+            match self.cursor.set(self.position, self.committed.1).await {
+                Ok(version) => self.committed = (self.position, version),
+                Err(moved @ Error::CursorMoved(_)) => {
+                    self.unsettled.retain(|position| !is_first_try || *position != self.position);
+                    let found = self.cursor.get().await?;
+                    if found.1 == CursorVersion::UNSET
+                        || !mem::take(&mut self.unsettled).contains(&found.0)
+                    {
+                        return Err(moved);
+                    }
+                    self.committed = found;
+                }
+                Err(error) => return Err(error),
+            }
+            self.unsettled.clear();
+        }
+        Ok(())
+    }
+
+    /// Returns the number of positions between the consumer and the [end](Log::end) of the log.
+    pub async fn lag(&self) -> Result<u64, Error> {
+        self.log.client.runtime().run(self.log.metadata_of(self.id)).await?;
+        Ok(self.log.end().await?.saturating_sub(self.position))
+    }
+}

@@ -1,0 +1,138 @@
+//! The options of a log's writers, which are stored with the log.
+
+use std::time::Duration;
+
+use futures::future::try_join;
+use inkfast_catalog::CatalogError;
+use inkfast_catalog::access::Right;
+use inkfast_catalog::settings::StoredOptions;
+use inkfast_protocol::Replication;
+use inkfast_protocol::log::LogMetadata;
+
+use super::Log;
+use crate::Error;
+
+/// Options for how a writer stores records.
+///
+/// A takeover [with options](Log::with_options) stores them with the log, and one without uses the stored ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LogOptions {
+    /// The ensemble size, write quorum and ack quorum. Default: 3, 3 and 2.
+    pub replication: Replication,
+    /// Whether it is an error if all replicas of some record would be in one rack. By default, spreading them
+    /// over two racks is best effort.
+    pub strict_racks: bool,
+    /// The size at which the writer starts a new segment. Trimming deletes whole segments. Default: 1 GiB.
+    /// A [retention policy](super::Retention) can lower this limit and the next.
+    pub segment_bytes: u64,
+    /// The age at which the writer starts a new segment, unless the current one is empty. Default: 1 hour.
+    pub segment_age: Duration,
+}
+
+impl Default for LogOptions {
+    fn default() -> Self {
+        Self {
+            replication: Replication::DEFAULT,
+            strict_racks: false,
+            segment_bytes: 1 << 30,
+            segment_age: Duration::from_secs(60 * 60),
+        }
+    }
+}
+
+impl LogOptions {
+    /// Sets the ensemble size, write quorum and ack quorum.
+    #[must_use]
+    pub const fn with_replication(self, replication: Replication) -> Self {
+        Self { replication, ..self }
+    }
+
+    /// Sets whether it is an error if all replicas of some record would be in one rack.
+    #[must_use]
+    pub const fn with_strict_racks(self, strict_racks: bool) -> Self {
+        Self { strict_racks, ..self }
+    }
+
+    /// Sets the size at which the writer starts a new segment.
+    #[must_use]
+    pub const fn with_segment_bytes(self, segment_bytes: u64) -> Self {
+        Self { segment_bytes, ..self }
+    }
+
+    /// Sets the age at which the writer starts a new segment.
+    #[must_use]
+    pub const fn with_segment_age(self, segment_age: Duration) -> Self {
+        Self { segment_age, ..self }
+    }
+
+    pub(super) fn to_stored(self, log: &Log) -> StoredOptions {
+        let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+        StoredOptions {
+            log: log.name.to_string(),
+            ensemble: number(self.replication.ensemble()),
+            write_quorum: number(self.replication.write_quorum()),
+            ack_quorum: number(self.replication.ack_quorum()),
+            strict_racks: self.strict_racks,
+            segment_bytes: self.segment_bytes,
+            segment_age_ms: u64::try_from(self.segment_age.as_millis()).unwrap_or(u64::MAX),
+        }
+    }
+
+    /// Returns none if the stored replication is invalid.
+    fn of_stored(stored: &StoredOptions) -> Option<Self> {
+        let [ensemble, write_quorum, ack_quorum] =
+            [stored.ensemble, stored.write_quorum, stored.ack_quorum].map(|it| it as usize);
+        Some(Self {
+            replication: Replication::new(ensemble, write_quorum, ack_quorum).ok()?,
+            strict_racks: stored.strict_racks,
+            segment_bytes: stored.segment_bytes,
+            segment_age: Duration::from_millis(stored.segment_age_ms),
+        })
+    }
+}
+
+impl Log {
+    /// Sets the options for takeovers from this handle. A takeover stores them with the log, and replaces all
+    /// earlier ones.
+    #[must_use]
+    pub fn with_options(self, options: LogOptions) -> Self {
+        Self { options: Some(options), ..self }
+    }
+
+    /// Returns the stored options, which a takeover without [options](Self::with_options) uses. If the log has
+    /// none, these are the defaults with the replication of its last segment.
+    pub async fn options(&self) -> Result<LogOptions, Error> {
+        self.client
+            .runtime()
+            .run(async { self.stored_options(&self.metadata().await?.value).await })
+            .await
+    }
+
+    /// Stores the options for later takeovers. The current writer keeps its own, and existing segments do not
+    /// change. Requires the permission to write the log.
+    pub async fn set_options(&self, options: LogOptions) -> Result<(), Error> {
+        let stored = options.to_stored(self);
+        let store = async {
+            let mut log = self.metadata().await?;
+            loop {
+                match self.client.catalog().set_options(&log, &stored).await {
+                    Err(CatalogError::Conflict { .. }) => {
+                        log = self.metadata_of(log.value.id).await?
+                    }
+                    stored => return Ok(stored?),
+                }
+            }
+        };
+        self.needing(&[Right::Write], self.client.runtime().run(store)).await
+    }
+
+    pub(super) async fn stored_options(&self, log: &LogMetadata) -> Result<LogOptions, Error> {
+        let catalog = self.client.catalog();
+        let (stored, last) =
+            try_join(catalog.options(log.id), catalog.existing_ledger(log.last().ledger)).await?;
+        let replication = last.map_or(Replication::DEFAULT, |last| last.value.replication);
+        let stored = stored.as_ref().and_then(LogOptions::of_stored);
+        Ok(stored.unwrap_or_else(|| LogOptions::default().with_replication(replication)))
+    }
+}

@@ -1,0 +1,84 @@
+//! Properties: a few values that an application stores with a log.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use inkfast_catalog::CatalogError;
+use inkfast_catalog::access::Right;
+use inkfast_metastore::Version;
+use inkfast_protocol::LedgerId;
+
+use super::Log;
+use crate::Error;
+
+/// The maximum total size of the names and values.
+const BYTES_MAX: usize = 16 << 10;
+
+/// The properties of a log as they were read. Change the values, and pass them to [`Log::set_properties`].
+///
+/// Properties are not secret: every client of the cluster can read them.
+///
+/// ```
+/// # use inkfast_testing::Cluster;
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let cluster = Cluster::start(3).await?;
+/// # let log = cluster.client().await?.log("orders");
+/// # log.take_over().await?;
+/// let mut properties = log.properties().await?;
+/// properties.values.insert("schema".to_owned(), "7".into());
+/// log.set_properties(&mut properties).await?; // fails if another client has changed them since
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Properties {
+    /// The values by name: at most 16 KiB, including the names.
+    pub values: BTreeMap<String, Bytes>,
+    log: LedgerId,
+    version: Option<Version>,
+}
+
+impl Log {
+    /// Returns the log's properties. A new log has none.
+    pub async fn properties(&self) -> Result<Properties, Error> {
+        let read = async {
+            let log = self.metadata().await?.value.id;
+            let (version, values) = self.client.catalog().properties(log).await?;
+            Ok(Properties { values, log, version })
+        };
+        self.client.runtime().run(read).await
+    }
+
+    /// Replaces the log's properties by compare-and-set, and updates the version in `properties`. Requires the
+    /// permission to write the log.
+    ///
+    /// Fails with [`Error::PropertiesChanged`] if they have changed since they were read. That includes a change
+    /// by an earlier call that has timed out.
+    pub async fn set_properties(&self, properties: &mut Properties) -> Result<(), Error> {
+        let Properties { values, log: id, version } = properties;
+        let bytes: usize = values.iter().map(|(name, value)| name.len() + value.len()).sum();
+        if bytes > BYTES_MAX {
+            return Err(Error::Invalid(format!(
+                "properties of {bytes} bytes exceed the limit of {BYTES_MAX}"
+            )));
+        }
+        let catalog = self.client.catalog();
+        let store = async {
+            loop {
+                let log = self.metadata_of(*id).await?;
+                match catalog.set_properties((&self.name, &log), *version, values).await {
+                    // The conflict may be due to the log.
+                    Err(CatalogError::Conflict { .. })
+                        if catalog.properties(*id).await?.0 == *version => {}
+                    Err(CatalogError::Conflict { .. }) => {
+                        return Err(Error::PropertiesChanged(self.name.to_string()));
+                    }
+                    stored => return Ok(stored?),
+                }
+            }
+        };
+        *version = Some(self.needing(&[Right::Write], self.client.runtime().run(store)).await?);
+        Ok(())
+    }
+}

@@ -1,0 +1,60 @@
+//! Determines the sizes of many open ledgers, with a few requests to each bookie.
+
+use std::collections::{BTreeMap, HashMap};
+
+use futures::future::join_all;
+use inkfast_protocol::messages::{ENDS_MAX, GetEnds, LedgerEnd};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, Places};
+
+use crate::bookies::Connections;
+
+/// The number of confirmed entries and their total size, by ledger.
+pub(crate) type Sizes = HashMap<LedgerId, (u64, u64)>;
+
+/// Returns the sizes of those ledgers that are not closed and are idle: enough bookies have responded, and none has
+/// an entry that is not known to be confirmed.
+pub(crate) async fn idle_sizes<'a>(
+    connections: &Connections,
+    ledgers: impl Iterator<Item = &'a LedgerMetadata>,
+) -> Sizes {
+    let open: Vec<_> = ledgers.filter(|ledger| ledger.entry_count().is_none()).collect();
+    let mut by_bookie = BTreeMap::<_, Vec<_>>::new();
+    for ledger in &open {
+        for bookie in &ledger.last_fragment().ensemble {
+            by_bookie.entry(*bookie).or_default().push(ledger.ledger.get());
+        }
+    }
+    let asked: Vec<_> =
+        by_bookie.iter().map(|(bookie, ledgers)| ends_on(connections, *bookie, ledgers)).collect();
+    let ends: HashMap<_, _> = by_bookie.keys().zip(join_all(asked).await).collect();
+    let size = |ledger: &LedgerMetadata| {
+        let (fragment, id) = (ledger.last_fragment(), ledger.ledger.get());
+        let responses = fragment.ensemble.iter().enumerate();
+        let responses =
+            responses.filter_map(|(place, bookie)| Some((place, ends.get(bookie)?.get(&id)?)));
+        let (places, ends): (Vec<usize>, Vec<&LedgerEnd>) = responses.unzip();
+        let longest = ends.iter().max_by_key(|end| (end.stored, end.length))?;
+        let is_idle = longest.stored >= fragment.first.get()
+            && ends.iter().any(|end| end.confirmed == longest.stored);
+        let is_covered = ledger.replication.is_fenced_by(places.into_iter().collect::<Places>());
+        (is_idle && is_covered).then_some((ledger.ledger, (longest.stored, longest.length?)))
+    };
+    open.into_iter().filter_map(size).collect()
+}
+
+/// Returns what a bookie knows of some ledgers. A bookie of an earlier release tells nothing.
+async fn ends_on(
+    connections: &Connections,
+    bookie: BookieId,
+    ledgers: &[u64],
+) -> HashMap<u64, LedgerEnd> {
+    let mut ends = HashMap::new();
+    for ledgers in ledgers.chunks(ENDS_MAX) {
+        let Ok(found) = connections.ends(bookie, &GetEnds { ledgers: ledgers.to_vec() }).await
+        else {
+            break;
+        };
+        ends.extend(found.ends.into_iter().map(|end| (end.ledger, end)));
+    }
+    ends
+}

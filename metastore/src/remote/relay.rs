@@ -1,0 +1,109 @@
+//! Watch multiplexing. Once a client has many watches, further ones share one watch on their folder: the part of
+//! their prefix up to the first slash. The client then receives every change in the folder, and the leader's load
+//! no longer grows with the number of watches.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::watch::{RemoteWatch, WatchContext};
+use super::{AbortOnDrop, BACKOFF};
+use crate::error::Error;
+use crate::keys::{Change, Version};
+use crate::state::{ChangeFeed, Watcher};
+use crate::watch::ChangeSource;
+
+/// How many changes a relay keeps for watches that start late or are slow, and how many bytes of them.
+const RECENT_MAX: (usize, usize) = (20_000, 16 << 20);
+
+/// The relays of a client, by their folders.
+#[derive(Default)]
+pub(super) struct Relays(Mutex<BTreeMap<String, Weak<Relay>>>);
+
+/// Passes the changes in a folder to its watches, as long as it has any.
+struct Relay {
+    feed: ChangeFeed,
+    /// The error with which the watch on the folder has ended.
+    failure: watch::Receiver<Option<Error>>,
+    _task: AbortOnDrop,
+}
+
+/// A watch that reads from a relay.
+pub(super) struct RelayedWatch {
+    watcher: Watcher,
+    relay: Arc<Relay>,
+}
+
+impl Relays {
+    /// Opens a watch. Returns none if the prefix is in no folder, or the relay lacks the changes after the revision.
+    pub(super) fn watch(
+        &self,
+        context: &Arc<WatchContext>,
+        prefix: &str,
+        after: Version,
+    ) -> Option<RelayedWatch> {
+        let folder = &prefix[..=prefix.find('/')?];
+        let mut relays = self.0.lock();
+        let running =
+            relays.get(folder).and_then(Weak::upgrade).filter(|it| it.failure.borrow().is_none());
+        let relay = running.unwrap_or_else(|| {
+            let relay = Arc::new(Relay::start(context.clone(), folder.to_owned(), after));
+            relays.retain(|_, relay| relay.strong_count() > 0);
+            relays.insert(folder.to_owned(), Arc::downgrade(&relay));
+            relay
+        });
+        // The relay may not have reached the revision yet.
+        Some(RelayedWatch { watcher: relay.feed.watch(prefix, after, after).ok()?, relay })
+    }
+}
+
+impl Relay {
+    fn start(context: Arc<WatchContext>, folder: String, after: Version) -> Self {
+        let feed = ChangeFeed::with_limits(after, RECENT_MAX, usize::MAX);
+        let (failed, failure) = watch::channel(None);
+        let published = feed.clone();
+        let task = tokio::spawn(async move {
+            failed.send_replace(Some(relay(&context, &folder, after, &published).await));
+        });
+        Self { feed, failure, _task: AbortOnDrop(task) }
+    }
+}
+
+/// Publishes the changes in a folder until its watch fails permanently. An outage of the leader fails no watch,
+/// because all of them would start again at once.
+async fn relay(
+    context: &Arc<WatchContext>,
+    folder: &str,
+    after: Version,
+    feed: &ChangeFeed,
+) -> Error {
+    let mut upstream = match RemoteWatch::new(context, folder, after) {
+        Ok(upstream) => upstream,
+        Err(error) => return error,
+    };
+    let mut backoff = BACKOFF;
+    loop {
+        match upstream.next().await {
+            Ok(changes) => feed.publish(changes, upstream.seen()),
+            Err(Error::Unavailable { .. }) => backoff.wait().await,
+            Err(error) => return error,
+        }
+    }
+}
+
+#[async_trait]
+impl ChangeSource for RelayedWatch {
+    async fn next(&mut self) -> Result<Vec<Change>, Error> {
+        let mut failure = self.relay.failure.clone();
+        let failed =
+            async { failure.wait_for(Option::is_some).await.ok().and_then(|error| error.clone()) };
+        tokio::select! {
+            biased;
+            batch = self.watcher.next() => Ok(batch?.changes),
+            error = failed => Err(error.unwrap_or_else(|| Error::unavailable("the runtime is shutting down"))),
+        }
+    }
+}
