@@ -32,12 +32,13 @@
 //!
 //! # Reading
 //! [`Log::read`] returns the confirmed records. [`Log::tail`] also waits for new ones, across takeovers. A
-//! [`Cursor`] stores a consumer's position.
+//! [`Consumer`] is a tail that stores its position. For many short reads, keep a [`LogReader`].
 //!
 //! # Failover
-//! When a writer has crashed, or appears to have, another client calls [`Log::take_over`]. Safety does not
-//! depend on locks or clocks: the previous writer is fenced on the bookies, so it cannot add records even if it
-//! was only slow. The [`replicated_service`] module shows how to build a service on this.
+//! When a writer has crashed, or appears to have, another client calls [`Log::take_over`], or waits
+//! for that moment with [`Log::campaign`]. Safety does not depend on locks or clocks: the previous writer is
+//! fenced on the bookies, so it cannot add records even if it was only slow.
+//! The [`replicated_service`] module shows how to build a service on this.
 //!
 //! # Guarantees
 //! - A confirmed record is durable on an ack quorum of bookies, and so is every earlier record.
@@ -45,7 +46,7 @@
 //! - A confirmed record survives any takeover, until it is trimmed.
 //! - At most one writer at a time can add records to a log.
 //! - A failed append reports the outcome of its record: either the record is not in the log and never will be
-//!   ([`Error::Fenced`]), or the outcome is unknown and can be looked up ([`Error::Unknown`]).
+//!   ([`Error::Fenced`]), or the outcome is unknown and can be [looked up](Log::outcome) ([`Error::Unknown`]).
 //!
 //! # Server failures
 //! A writer replaces a bookie that crashes, hangs, refuses writes or is too slow, or resumes using it when it
@@ -69,20 +70,22 @@
 //! Dropping an [`Append`] does not cancel the append.
 //!
 //! # Errors
-//! Retry the call if the error [is retryable](Error::is_retryable). Create a new writer or reader if the old
-//! one [has terminated](Error::has_ended). Otherwise stop, or handle the error by its [kind](Error::kind).
+//! Retry the call if the error [is retryable](Error::is_retryable); a [stream](Items) then continues where it
+//! failed. Stop using a writer once it [is closed](LogWriter::is_closed). Handle other errors by their
+//! [kind](Error::kind).
 //! [`may_have_happened`](Error::may_have_happened) tells whether a failed call may still have taken effect.
 //!
 //! | Error | What to do |
 //! |---|---|
 //! | [`Fenced`](Error::Fenced) | Stop: another client has taken over. |
-//! | [`Unknown`](Error::Unknown), [`TimedOut`](Error::TimedOut) | The call may have taken effect: check before you retry. |
+//! | [`Unknown`](Error::Unknown) | Take over, and ask [`Log::outcome`]. Append the record again only if it is not in the log. |
+//! | [`TimedOut`](Error::TimedOut) | Retry. The first call may have taken effect, so a conditional call can then fail. |
 //! | [`NotEnoughBookies`](Error::NotEnoughBookies), [`NotRecovered`](Error::NotRecovered), [`Unreadable`](Error::Unreadable) | Retry when the bookies named in the error are reachable. |
 //! | [`Metastore`](Error::Metastore), [`Network`](Error::Network) | Retry if the error [is retryable](Error::is_retryable); otherwise check addresses and certificates. |
 //! | [`WriterEnded`](Error::WriterEnded) | Take the log over again. |
 //! | [`RuntimeEnded`](Error::RuntimeEnded) | Connect a new client. |
 //! | [`Trimmed`](Error::Trimmed), [`Lost`](Error::Lost) | Resume at the position given in the error, if you can skip the missing records. |
-//! | [`LogNotFound`](Error::LogNotFound), [`LogDeleted`](Error::LogDeleted), [`LogFull`](Error::LogFull), [`CursorMoved`](Error::CursorMoved), [`BudgetFull`](Error::BudgetFull), [`Invalid`](Error::Invalid) | Follow the error message. |
+//! | [`LogNotFound`](Error::LogNotFound), [`LogDeleted`](Error::LogDeleted), [`LogFull`](Error::LogFull), [`Sealed`](Error::Sealed), [`CursorMoved`](Error::CursorMoved), [`PropertiesChanged`](Error::PropertiesChanged), [`BudgetFull`](Error::BudgetFull), [`Invalid`](Error::Invalid) | Follow the error message. |
 //! | [`PermissionDenied`](Error::PermissionDenied) | Stop: an admin must grant the permission or unblock the client. |
 //! | [`EntryTooLarge`](Error::EntryTooLarge), [`Closed`](Error::Closed) | Fix the calling code. |
 //! | [`Metadata`](Error::Metadata) | Upgrade the program. |
