@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::thread;
 
-use inkfast::{Budgets, Client, CreateOptions, Error, LogOptions, Outcome, Replication};
+use inkfast::{Budgets, Client, Error, LogOptions, Outcome, Replication};
 use tokio::time::timeout;
 
 use crate::{TIMEOUT, append, impatient, retry, start};
@@ -118,14 +118,5 @@ async fn closing_a_client_ends_its_calls_and_its_announcements() {
 
     let standby = cluster.client().await.unwrap().log("x").campaign("other");
     assert_eq!(timeout(TIMEOUT, standby).await.unwrap().unwrap().flush().await.unwrap(), 1);
-    cluster.stop().await;
-}
-
-#[tokio::test]
-async fn a_ledger_can_be_deleted_twice() {
-    let (cluster, client) = start(3).await;
-    let ledger = client.create_ledger(CreateOptions::default()).await.unwrap().id();
-    client.delete_ledger(ledger).await.unwrap();
-    client.delete_ledger(ledger).await.unwrap();
     cluster.stop().await;
 }

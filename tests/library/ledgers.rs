@@ -231,11 +231,10 @@ async fn ledgers_are_listed_by_namespace_until_they_are_deleted() {
     assert_eq!(list(Some("odd")).await, [ids[3], ids[5]]);
     assert_eq!(list(Some("even")).await, [ids[0], ids[2], ids[4]]);
     assert_eq!(list(None).await, [ids[0], ids[2], ids[3], ids[4], ids[5]]);
-    for error in [
-        client.ledger_metadata(ids[1]).await.err(),
-        client.delete_ledger(ids[1]).await.err(),
-        client.recover_ledger(ids[1]).await.err(),
-    ] {
+    client.delete_ledger(ids[1]).await.unwrap();
+    for error in
+        [client.ledger_metadata(ids[1]).await.err(), client.recover_ledger(ids[1]).await.err()]
+    {
         assert!(matches!(error, Some(Error::LedgerDeleted(id)) if id == ids[1]), "{error:?}");
     }
     cluster.stop().await;

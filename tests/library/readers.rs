@@ -1,6 +1,6 @@
 //! Streams that resume, readers that stay open, and consumers.
 
-use inkfast::{CursorVersion, Error, LogOptions, Start};
+use inkfast::{CreateOptions, CursorVersion, EntryId, Error, LogOptions, Start};
 
 use crate::{append, impatient, positions, retry, start};
 
@@ -41,6 +41,21 @@ async fn known_records_need_no_metastore_and_other_reads_resume() {
     }
     assert_eq!(read, all);
     assert_eq!(ledgers.next().await.unwrap().unwrap().ledger, segments[0].ledger);
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_read_of_a_ledger_resumes_after_a_retryable_error() {
+    let (cluster, client) = start(3).await;
+    let writer = client.create_ledger(CreateOptions::default()).await.unwrap();
+    let mut entries = client.open_ledger(writer.id()).await.unwrap().read(..=EntryId::FIRST);
+    for _ in 0..2 {
+        assert!(matches!(entries.next().await, Some(Err(Error::NotConfirmed { .. }))));
+    }
+    writer.append("late").await.unwrap().await.unwrap();
+    writer.close().await.unwrap();
+    assert_eq!(entries.next().await.unwrap().unwrap().payload(), "late");
+    assert!(entries.next().await.is_none());
     cluster.stop().await;
 }
 

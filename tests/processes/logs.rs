@@ -125,3 +125,46 @@ fn a_line_that_is_too_long_is_named() {
     assert!(error.contains("line 4 has 17825793 bytes"), "{error}");
     assert!(error.contains("--chunk-bytes") && error.contains("the first 3 records"), "{error}");
 }
+
+#[test]
+fn a_log_keeps_its_options_and_can_be_sealed() {
+    let cluster = Cluster::start(3);
+    let run = |args: &[&str]| cluster.cli.run(&[&["log"], args].concat());
+    let json = |args: &[&str]| -> serde_json::Value {
+        serde_json::from_slice(&run(&[args, &["--format", "json"]].concat()).expect_success())
+            .unwrap()
+    };
+    // Each record is a batch of the commands `a` and `bc`.
+    for args in [&["--ack-quorum", "3"][..], &["--segment-age", "2h"], &[]] {
+        let mut writer = Writer::start(&cluster, &[args, &["--chunk-bytes", "7"]].concat());
+        writer.process.send("\n\x01a\n\x02bc");
+        writer.process.end_input();
+        writer.process.wait().expect_success();
+    }
+    let options = json(&["options", "orders", "--segment-bytes", "5000"]);
+    assert_eq!(options, json(&["options", "orders"]));
+    assert_eq!(
+        ["ack_quorum", "segment_age_ms", "segment_bytes"].map(|it| &options[it]),
+        [3, 7_200_000, 5000]
+    );
+    assert_eq!(
+        run(&["read", "orders", "--commands", "-n", "2"]).expect_success(),
+        b"a\nbc\na\nbc\n"
+    );
+
+    let mut writer = Writer::start(&cluster, &[]);
+    writer.process.send("text\n");
+    writer.wait_confirmed(3);
+    let tail = cluster.cli.start(&["log", "tail", "orders", "--from", "3"]);
+    run(&["seal", "orders", "--yes"]).expect_success();
+    assert_eq!(tail.wait().expect_success(), b"text\n");
+    assert!(writer.process.wait().expect_failure(1).contains("fenced"));
+    assert!(run(&["write", "orders"]).expect_failure(1).contains("is sealed"));
+    assert!(
+        run(&["read", "orders", "--commands"])
+            .expect_failure(1)
+            .contains("record 3 is not a batch")
+    );
+    assert_eq!(json(&["list"])[0], json(&["show", "orders"]));
+    assert_eq!(json(&["list"])[0]["sealed"], true);
+}

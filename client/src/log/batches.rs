@@ -159,7 +159,7 @@ impl BatchWriter {
     /// Waits until every command appended so far is confirmed, and verifies that this is still the log's
     /// writer. See [`LogWriter::ensure_linearizable`].
     pub async fn ensure_linearizable(&self) -> Result<(), Error> {
-        self.flush().await?;
+        self.writer.unless_failed(self.flush()).await?;
         self.writer.ensure_linearizable().await.map(|_| ())
     }
 

@@ -236,7 +236,7 @@ impl LogWriter {
             )));
         }
         self.writer.outcome(position..position + 1).await?;
-        Ok(self.writer.driver().lock().confirmed().max(position + 1))
+        Ok(self.writer.driver().lock().known_end().max(position + 1))
     }
 
     /// Reads a range of records, up to the last one that is confirmed to this writer now.
@@ -245,7 +245,7 @@ impl LogWriter {
     /// segment, like a [`LogReader`](super::LogReader).
     pub fn read(&self, positions: impl RangeBounds<u64>) -> Records {
         let driver = self.writer.driver().lock();
-        let (readable, confirmed) = (driver.readable(), driver.confirmed());
+        let (readable, confirmed) = (driver.readable(), driver.known_end());
         drop(driver);
         self.chain.note_ledger(readable);
         records::read(self.chain.clone(), &positions, confirmed)
@@ -258,10 +258,7 @@ impl LogWriter {
     /// sends the response. One call covers all responses computed before it. It costs one round trip to the
     /// metastore. Its error says nothing about the records: ask [`flush`](Self::flush).
     pub async fn ensure_linearizable(&self) -> Result<u64, Error> {
-        // The caller needs the reason why the writer has failed, not the outcome of a record.
-        self.flush()
-            .await
-            .map_err(|error| self.writer.driver().lock().failure().unwrap_or(error))?;
+        self.unless_failed(self.flush()).await?;
         self.log().client.runtime().run(self.check_current()).await
     }
 
@@ -270,6 +267,18 @@ impl LogWriter {
     #[deprecated = "use `ensure_linearizable`"]
     pub async fn current(&self) -> Result<u64, Error> {
         self.log().client.runtime().run(self.check_current()).await
+    }
+
+    /// Waits for a flush, but not for the outcome of the records once the writer has failed.
+    pub(super) async fn unless_failed(
+        &self,
+        flush: impl Future<Output = Result<u64, Error>>,
+    ) -> Result<u64, Error> {
+        tokio::select! {
+            biased;
+            failure = self.writer.closed() => Err(failure),
+            flushed = flush => flushed,
+        }
     }
 
     async fn check_current(&self) -> Result<u64, Error> {

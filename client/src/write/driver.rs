@@ -209,6 +209,13 @@ impl WriterDriver {
         self.confirmations.position(EntryId::after(self.last_add_confirmed()))
     }
 
+    /// Returns the position before which all appends have succeeded. A settlement may add to the confirmed ones.
+    pub(crate) fn known_end(&self) -> u64 {
+        let is_in_log =
+            |position: &u64| matches!(self.outcome(*position..position + 1), Some(Ok(())));
+        (self.confirmed()..self.next).find(|position| !is_in_log(position)).unwrap_or(self.next)
+    }
+
     pub(super) fn outcome(&self, positions: Range<u64>) -> Option<Result<(), Error>> {
         self.confirmations.outcome(positions)
     }

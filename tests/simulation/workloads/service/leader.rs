@@ -57,11 +57,11 @@ impl Instance {
                 self.violation(format!("{slot:?} is undecided after a takeover"));
             }
         }
-        for _ in 0..fastrand::u32(..100) {
+        for _ in 0..fastrand::u32(..40) {
             if writer.is_closed() || !self.submit(writer).await {
                 return;
             }
-            sleep(Duration::from_millis(fastrand::u64(..100))).await;
+            sleep(Duration::from_millis(fastrand::u64(..300))).await;
         }
         let is_last = self.oracle.is_over() || fastrand::u8(..60) == 0;
         match fastrand::bool() {
