@@ -1,0 +1,92 @@
+package io.inkfast;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Optional;
+import java.util.OptionalLong;
+
+/** A native operation, and then its result. Closing it frees the handle, which cancels the operation. */
+record Call(long id) implements AutoCloseable {
+    boolean isPending() {
+        return code() == Native.PENDING;
+    }
+
+    int code() {
+        return Native.inkfast_wait(id, 0);
+    }
+
+    /** Returns the error of a finished call, or null if it has succeeded. */
+    InkfastException error() {
+        int code = code();
+        if (code == Native.OK) {
+            return null;
+        }
+        // Another thread may have cancelled the call, which then has no fields.
+        String message = bytes("message").map(bytes -> new String(bytes, UTF_8)).orElse("the call was cancelled");
+        return InkfastException.of(code, message, this::number);
+    }
+
+    /** Throws the error of a finished call. */
+    void check() {
+        InkfastException error = error();
+        if (error != null) {
+            throw error;
+        }
+    }
+
+    long number(String name) {
+        return number(name, 0);
+    }
+
+    long number(String name, int index) {
+        return Native.inkfast_result_number(id, name, index);
+    }
+
+    boolean flag(String name) {
+        return number(name) == 1;
+    }
+
+    OptionalLong optionalNumber(String name) {
+        long number = number(name);
+        return number == -1 ? OptionalLong.empty() : OptionalLong.of(number);
+    }
+
+    Optional<Duration> duration(String name) {
+        long millis = number(name);
+        return millis == -1 ? Optional.empty() : Optional.of(Duration.ofMillis(millis));
+    }
+
+    Optional<byte[]> bytes(String name) {
+        return bytes(name, 0);
+    }
+
+    String text(String name) {
+        return new String(bytes(name).orElseThrow(), UTF_8);
+    }
+
+    List<String> texts(String name) {
+        List<String> texts = new ArrayList<>();
+        for (var next = bytes(name, 0); next.isPresent(); next = bytes(name, texts.size())) {
+            texts.add(new String(next.get(), UTF_8));
+        }
+        return List.copyOf(texts);
+    }
+
+    private Optional<byte[]> bytes(String name, int index) {
+        long length = Native.inkfast_result_bytes(id, name, index, null, 0);
+        if (length < 0) {
+            return Optional.empty();
+        }
+        byte[] bytes = new byte[Math.toIntExact(length)];
+        Native.inkfast_result_bytes(id, name, index, bytes, length);
+        return Optional.of(bytes);
+    }
+
+    @Override
+    public void close() {
+        Native.inkfast_free(id);
+    }
+}

@@ -1,0 +1,86 @@
+package io.inkfast;
+
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.List;
+import java.util.Locale;
+
+/** How to connect to a cluster. Immutable. Files are read by {@link Client#connect}. */
+public final class Config {
+    /** The timeouts of a client. The client guide lists their defaults. */
+    public enum Deadline {
+        /** A bookie's acknowledgement, after which the bookie counts as failed. */
+        ADD,
+        /** A bookie's response to a read. */
+        READ,
+        /** A metastore request, including retries. */
+        METASTORE,
+        /** Appends while nothing is confirmed, and read retries. */
+        QUORUM,
+        /** Closing a segment. */
+        CLOSE,
+        /** The recovery in a takeover. */
+        RECOVERY
+    }
+
+    final Options options;
+
+    private Config(Options options) {
+        this.options = options;
+    }
+
+    /** Uses the {@code client.toml} that the environment variable INKFAST_CONFIG names. */
+    public static Config fromEnv() {
+        return new Config(Options.NONE);
+    }
+
+    /** Uses a {@code client.toml}. */
+    public static Config fromFile(Path file) {
+        return new Config(Options.NONE.with("config", file.toString()));
+    }
+
+    /** Uses the addresses of all metastore members, and the default client certificate in a directory. */
+    public static Config fromCerts(List<String> metastore, Path certs) {
+        return new Config(addresses(metastore).with("certs", certs.toString()));
+    }
+
+    /** Uses the addresses of all metastore members, and a named certificate in a directory. */
+    public static Config fromCerts(List<String> metastore, Path certs, String identity) {
+        return new Config(fromCerts(metastore, certs).options.with("identity", identity));
+    }
+
+    /** Uses the addresses of all metastore members, and the PEM texts of the CA, a certificate and its key. */
+    public static Config fromPem(List<String> metastore, byte[] authority, byte[] certificate, byte[] key) {
+        return new Config(
+                addresses(metastore).with("authority", authority).with("certificate", certificate).with("key", key));
+    }
+
+    private static Options addresses(List<String> metastore) {
+        return Options.NONE.with("metastore", String.join(",", List.copyOf(metastore)));
+    }
+
+    /** Overrides a timeout. */
+    public Config withDeadline(Deadline deadline, Duration timeout) {
+        return new Config(options.with(deadline.name().toLowerCase(Locale.ROOT) + "_deadline", timeout));
+    }
+
+    /** Limits the memory for unconfirmed appends. Default: 32 MiB, of which one log can use half. */
+    public Config withUnconfirmedBytes(long bytes) {
+        return new Config(options.with("unconfirmed_bytes", bytes));
+    }
+
+    /** Limits the memory for confirmed records that a lagging bookie still needs. Default: 64 MiB. */
+    public Config withBacklogBytes(long bytes) {
+        return new Config(options.with("backlog_bytes", bytes));
+    }
+
+    /** Sets the number of the client's native threads. Default: 1. */
+    public Config withThreads(int threads) {
+        return new Config(options.with("threads", threads));
+    }
+
+    /** Enables {@link Client#metrics}. */
+    public Config withMetrics(boolean isEnabled) {
+        return new Config(options.with("metrics", isEnabled));
+    }
+}

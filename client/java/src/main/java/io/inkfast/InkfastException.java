@@ -1,0 +1,280 @@
+package io.inkfast;
+
+import java.util.Map;
+import java.util.function.ToLongFunction;
+
+/**
+ * An error of the Inkfast library. Each is an instance of one of six kinds, which tell the caller what to do:
+ * {@link Unavailable}, {@link Ended}, {@link Fenced}, {@link UnknownOutcome}, {@link NotFound} and {@link Invalid}.
+ */
+public abstract class InkfastException extends RuntimeException {
+    private static final long serialVersionUID = 1;
+    private final int code;
+    private final boolean isRetryable;
+    private final boolean mayHaveHappened;
+
+    private record Details(int code, String message, boolean isRetryable, boolean mayHaveHappened) {}
+
+    private InkfastException(Details details) {
+        super(details.message());
+        code = details.code();
+        isRetryable = details.isRetryable();
+        mayHaveHappened = details.mayHaveHappened();
+    }
+
+    /** Returns the error code of {@code inkfast.h}, which is the same in every release and language. */
+    public final int code() {
+        return code;
+    }
+
+    /** Returns whether a retry may succeed without a change to the program or the cluster's configuration. */
+    public final boolean isRetryable() {
+        return isRetryable;
+    }
+
+    /** Returns whether the call may have taken effect, or may still do so. */
+    public final boolean mayHaveHappened() {
+        return mayHaveHappened;
+    }
+
+    /** Converts an error with the numeric fields of a failed call. */
+    static InkfastException of(int code, String message, ToLongFunction<String> fields) {
+        var details = new Details(
+                code, message, fields.applyAsLong("retryable") == 1, fields.applyAsLong("may_have_happened") == 1);
+        return switch (code) {
+            case Native.TIMED_OUT -> new TimedOut(details);
+            case Native.BUDGET_FULL -> new BudgetFull(details);
+            case Native.TRIMMED -> new Trimmed(details, fields);
+            case Native.LOST -> new Lost(details, fields);
+            case Native.CLOSED -> new Closed(details);
+            case Native.WRITER_ENDED -> new WriterEnded(details);
+            case Native.CURSOR_MOVED -> new CursorMoved(details);
+            case Native.LOG_DELETED -> new LogDeleted(details);
+            case Native.DENIED -> new Denied(details);
+            case Native.TOO_LARGE -> new TooLarge(details);
+            case Native.INTERNAL -> new Internal(details);
+            // The binding passes only valid handles, unless their objects were closed.
+            case Native.BAD_HANDLE -> ofCode(code);
+            default -> switch ((int) fields.applyAsLong("kind")) {
+                case Native.KIND_UNAVAILABLE -> new Unavailable(details);
+                case Native.KIND_ENDED -> new Ended(details);
+                case Native.KIND_FENCED -> new Fenced(details);
+                case Native.KIND_UNKNOWN -> new UnknownOutcome(details, fields);
+                case Native.KIND_NOT_FOUND -> new NotFound(details);
+                default -> new Invalid(details);
+            };
+        };
+    }
+
+    /** Converts the error of a function that returns only a code. */
+    static InkfastException ofCode(int code) {
+        return switch (code) {
+            case Native.BAD_HANDLE ->
+                    new Closed(new Details(Native.CLOSED, "the client, writer or reader is closed", false, false));
+            case Native.BUDGET_FULL -> new BudgetFull(new Details(
+                    code, "the budget for unconfirmed appends is full; wait for a confirmation", true, false));
+            case Native.INTERNAL -> new Internal(new Details(
+                    code, "internal error in the Inkfast library; the call may have taken effect", false, true));
+            default -> new Invalid(new Details(code, "the native library failed with code " + code, false, false));
+        };
+    }
+
+    static Invalid invalid(String message) {
+        return new Invalid(new Details(Native.INVALID, message, false, false));
+    }
+
+    /** Returns the outcome of a record whose writer was freed before it could be asked. */
+    static UnknownOutcome unknown(long epoch, long position) {
+        String message = "the record may or may not be at position " + position + " of the log, with epoch " + epoch;
+        var details = new Details(Native.UNKNOWN, message, false, true);
+        return new UnknownOutcome(details, Map.of("epoch", epoch, "position", position)::get);
+    }
+
+    /** A server or resource is temporarily unreachable or busy. Retry the call. */
+    public static class Unavailable extends InkfastException {
+        private static final long serialVersionUID = 1;
+
+        private Unavailable(Details details) {
+            super(details);
+        }
+    }
+
+    /** The call timed out. It may have taken effect, or may still do so. */
+    public static final class TimedOut extends Unavailable {
+        private static final long serialVersionUID = 1;
+
+        private TimedOut(Details details) {
+            super(details);
+        }
+    }
+
+    /** The budget for unconfirmed appends is full. Nothing was appended. */
+    public static final class BudgetFull extends Unavailable {
+        private static final long serialVersionUID = 1;
+
+        private BudgetFull(Details details) {
+            super(details);
+        }
+    }
+
+    /** The writer or reader has terminated. Create a new one. */
+    public static class Ended extends InkfastException {
+        private static final long serialVersionUID = 1;
+
+        private Ended(Details details) {
+            super(details);
+        }
+    }
+
+    /** The next record was trimmed. */
+    public static final class Trimmed extends Ended {
+        private static final long serialVersionUID = 1;
+        private final long first;
+
+        private Trimmed(Details details, ToLongFunction<String> fields) {
+            super(details);
+            first = fields.applyAsLong("first");
+        }
+
+        /** Returns the first remaining position, at which to resume. */
+        public long first() {
+            return first;
+        }
+    }
+
+    /** Records may have been lost to a forced close or a metastore restore. */
+    public static final class Lost extends Ended {
+        private static final long serialVersionUID = 1;
+        private final long from;
+        private final long to;
+
+        private Lost(Details details, ToLongFunction<String> fields) {
+            super(details);
+            from = fields.applyAsLong("from");
+            to = fields.applyAsLong("to");
+        }
+
+        /** Returns the first position without a record. */
+        public long from() {
+            return from;
+        }
+
+        /** Returns the next position with a record, at which to resume. */
+        public long to() {
+            return to;
+        }
+    }
+
+    /** The client, writer or reader is closed. */
+    public static final class Closed extends Ended {
+        private static final long serialVersionUID = 1;
+
+        private Closed(Details details) {
+            super(details);
+        }
+    }
+
+    /** The writer has failed, because servers were unavailable for too long. Take the log over again. */
+    public static final class WriterEnded extends Ended {
+        private static final long serialVersionUID = 1;
+
+        private WriterEnded(Details details) {
+            super(details);
+        }
+    }
+
+    /** Another client has taken over. From an append: the record is not in the log, and never will be. */
+    public static class Fenced extends InkfastException {
+        private static final long serialVersionUID = 1;
+
+        private Fenced(Details details) {
+            super(details);
+        }
+    }
+
+    /** Someone else has moved the cursor. */
+    public static final class CursorMoved extends Fenced {
+        private static final long serialVersionUID = 1;
+
+        private CursorMoved(Details details) {
+            super(details);
+        }
+    }
+
+    /** The record may or may not be in the log. After the next takeover, ask {@link Log#outcome}. */
+    public static final class UnknownOutcome extends InkfastException {
+        private static final long serialVersionUID = 1;
+        private final long epoch;
+        private final long position;
+
+        private UnknownOutcome(Details details, ToLongFunction<String> fields) {
+            super(details);
+            epoch = fields.applyAsLong("epoch");
+            position = fields.applyAsLong("position");
+        }
+
+        /** Returns the epoch of the writer. */
+        public long epoch() {
+            return epoch;
+        }
+
+        /** Returns the only position that the record can have. */
+        public long position() {
+            return position;
+        }
+    }
+
+    /** The log does not exist. */
+    public static class NotFound extends InkfastException {
+        private static final long serialVersionUID = 1;
+
+        private NotFound(Details details) {
+            super(details);
+        }
+    }
+
+    /** The log was deleted. */
+    public static final class LogDeleted extends NotFound {
+        private static final long serialVersionUID = 1;
+
+        private LogDeleted(Details details) {
+            super(details);
+        }
+    }
+
+    /** A retry cannot succeed until the program, its configuration or its permissions are changed. */
+    public static class Invalid extends InkfastException {
+        private static final long serialVersionUID = 1;
+
+        private Invalid(Details details) {
+            super(details);
+        }
+    }
+
+    /** The client lacks a permission, or is blocked. */
+    public static final class Denied extends Invalid {
+        private static final long serialVersionUID = 1;
+
+        private Denied(Details details) {
+            super(details);
+        }
+    }
+
+    /** The record exceeds 16 MiB and was not appended. The writer remains usable. */
+    public static final class TooLarge extends Invalid {
+        private static final long serialVersionUID = 1;
+
+        private TooLarge(Details details) {
+            super(details);
+        }
+    }
+
+    /** A bug in the native library. The call may have taken effect. */
+    public static final class Internal extends Invalid {
+        private static final long serialVersionUID = 1;
+
+        private Internal(Details details) {
+            super(details);
+        }
+    }
+}

@@ -1,0 +1,46 @@
+package io.inkfast;
+
+/**
+ * Follows a log from a {@link Cursor} on, across takeovers and outages, until the log is sealed.
+ *
+ * <p>Delivery is at least once: the next consumer with this cursor gets the records since the last commit again.
+ * Closing a consumer does not commit.
+ */
+public final class LogConsumer extends LogIterator<LogRecord> {
+    private final Log log;
+
+    LogConsumer(Log log, Handle handle, long position) {
+        super(handle, LogRecord::new, position);
+        this.log = log;
+    }
+
+    /** Returns the position after the last record that {@link #next} or {@link #poll} has returned. */
+    public long position() {
+        return prefetch.position();
+    }
+
+    /**
+     * Stores the {@link #position} in the cursor. It is safe to retry.
+     *
+     * @throws InkfastException.CursorMoved if someone else has moved the cursor
+     */
+    public void commit() {
+        commitAt(position());
+    }
+
+    /** Like {@link #commit}, but stores the position after the last record that you have processed. */
+    public void commitAt(long position) {
+        Arguments.natural(position, "position");
+        handle.run(id -> Native.inkfast_commit(id, position));
+    }
+
+    /** Continues at another position. The cursor moves with the next commit. Never blocks. */
+    public void seek(long position) {
+        prefetch.seek(Arguments.natural(position, "position"));
+    }
+
+    /** Returns the number of positions between the {@link #position} and the end of the log. */
+    public long lag() {
+        return Math.max(0, log.end() - position());
+    }
+}

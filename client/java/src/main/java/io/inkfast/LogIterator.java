@@ -1,0 +1,69 @@
+package io.inkfast;
+
+import java.time.Duration;
+import java.util.Iterator;
+import java.util.NoSuchElementException;
+import java.util.Optional;
+import java.util.function.Function;
+
+/**
+ * A blocking iterator over the records or the leaders of a log. It can be iterated only once.
+ *
+ * <p>An error is thrown after all earlier items were returned. After a retryable error, a timeout or an interrupt, the
+ * iterator continues with the same item. Any other error is permanent, unless a consumer seeks.
+ *
+ * @param <T> {@link LogRecord} or {@link Leader}
+ */
+public sealed class LogIterator<T> implements Iterator<T>, Iterable<T>, AutoCloseable permits LogConsumer {
+    final Handle handle;
+    final Prefetch prefetch;
+    private final Function<Item, T> convert;
+
+    LogIterator(Handle handle, Function<Item, T> convert) {
+        this(handle, convert, 0);
+    }
+
+    LogIterator(Handle handle, Function<Item, T> convert, long position) {
+        this.handle = handle;
+        this.convert = convert;
+        prefetch = new Prefetch(handle, position);
+    }
+
+    /** Waits for the next item, and returns false at the end. */
+    @Override
+    public final boolean hasNext() {
+        return prefetch.await(Threads.FOREVER);
+    }
+
+    /** Waits for the next item, and returns it. */
+    @Override
+    public final T next() {
+        Item item = prefetch.next(Threads.FOREVER);
+        if (item == null) {
+            throw new NoSuchElementException("the iterator has ended");
+        }
+        return convert.apply(item);
+    }
+
+    /** Waits for the next item. Returns none after the timeout, or at the end: {@link #hasEnded} tells which. */
+    public final Optional<T> poll(Duration timeout) {
+        return Optional.ofNullable(prefetch.next(Arguments.nanos(timeout, "timeout"))).map(convert);
+    }
+
+    /** Returns whether an earlier call has reached the end. Never blocks. */
+    public final boolean hasEnded() {
+        return prefetch.hasEnded();
+    }
+
+    /** Returns this iterator, for use in a for loop. */
+    @Override
+    public final Iterator<T> iterator() {
+        return this;
+    }
+
+    /** Stops reading. Never blocks. Waiting and later calls fail with {@link InkfastException.Closed}. */
+    @Override
+    public final void close() {
+        handle.free();
+    }
+}

@@ -1,0 +1,111 @@
+package io.inkfast;
+
+import java.time.Duration;
+
+/** How a log's writers replicate records and when they start a new segment. Immutable. */
+public final class LogOptions {
+    private static final LogOptions DEFAULTS = new LogOptions(3, 3, 2, false, 1 << 30, Duration.ofHours(1));
+
+    private final int ensemble;
+    private final int writeQuorum;
+    private final int ackQuorum;
+    private final boolean strictRacks;
+    private final long segmentBytes;
+    private final Duration segmentAge;
+
+    private LogOptions(
+            int ensemble, int writeQuorum, int ackQuorum, boolean strictRacks, long segmentBytes, Duration segmentAge) {
+        this.ensemble = (int) Arguments.natural(ensemble, "ensemble");
+        this.writeQuorum = (int) Arguments.natural(writeQuorum, "writeQuorum");
+        this.ackQuorum = (int) Arguments.natural(ackQuorum, "ackQuorum");
+        this.strictRacks = strictRacks;
+        this.segmentBytes = Arguments.natural(segmentBytes, "segmentBytes");
+        this.segmentAge = Arguments.natural(segmentAge, "segmentAge");
+    }
+
+    /** Returns a replication of 3, 3 and 2, no strict racks, and segments of 1 GiB or 1 hour. */
+    public static LogOptions defaults() {
+        return DEFAULTS;
+    }
+
+    static LogOptions of(Call result) {
+        return new LogOptions(
+                (int) result.number("ensemble"),
+                (int) result.number("write_quorum"),
+                (int) result.number("ack_quorum"),
+                result.flag("strict_racks"),
+                // Rust programs can store any unsigned number.
+                saturate(result.number("segment_bytes")),
+                Duration.ofMillis(saturate(result.number("segment_age"))));
+    }
+
+    private static long saturate(long unsigned) {
+        return unsigned < 0 ? Long.MAX_VALUE : unsigned;
+    }
+
+    Options addTo(Options options) {
+        return options.with("ensemble", ensemble)
+                .with("write_quorum", writeQuorum)
+                .with("ack_quorum", ackQuorum)
+                .with("strict_racks", strictRacks)
+                .with("segment_bytes", segmentBytes)
+                .with("segment_age", segmentAge);
+    }
+
+    /** Returns the number of bookies that store a segment. */
+    public int ensemble() {
+        return ensemble;
+    }
+
+    /** Returns the number of replicas of each record. */
+    public int writeQuorum() {
+        return writeQuorum;
+    }
+
+    /** Returns the number of durable replicas that confirm a record. */
+    public int ackQuorum() {
+        return ackQuorum;
+    }
+
+    /** Returns whether it is an error if all replicas of a record would be in one rack. */
+    public boolean strictRacks() {
+        return strictRacks;
+    }
+
+    /** Returns the size at which the writer starts a new segment. Trimming deletes whole segments. */
+    public long segmentBytes() {
+        return segmentBytes;
+    }
+
+    /** Returns the age at which the writer starts a new segment, unless the current one is empty. */
+    public Duration segmentAge() {
+        return segmentAge;
+    }
+
+    /** Sets {@link #ensemble}, {@link #writeQuorum} and {@link #ackQuorum}. */
+    public LogOptions withReplication(int ensemble, int writeQuorum, int ackQuorum) {
+        return new LogOptions(ensemble, writeQuorum, ackQuorum, strictRacks, segmentBytes, segmentAge);
+    }
+
+    /** Sets {@link #strictRacks}. */
+    public LogOptions withStrictRacks(boolean strictRacks) {
+        return new LogOptions(ensemble, writeQuorum, ackQuorum, strictRacks, segmentBytes, segmentAge);
+    }
+
+    /** Sets {@link #segmentBytes}. */
+    public LogOptions withSegmentBytes(long segmentBytes) {
+        return new LogOptions(ensemble, writeQuorum, ackQuorum, strictRacks, segmentBytes, segmentAge);
+    }
+
+    /** Sets {@link #segmentAge}. */
+    public LogOptions withSegmentAge(Duration segmentAge) {
+        return new LogOptions(ensemble, writeQuorum, ackQuorum, strictRacks, segmentBytes, segmentAge);
+    }
+
+    @Override
+    public String toString() {
+        return "LogOptions[ensemble=" + ensemble + ", writeQuorum=" + writeQuorum + ", ackQuorum=" + ackQuorum
+                + ", strictRacks=" + strictRacks + ", segmentBytes=" + segmentBytes + ", segmentAge=" + segmentAge
+                + "]";
+    }
+}

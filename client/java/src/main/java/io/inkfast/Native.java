@@ -1,0 +1,156 @@
+package io.inkfast;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static java.nio.file.StandardOpenOption.WRITE;
+
+import com.sun.jna.NativeLibrary;
+import java.io.IOException;
+import java.io.InputStream;
+import java.io.OutputStream;
+import java.nio.file.Files;
+import java.nio.file.Path;
+
+/** The functions and codes of {@code inkfast.h}. Only this class uses JNA. Call {@link #load} first. */
+final class Native {
+    static final String VERSION = "0.1.3";
+
+    static final int OK = 0;
+    static final int UNKNOWN = 2;
+    static final int TRIMMED = 3;
+    static final int LOST = 4;
+    static final int LOG_DELETED = 6;
+    static final int CURSOR_MOVED = 8;
+    static final int TOO_LARGE = 13;
+    static final int WRITER_ENDED = 18;
+    static final int CLOSED = 19;
+    static final int TIMED_OUT = 21;
+    static final int INVALID = 22;
+    static final int BUDGET_FULL = 26;
+    static final int DENIED = 27;
+    static final int PENDING = 100;
+    static final int BAD_HANDLE = 101;
+    static final int INTERNAL = 103;
+
+    static final int KIND_UNAVAILABLE = 1;
+    static final int KIND_ENDED = 2;
+    static final int KIND_FENCED = 3;
+    static final int KIND_UNKNOWN = 4;
+    static final int KIND_NOT_FOUND = 5;
+
+    static final int OUTCOME_IN_LOG = 1;
+    static final int OUTCOME_NOT_IN_LOG = 2;
+    static final int OUTCOME_TRIMMED = 4;
+
+    static final int LEVEL_ERROR = 1;
+    static final int LEVEL_WARN = 2;
+    static final int LEVEL_INFO = 3;
+
+    private static boolean isLoaded;
+
+    private Native() {}
+
+    /** Loads the library that INKFAST_LIBRARY names, or else the one in the jar. */
+    static synchronized void load() {
+        if (isLoaded) {
+            return;
+        }
+        String path = System.getenv("INKFAST_LIBRARY");
+        NativeLibrary library = path == null || path.isEmpty() ? openPacked() : open(Path.of(path));
+        // Another version may lack functions, so check it before they are bound.
+        byte[] version = new byte[64];
+        long length = library.getFunction("inkfast_version").invokeLong(new Object[] {version, (long) version.length});
+        checkVersion(new String(version, 0, (int) Math.min(length, version.length), UTF_8), library.getName());
+        com.sun.jna.Native.register(Native.class, library);
+        isLoaded = true;
+    }
+
+    static void checkVersion(String version, String path) {
+        if (!version.equals(VERSION)) {
+            throw new UnsatisfiedLinkError("the native library " + path + " has version " + version
+                    + ", but the Java binding has version " + VERSION + "; use the same version of both");
+        }
+    }
+
+    private static NativeLibrary open(Path path) {
+        return NativeLibrary.getInstance(path.toAbsolutePath().toString());
+    }
+
+    private static NativeLibrary openPacked() {
+        String platform = System.getProperty("os.name") + "-" + System.getProperty("os.arch");
+        try (InputStream packed = Native.class.getResourceAsStream("/native/" + platform + "/libinkfast_c.so")) {
+            if (packed == null) {
+                throw new IOException("the jar has no library for " + platform);
+            }
+            Path file = Files.createTempFile("libinkfast_c", ".so");
+            try {
+                // Files.copy would replace the private file with a new one.
+                try (OutputStream copy = Files.newOutputStream(file, WRITE)) {
+                    packed.transferTo(copy);
+                }
+                return open(file);
+            } finally {
+                Files.delete(file);
+            }
+        } catch (IOException | UnsatisfiedLinkError cause) {
+            var error = new UnsatisfiedLinkError("cannot load the native library of Inkfast: " + cause.getMessage()
+                    + "; set INKFAST_LIBRARY to the path of libinkfast_c.so");
+            error.initCause(cause);
+            throw error;
+        }
+    }
+
+    static native int inkfast_free(long handle);
+    static native long inkfast_options_new();
+    static native int inkfast_options_number(long options, String name, long value);
+    static native int inkfast_options_bytes(long options, String name, byte[] bytes, long length);
+    static native int inkfast_wait(long call, long timeout);
+    static native long inkfast_result_number(long call, String name, long index);
+    static native long inkfast_result_bytes(long call, String name, long index, byte[] buffer, long size);
+    static native long inkfast_queue_new();
+    static native int inkfast_notify(long call, long queue);
+    static native long inkfast_queue_next(long queue, long timeout);
+
+    static native long inkfast_connect(long options);
+    static native long inkfast_disconnect(long client);
+    static native long inkfast_list_logs(long client);
+    static native long inkfast_metrics(long client);
+
+    static native long inkfast_take_over(long client, byte[] log, long logLength, long options);
+    static native long inkfast_campaign(long client, byte[] log, long logLength, long options);
+    static native long inkfast_append(long writer, long reservation, byte[] bytes, long length);
+    static native long inkfast_reserve(long writer, long length);
+    static native long inkfast_confirmed(long writer, long position);
+    static native long inkfast_flush(long writer);
+    static native long inkfast_ensure_linearizable(long writer);
+    static native long inkfast_closed(long writer);
+    static native long inkfast_close(long writer, long options);
+    static native long inkfast_status(long writer);
+
+    static native long inkfast_read(long client, byte[] log, long logLength, long options);
+    static native long inkfast_leaders(long client, byte[] log, long logLength);
+    static native long inkfast_events(int level);
+    static native long inkfast_consumer(
+            long client, byte[] log, long logLength, byte[] cursor, long cursorLength, long options);
+    static native long inkfast_ready(long reader);
+    static native long inkfast_take(long reader, byte[] buffer, long size);
+    static native long inkfast_commit(long consumer, long position);
+    static native long inkfast_seek(long consumer, long position);
+
+    static native long inkfast_info(long client, byte[] log, long logLength);
+    static native long inkfast_end(long client, byte[] log, long logLength);
+    static native long inkfast_created(long client, byte[] log, long logLength);
+    static native long inkfast_position_at(long client, byte[] log, long logLength, long time);
+    static native long inkfast_outcome(long client, byte[] log, long logLength, long epoch, long position);
+    static native long inkfast_trim(long client, byte[] log, long logLength, long before);
+    static native long inkfast_seal(long client, byte[] log, long logLength);
+    static native long inkfast_delete(long client, byte[] log, long logLength);
+    static native long inkfast_get_options(long client, byte[] log, long logLength);
+    static native long inkfast_set_options(long client, byte[] log, long logLength, long options);
+    static native long inkfast_retention(long client, byte[] log, long logLength);
+    static native long inkfast_set_retention(long client, byte[] log, long logLength, long options);
+    static native long inkfast_cursors(long client, byte[] log, long logLength);
+    static native long inkfast_cursor_get(long client, byte[] log, long logLength, byte[] cursor, long cursorLength);
+    static native long inkfast_cursor_set(
+            long client, byte[] log, long logLength, byte[] cursor, long cursorLength, long position, long version);
+    static native long inkfast_cursor_delete(long client, byte[] log, long logLength, byte[] cursor, long cursorLength);
+}

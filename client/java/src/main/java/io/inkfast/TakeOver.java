@@ -1,0 +1,56 @@
+package io.inkfast;
+
+import java.time.Duration;
+import java.util.OptionalLong;
+
+/** A takeover that {@link #run} performs. Immutable. Returned by {@link Log#takeOver} and {@link Log#campaign}. */
+public final class TakeOver {
+    private final Log log;
+    private final boolean isCampaign;
+    private final Options options;
+
+    TakeOver(Log log, boolean isCampaign, Options options) {
+        this.log = log;
+        this.isCampaign = isCampaign;
+        this.options = options;
+    }
+
+    /** Takes over only if the log still has an epoch, and otherwise fails with {@link InkfastException.Fenced}. */
+    public TakeOver after(long epoch) {
+        return with(options.without("only_new").with("after", epoch));
+    }
+
+    /** Like {@link #after(long)}. Without an epoch, it takes over only if the log does not exist. */
+    public TakeOver after(OptionalLong epoch) {
+        return epoch.isPresent() ? after(epoch.getAsLong()) : with(options.without("after").with("only_new", true));
+    }
+
+    /** Publishes some bytes, such as an address, to {@link Log#leaders} for as long as the writer lives. */
+    public TakeOver announce(byte[] announcement) {
+        return with(options.with("announce", announcement));
+    }
+
+    /** Sets for how long the announcement outlives a crash of the process. */
+    public TakeOver withLease(Duration lease) {
+        return with(options.with("lease", lease));
+    }
+
+    /** Replaces the log's stored options. By default, the takeover uses the stored ones. */
+    public TakeOver withOptions(LogOptions logOptions) {
+        return with(logOptions.addTo(options));
+    }
+
+    private TakeOver with(Options changed) {
+        return new TakeOver(log, isCampaign, changed);
+    }
+
+    /** Takes the log over, and returns its only writer. */
+    public LogWriter run() {
+        byte[] name = log.log;
+        return log.client.call(
+                client -> options.pass(it -> isCampaign
+                        ? Native.inkfast_campaign(client, name, name.length, it)
+                        : Native.inkfast_take_over(client, name, name.length, it)),
+                result -> new LogWriter(log, new Handle(result.number("writer"), log.client), result.number("epoch")));
+    }
+}
