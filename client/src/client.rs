@@ -364,7 +364,7 @@ impl Client {
         self.directives.watch(&self.catalog, self.runtime(), log)
     }
 
-    pub(crate) fn leases(&self) -> &LeasePool {
+    pub(crate) const fn leases(&self) -> &Arc<LeasePool> {
         &self.leases
     }
 

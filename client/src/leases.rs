@@ -56,44 +56,53 @@ impl Default for LeasePool {
 impl LeasePool {
     /// Returns a share of a lease with this TTL.
     pub(crate) async fn share(
-        &self,
+        self: &Arc<Self>,
         catalog: &Catalog,
         connections: &Connections,
         ttl: Duration,
     ) -> Result<LeaseShare, Error> {
-        if let Some(share) = self.existing_share(ttl) {
-            return Ok(share);
-        }
+        let lease = match self.with_room(ttl) {
+            Some(lease) => lease,
+            // In a task of its own: if this future is not polled, other takeovers continue.
+            None => {
+                let granted =
+                    tokio::spawn(Arc::clone(self).grant(catalog.clone(), connections.clone(), ttl));
+                granted.await.map_err(|_| Error::RuntimeEnded { begun: false })??
+            }
+        };
+        Ok(LeaseShare { lease, may_be_used: true })
+    }
+
+    /// Grants a lease, unless an earlier call has granted one that has room.
+    async fn grant(
+        self: Arc<Self>,
+        catalog: Catalog,
+        connections: Connections,
+        ttl: Duration,
+    ) -> Result<Arc<Lease>, Error> {
         let turn = timeout(connections.deadlines().metastore, self.granting.lock()).await;
         let _turn = turn.map_err(|_| StoreError::unavailable("no lease was granted in time"))?;
-        if let Some(share) = self.existing_share(ttl) {
-            return Ok(share);
+        if let Some(lease) = self.with_room(ttl) {
+            return Ok(lease);
         }
         let id = catalog.grant_announcement_lease(ttl).await?;
         let (_renewed, dropped) = oneshot::channel();
         let lease = Arc::new(Lease { id, is_retired: watch::Sender::new(false), _renewed });
-        connections.runtime().spawn(renew(
-            catalog.clone(),
-            (id, ttl),
-            lease.is_retired.clone(),
-            dropped,
-        ));
+        connections.runtime().spawn(renew(catalog, (id, ttl), lease.is_retired.clone(), dropped));
         let mut leases = self.leases.lock();
         leases.retain(|_, leases| {
             leases.retain(|lease| lease.strong_count() > 0);
             !leases.is_empty()
         });
         leases.entry(ttl).or_default().push(Arc::downgrade(&lease));
-        Ok(LeaseShare { lease, may_be_used: true })
+        Ok(lease)
     }
 
-    fn existing_share(&self, ttl: Duration) -> Option<LeaseShare> {
+    fn with_room(&self, ttl: Duration) -> Option<Arc<Lease>> {
         let leases = self.leases.lock();
         let with_room =
             leases.get(&ttl)?.iter().rev().filter(|lease| lease.strong_count() < LEASE_KEYS_MAX);
-        let lease =
-            with_room.filter_map(Weak::upgrade).find(|lease| !*lease.is_retired.borrow())?;
-        Some(LeaseShare { lease, may_be_used: true })
+        with_room.filter_map(Weak::upgrade).find(|lease| !*lease.is_retired.borrow())
     }
 
     /// Waits until an announcement may be moved or withdrawn.

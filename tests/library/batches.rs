@@ -28,7 +28,7 @@ async fn closing_keeps_every_accepted_command() {
         let end = if closes_inner { writer.writer().close().await } else { writer.close().await };
         assert_eq!(end.unwrap(), log.end().await.unwrap());
         assert_eq!(command_sizes(&log).await, sizes);
-        assert!(matches!(writer.append("late").await, Err(Error::Closed(_))));
+        assert!(matches!(writer.append("late").await.unwrap().await, Err(Error::Closed(_))));
     }
     cluster.stop().await;
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::thread;
 
+use futures::stream::{self, StreamExt};
 use inkfast::{Budgets, Client, Error, LogOptions, Outcome, Replication};
 use tokio::time::timeout;
 
@@ -99,6 +100,36 @@ async fn stalled_logs_do_not_stall_the_others() {
         while writer.try_append("record").is_ok() {}
     }
     healthy.try_append(vec![0; 100_000]).unwrap().await.unwrap();
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_takeover_that_is_not_polled_holds_up_no_other() {
+    let (cluster, client) = start(3).await;
+    let take_over = |name: String| client.log(&name).take_over().announce("address");
+    let mut writers =
+        stream::iter(0..16).map(|number| take_over(format!("log-{number}"))).buffer_unordered(8);
+    while let Some(writer) = writers.next().await {
+        timeout(TIMEOUT, take_over(format!("{}-index", writer.unwrap().log().name())))
+            .await
+            .unwrap()
+            .unwrap();
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn an_unused_reservation_holds_up_no_append() {
+    let (cluster, _) = start(3).await;
+    let mut config = cluster.config();
+    config.budgets = Budgets::default().with_unconfirmed_bytes(2 << 20);
+    let client = Client::connect(config).await.unwrap();
+    let [first, second, third] = ["a", "b", "c"].map(|name| client.log(name).take_over());
+    let (first, second, third) = tokio::try_join!(first, second, third).unwrap();
+    let _unused = first.reserve(1).await.unwrap();
+    let others = (second.reserve(1 << 20).await.unwrap(), third.reserve(1000 << 10).await.unwrap());
+    let (appended, ()) = tokio::join!(biased; timeout(TIMEOUT, first.append(vec![0; 100_000])), async { drop(others) });
+    assert_eq!(appended.unwrap().unwrap().await.unwrap(), 0);
     cluster.stop().await;
 }
 

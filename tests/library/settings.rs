@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use inkfast::{Error, LogOptions, Replication, Retention};
-use inkfast_metastore::{Metastore, Scan};
+use inkfast_metastore::{Metastore, Scan, Transaction};
 use tokio::time::timeout;
 
 use crate::{TIMEOUT, append, metastore, positions, start};
@@ -43,6 +43,19 @@ async fn options_and_properties_stay_until_the_log_is_deleted() {
     }
     log.take_over().await.unwrap();
     assert!(matches!(log.set_properties(&mut stale).await, Err(Error::LogDeleted(_))));
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn the_settings_of_another_log_with_the_same_id_do_not_count() {
+    let (cluster, client) = start(3).await;
+    let (log, other, store) = (client.log("x"), client.log("other"), metastore(&cluster));
+    let id = log.take_over().await.unwrap().epoch();
+    let single = LogOptions::default().with_replication(Replication::new(1, 1, 1).unwrap());
+    other.with_options(single).take_over().await.unwrap();
+    let forged = store.scan(Scan::new("options/")).await.unwrap().entries.remove(0).value;
+    store.commit(Transaction::new().put(format!("options/{id:016}"), forged)).await.unwrap();
+    assert_eq!(log.options().await.unwrap(), LogOptions::default());
     cluster.stop().await;
 }
 

@@ -55,7 +55,9 @@ impl Catalog {
     /// Returns the registrations of all running bookies. Of several at the same addresses only the latest
     /// one counts: the others are of bookies that have lost their directories.
     pub async fn registrations(&self) -> Result<Vec<(BookieId, Registration)>, CatalogError> {
-        let read = |count: usize| async move { Ok(vec![self.registrations_at().await?.0; count]) };
+        let catalog = self.clone();
+        let read =
+            |count: usize| async move { Ok(vec![catalog.registrations_at().await?.0; count]) };
         let all = self.registrations.call(read).await?;
         let by_address = all.into_iter().map(|(id, found)| (found.addresses.clone(), (id, found)));
         // A later one replaces an earlier one.

@@ -1,7 +1,9 @@
 //! Request coalescing: calls that arrive while a request is in flight share the next one.
 
 use std::mem;
+use std::sync::Arc;
 
+use inkfast_metastore::Error as StoreError;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -11,7 +13,7 @@ use crate::CatalogError;
 /// remain linearizable.
 pub(crate) struct Coalescer<T> {
     waiting: Mutex<Vec<oneshot::Sender<Result<T, CatalogError>>>>,
-    /// Held by the call that has a request in flight.
+    /// Held while a request is in flight.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -21,34 +23,29 @@ impl<T> Default for Coalescer<T> {
     }
 }
 
-impl<T> Coalescer<T> {
+impl<T: Send + 'static> Coalescer<T> {
     /// Returns this call's result. `request` gets a number of calls, and returns a result for each.
-    pub(crate) async fn call<F>(&self, request: impl Fn(usize) -> F) -> Result<T, CatalogError>
+    pub(crate) async fn call<F>(
+        self: &Arc<Self>,
+        request: impl FnOnce(usize) -> F + Send + 'static,
+    ) -> Result<T, CatalogError>
     where
-        F: Future<Output = Result<Vec<T>, CatalogError>>,
+        F: Future<Output = Result<Vec<T>, CatalogError>> + Send + 'static,
     {
-        loop {
-            let (sender, mut receiver) = oneshot::channel();
-            self.waiting.lock().push(sender);
-            let received = tokio::select! {
-                biased;
-                received = &mut receiver => received,
-                _turn = self.turn.lock() => {
-                    self.serve(&request).await;
-                    receiver.await
-                }
-            };
-            // Otherwise the call that had sent the request was dropped.
-            if let Ok(result) = received {
-                return result;
-            }
-        }
+        let (sender, receiver) = oneshot::channel();
+        self.waiting.lock().push(sender);
+        // In a task of its own: if this future is dropped or not polled, the other calls continue.
+        tokio::spawn(Arc::clone(self).serve(request));
+        receiver
+            .await
+            .unwrap_or_else(|_| Err(StoreError::unavailable("the client is shutting down").into()))
     }
 
-    async fn serve<F>(&self, request: impl Fn(usize) -> F)
+    async fn serve<F>(self: Arc<Self>, request: impl FnOnce(usize) -> F)
     where
         F: Future<Output = Result<Vec<T>, CatalogError>>,
     {
+        let _turn = self.turn.lock().await;
         let mut calls = mem::take(&mut *self.waiting.lock());
         if calls.is_empty() {
             return;
@@ -70,8 +67,6 @@ impl<T> Coalescer<T> {
 
 #[cfg(test)]
 mod tests {
-    use std::future::pending;
-
     use futures::future::join_all;
     use futures::poll;
     use tokio::task::yield_now;
@@ -79,17 +74,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn calls_share_the_next_request_even_if_the_previous_one_is_dropped() {
-        let coalescer = Coalescer::default();
-        let mut first = Box::pin(coalescer.call(|_| pending()));
+    async fn calls_share_the_next_request_even_if_an_earlier_call_is_not_polled() {
+        let coalescer = Arc::new(Coalescer::default());
+        let (respond, response) = oneshot::channel();
+        let mut first = Box::pin(coalescer.call(|_| async { Ok(response.await.unwrap()) }));
         assert!(poll!(&mut first).is_pending());
-        let request = |count: usize| async move {
-            yield_now().await;
-            Ok((0..count).map(|index| (index, count)).collect())
-        };
+        yield_now().await;
+        let request =
+            |count: usize| async move { Ok((0..count).map(|index| (index, count)).collect()) };
         let mut later = Box::pin(join_all((0..3).map(|_| coalescer.call(request))));
         assert!(poll!(&mut later).is_pending());
-        drop(first);
+        respond.send(vec![(0, 1)]).unwrap();
         assert_eq!(later.await, [Ok((0, 3)), Ok((1, 3)), Ok((2, 3))]);
+        assert_eq!(first.await, Ok((0, 1)));
     }
 }

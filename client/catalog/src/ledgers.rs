@@ -1,6 +1,7 @@
 //! Ledgers, and the keys that are created and deleted with them.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use futures::stream::{StreamExt, TryStreamExt};
 use inkfast_metastore::{KeyValue, Transaction};
@@ -23,8 +24,9 @@ const DELETE_TRIES_MAX: usize = 16;
 impl Catalog {
     /// Returns an id that was never given to a ledger.
     pub async fn next_ledger_id(&self) -> Result<LedgerId, CatalogError> {
+        let store = Arc::clone(&self.store);
         let allocate = |count: usize| async move {
-            let block = self.store.next_sequence(LEDGER_IDS, count as u64).await?;
+            let block = store.next_sequence(LEDGER_IDS, count as u64).await?;
             let ids: Option<_> = block.map(LedgerId::new).collect();
             ids.ok_or_else(|| {
                 CatalogError::Invalid("the cluster has run out of ledger ids".to_owned())

@@ -14,9 +14,17 @@ use crate::store::{at, provided, unchanged};
 use crate::{Catalog, CatalogError, Key};
 
 impl Catalog {
-    /// Returns the options of the log with this id; none if none were stored.
-    pub async fn options(&self, log: LedgerId) -> Result<Option<StoredOptions>, CatalogError> {
-        self.get(Key::Options(log)).await
+    /// Returns the options of the log with this name and id; none if none were stored.
+    pub async fn options(
+        &self,
+        name: &str,
+        log: LedgerId,
+    ) -> Result<Option<StoredOptions>, CatalogError> {
+        // The writer of another log can reuse the id once its ledger is forgotten.
+        Ok(self
+            .get::<StoredOptions>(Key::Options(log))
+            .await?
+            .filter(|options| options.log == name))
     }
 
     /// Stores the options of a log. Fails with a conflict if the log has changed since it was read.
@@ -31,14 +39,16 @@ impl Catalog {
             .map(drop)
     }
 
-    /// Returns the properties of the log with this id, with their version unless they were never set.
+    /// Returns the properties of the log with this name and id, with their version unless they were never set.
     pub async fn properties(
         &self,
+        name: &str,
         log: LedgerId,
     ) -> Result<(Option<Version>, BTreeMap<String, Bytes>), CatalogError> {
         let (version, stored) =
             self.get_versioned::<StoredProperties>(Key::Properties(log)).await?.unzip();
-        let properties = stored.unwrap_or_default().properties.into_iter();
+        let properties =
+            stored.filter(|it| it.log == name).unwrap_or_default().properties.into_iter();
         Ok((version, properties.map(|Property { name, value }| (name, value)).collect()))
     }
 

@@ -54,20 +54,12 @@ impl InFlightBudget {
         }
     }
 
-    /// Waits until the budget has room for an entry. Returns none once the budget is closed.
+    /// Waits until the budget has room for an entry of a ledger that has none in flight. Returns none once the budget
+    /// is closed.
     pub(crate) async fn acquire(&self, payload_bytes: usize) -> Option<InFlightPermit> {
-        // This overtakes no other entry: a semaphore has no free permits while one waits.
-        if let Some(permit) = self.try_acquire(payload_bytes) {
-            return Some(permit);
-        }
         let bytes = self.entry_bytes(payload_bytes);
         // The ledger's part first: a ledger that has used it up must not hold some of the client's.
-        let required = u32::try_from(self.required_room(bytes)).unwrap_or(u32::MAX);
-        let ledger = Arc::clone(&self.ledger)
-            .acquire_many_owned(required)
-            .await
-            .ok()?
-            .split(bytes as usize)?;
+        let ledger = Arc::clone(&self.ledger).acquire_many_owned(bytes).await.ok()?;
         let client = Arc::clone(&self.client).acquire_many_owned(bytes).await.ok()?;
         Some(InFlightPermit { ledger, client })
     }
@@ -167,8 +159,8 @@ mod tests {
     /// Adds small entries until the budget refuses one.
     fn fill(budget: &InFlightBudget) -> InFlight {
         let mut in_flight = InFlight::default();
-        while let Some(permit) = budget.acquire(1).now_or_never() {
-            in_flight.push(permit.unwrap(), Instant::now());
+        while let Some(permit) = budget.try_acquire(1) {
+            in_flight.push(permit, Instant::now());
         }
         in_flight
     }
@@ -180,10 +172,8 @@ mod tests {
         let mut stalled = budgets.each_ref().map(fill);
         assert_eq!(stalled.each_ref().map(|it| it.size().1 >> 10), [32, 16, 8, 1, 1, 1, 1, 1]);
 
-        let mut waiting = Box::pin(budgets[7].acquire(1));
-        assert!(futures::poll!(&mut waiting).is_pending());
         stalled[7].keep_newest(0);
-        assert!(waiting.now_or_never().is_some(), "a confirmation admits the next entry");
+        assert!(budgets[7].try_acquire(1).is_some(), "a confirmation admits the next entry");
         stalled.iter_mut().for_each(InFlight::clear);
         assert!(stalled[0].is_empty() && budgets[0].acquire(BYTES).now_or_never().is_some());
     }

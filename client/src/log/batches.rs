@@ -107,13 +107,8 @@ impl BatchWriter {
         let (writer, waiting) = (Arc::new(writer), Arc::new(Semaphore::new(WAITING_BYTES_MAX)));
         // Without a bound of its own: each command holds a part of `waiting`.
         let (requests, received) = mpsc::unbounded_channel();
-        let (queue, accepting) = (requests.downgrade(), Arc::clone(&waiting));
-        writer.before_close.get_or_init(|| {
-            Box::new(move || {
-                accepting.close();
-                flush(queue.upgrade()).boxed()
-            })
-        });
+        let queue = requests.downgrade();
+        writer.before_close.get_or_init(|| Box::new(move || flush(queue.upgrade()).boxed()));
         let (next, unconfirmed) = Default::default();
         let batcher = Batcher {
             writer: Arc::clone(&writer),
@@ -163,7 +158,7 @@ impl BatchWriter {
         self.writer.ensure_linearizable().await.map(|_| ())
     }
 
-    /// Stops accepting commands, waits until the accepted ones are confirmed, and [closes](LogWriter::close) the
+    /// Waits until every command appended so far is confirmed, and [closes](LogWriter::close) the
     /// writer. Closing or sealing the [underlying writer](Self::writer) waits for them too.
     pub async fn close(&self) -> Result<u64, Error> {
         self.writer.close().await

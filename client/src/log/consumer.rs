@@ -115,12 +115,18 @@ impl Consumer {
     /// It is safe to retry after a retryable error, and to cancel. After [`Error::CursorMoved`], another consumer
     /// uses the cursor or an operator has moved it: open a new consumer, or stop.
     pub async fn commit(&mut self) -> Result<(), Error> {
-        while self.position != self.committed.0 || !self.unsettled.is_empty() {
-            let is_first_try = self.unsettled.insert(self.position);
-            match self.cursor.set(self.position, self.committed.1).await {
-                Ok(version) => self.committed = (self.position, version),
+        self.commit_at(self.position).await
+    }
+
+    /// Like [`commit`](Self::commit), but stores the position after the last record that you have processed. Use it if
+    /// you read ahead.
+    pub async fn commit_at(&mut self, position: u64) -> Result<(), Error> {
+        while position != self.committed.0 || !self.unsettled.is_empty() {
+            let is_first_try = self.unsettled.insert(position);
+            match self.cursor.set(position, self.committed.1).await {
+                Ok(version) => self.committed = (position, version),
                 Err(moved @ Error::CursorMoved(_)) => {
-                    self.unsettled.retain(|position| !is_first_try || *position != self.position);
+                    self.unsettled.retain(|other| !is_first_try || *other != position);
                     let found = self.cursor.get().await?;
                     if found.1 == CursorVersion::UNSET
                         || !mem::take(&mut self.unsettled).contains(&found.0)

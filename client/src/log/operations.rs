@@ -231,12 +231,15 @@ impl NewWriter {
         found: Option<&VersionedLog>,
         details: &mut ChangeDetails,
     ) -> Result<(), Error> {
-        let stored = match found.filter(|found| !found.value.deleting) {
+        let (stored, is_stored) = match found.filter(|found| !found.value.deleting) {
             Some(found) => log.stored_options(&found.value).await?,
-            None => LogOptions::default(),
+            None => (LogOptions::default(), false),
         };
         self.options = log.options.unwrap_or(stored);
-        details.options = (self.options != stored).then(|| self.options.to_stored(log));
+        details.options = log
+            .options
+            .filter(|given| !is_stored || *given != stored)
+            .map(|given| given.to_stored(log));
         Ok(())
     }
 

@@ -105,7 +105,7 @@ impl Log {
     pub async fn options(&self) -> Result<LogOptions, Error> {
         self.client
             .runtime()
-            .run(async { self.stored_options(&self.metadata().await?.value).await })
+            .run(async { Ok(self.stored_options(&self.metadata().await?.value).await?.0) })
             .await
     }
 
@@ -127,12 +127,22 @@ impl Log {
         self.needing(&[Right::Write], self.client.runtime().run(store)).await
     }
 
-    pub(super) async fn stored_options(&self, log: &LogMetadata) -> Result<LogOptions, Error> {
+    /// Returns the options for a takeover without any, and whether they are stored.
+    pub(super) async fn stored_options(
+        &self,
+        log: &LogMetadata,
+    ) -> Result<(LogOptions, bool), Error> {
         let catalog = self.client.catalog();
-        let (stored, last) =
-            try_join(catalog.options(log.id), catalog.existing_ledger(log.last().ledger)).await?;
+        let (stored, last) = try_join(
+            catalog.options(&self.name, log.id),
+            catalog.existing_ledger(log.last().ledger),
+        )
+        .await?;
         let replication = last.map_or(Replication::DEFAULT, |last| last.value.replication);
         let stored = stored.as_ref().and_then(LogOptions::of_stored);
-        Ok(stored.unwrap_or_else(|| LogOptions::default().with_replication(replication)))
+        Ok((
+            stored.unwrap_or_else(|| LogOptions::default().with_replication(replication)),
+            stored.is_some(),
+        ))
     }
 }

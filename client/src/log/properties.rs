@@ -44,7 +44,7 @@ impl Log {
     pub async fn properties(&self) -> Result<Properties, Error> {
         let read = async {
             let log = self.metadata().await?.value.id;
-            let (version, values) = self.client.catalog().properties(log).await?;
+            let (version, values) = self.client.catalog().properties(&self.name, log).await?;
             Ok(Properties { values, log, version })
         };
         self.client.runtime().run(read).await
@@ -70,7 +70,7 @@ impl Log {
                 match catalog.set_properties((&self.name, &log), *version, values).await {
                     // The conflict may be due to the log.
                     Err(CatalogError::Conflict { .. })
-                        if catalog.properties(*id).await?.0 == *version => {}
+                        if catalog.properties(&self.name, *id).await?.0 == *version => {}
                     Err(CatalogError::Conflict { .. }) => {
                         return Err(Error::PropertiesChanged(self.name.to_string()));
                     }

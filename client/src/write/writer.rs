@@ -208,6 +208,14 @@ impl LedgerWriter {
         self.waiting.fetch_add(1, Ordering::SeqCst);
         let _waiting = Waiting(&self.waiting);
         let _turn = self.append_turn.lock().await;
+        // A writer with entries in flight waits for its own confirmations, so a stalled one takes no more.
+        let admitted = |driver: &WriterDriver| match self.budget.try_acquire(bytes) {
+            None if driver.confirmed() < driver.next() && driver.failure().is_none() => None,
+            permit => Some(permit),
+        };
+        if let Some(permit) = self.wait_for(admitted).await {
+            return with(permit);
+        }
         tokio::select! {
             biased;
             Some(permit) = self.budget.acquire(bytes) => with(permit),

@@ -105,8 +105,10 @@ impl Change<'_> {
     /// Returns whether a log is empty, and has an id of its own. Policies and cursors belong to that id, which is
     /// that of the first ledger, and another log keeps it when that ledger is trimmed.
     fn is_new(&self, name: &str, log: &LogMetadata) -> Result<bool, StateError> {
-        let is_taken = self.entry(&Key::Retention(log.id))?.is_some()
-            || self.entry(&Key::CloseTimes(log.id))?.is_some();
+        let mut is_taken = false;
+        for key in [Key::Retention, Key::CloseTimes, Key::Options, Key::Properties] {
+            is_taken |= self.entry(&key(log.id))?.is_some();
+        }
         let first = self.created(name, log.id)?;
         Ok(!is_taken && first.is_some_and(|first| *log == LogMetadata::new(&first)))
     }

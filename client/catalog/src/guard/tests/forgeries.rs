@@ -103,7 +103,7 @@ async fn a_seal_needs_a_certain_end_and_is_permanent() {
     trim.clone().with_log(|log| log.sealed = false).assert_forged();
     let takeover = Step::TakeOver.last_after(&[Step::Close(3)]).await;
     let takeover = Request { keys: trim.keys, ..takeover };
-    takeover.clone().assert_forged();
+    takeover.assert_forged();
     takeover.with_log(|log| *log = log.with_seal()).assert_forged();
 }
 

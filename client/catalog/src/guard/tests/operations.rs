@@ -160,7 +160,7 @@ impl Step {
             Self::CloseTimes => cluster.record_close_times().await,
             Self::Withdraw => catalog.withdraw(name, id(1)).await.unwrap(),
             Self::Seal => {
-                drop(cluster.run(inkfast_protocol::log::Seal::after(None)).await.unwrap())
+                cluster.run(inkfast_protocol::log::Seal::after(None)).await.unwrap();
             }
             Self::Announce => {
                 let lease =
