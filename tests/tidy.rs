@@ -44,6 +44,7 @@ const LAYERS: &[(&str, &str, MayUse)] = &[
         ]),
     ),
     ("inkfast-testing", "client/testing", AllBelow),
+    ("inkfast-c", "client/c", Only(&["inkfast", "inkfast-testing"])),
     ("inkfast-cli", "client/cli", AllBelow),
     ("inkfast-tests", "tests", AllBelow),
 ];

@@ -1,0 +1,131 @@
+//! Calls: operations in progress, and then their results.
+
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Condvar, Mutex, OnceLock};
+
+use futures::FutureExt;
+use inkfast::Bytes;
+use tokio::runtime::Handle;
+use tokio::task::AbortHandle;
+
+use crate::failure::{Failure, OK, PENDING};
+use crate::fields::{Fields, Value};
+use crate::handles::{self, Object};
+use crate::lock;
+use crate::queue::{Queue, wait_while};
+
+pub(crate) type CallResult = Result<Fields, Failure>;
+
+#[derive(Default)]
+pub(crate) struct Call {
+    state: Mutex<State>,
+    finished: Condvar,
+    task: OnceLock<AbortHandle>,
+}
+
+#[derive(Default)]
+struct State {
+    result: Option<CallResult>,
+    /// The queues to notify, each with the call's handle.
+    queues: Vec<(Arc<Queue>, u64)>,
+}
+
+impl Object for Call {
+    fn on_free(&self) {
+        self.task.get().into_iter().for_each(AbortHandle::abort);
+        // Another thread may be waiting.
+        self.finish(Err(Failure::BadHandle));
+    }
+}
+
+impl Call {
+    /// Starts an operation, which must keep its runtime alive.
+    pub(crate) fn start(
+        runtime: &Handle,
+        work: impl Future<Output = CallResult> + Send + 'static,
+    ) -> Arc<Self> {
+        let (call, work) =
+            (Arc::new(Self::default()), AssertUnwindSafe(Box::pin(work)).catch_unwind());
+        let finishing = Arc::downgrade(&call);
+        let task = runtime.spawn(async move {
+            let result = work.await.unwrap_or(Err(Failure::Internal));
+            if let Some(call) = finishing.upgrade() {
+                call.finish(result);
+            }
+        });
+        call.task.get_or_init(|| task.abort_handle());
+        call
+    }
+
+    pub(crate) fn finished(result: CallResult) -> Arc<Self> {
+        let call = Arc::new(Self::default());
+        call.finish(result);
+        call
+    }
+
+    /// Only the first result counts.
+    fn finish(&self, result: CallResult) {
+        let mut state = lock(&self.state);
+        state.result.get_or_insert(result);
+        let queues = std::mem::take(&mut state.queues);
+        drop(state);
+        self.finished.notify_all();
+        queues.into_iter().for_each(|(queue, handle)| queue.push(handle));
+    }
+
+    pub(crate) fn notify(&self, queue: Arc<Queue>, handle: u64) {
+        let mut state = lock(&self.state);
+        match state.result {
+            Some(_) => queue.push(handle),
+            None => state.queues.push((queue, handle)),
+        }
+    }
+
+    pub(crate) fn wait(&self, timeout_ms: i64) -> i32 {
+        let state = wait_while(&self.finished, lock(&self.state), timeout_ms, |state| {
+            state.result.is_none()
+        });
+        state
+            .result
+            .as_ref()
+            .map_or(PENDING, |result| result.as_ref().map_or_else(Failure::code, |_| OK))
+    }
+
+    pub(crate) fn number(&self, name: &str, index: u64) -> Option<u64> {
+        match lock(&self.state).result.as_mut()? {
+            Ok(fields) => {
+                let value = field(fields, name, index)?;
+                if let Value::Object(object) = value {
+                    *value = Value::Number(handles::insert(Arc::clone(object)));
+                }
+                if let Value::Number(number) = value { Some(*number) } else { None }
+            }
+            Err(failure) => failure.number(name).filter(|_| index == 0),
+        }
+    }
+
+    pub(crate) fn bytes(&self, name: &str, index: u64) -> Option<Bytes> {
+        match lock(&self.state).result.as_mut()? {
+            Ok(fields) => match field(fields, name, index)? {
+                Value::Bytes(bytes) => Some(bytes.clone()),
+                _ => None,
+            },
+            Err(failure) => ((name, index) == ("message", 0)).then(|| failure.message().into()),
+        }
+    }
+
+    /// Returns an object in the result, without giving it a handle.
+    pub(crate) fn object(&self, name: &str) -> Option<Arc<dyn Object>> {
+        match field(lock(&self.state).result.as_mut()?.as_mut().ok()?, name, 0)? {
+            Value::Object(object) => Some(Arc::clone(object)),
+            _ => None,
+        }
+    }
+}
+
+fn field<'a>(fields: &'a mut Fields, name: &str, index: u64) -> Option<&'a mut Value> {
+    match fields.iter_mut().find(|(found, _)| *found == name)? {
+        (_, Value::List(items)) => items.get_mut(usize::try_from(index).ok()?),
+        (_, value) => (index == 0).then_some(value),
+    }
+}

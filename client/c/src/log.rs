@@ -1,0 +1,149 @@
+//! The calls on a log and its cursors.
+
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use inkfast::{Log, LogOptions, Outcome, Replication, Retention};
+
+use crate::call::{Call, CallResult};
+use crate::failure::Failure;
+use crate::fields::{Options, unix_time_ms};
+use crate::session::on_client;
+
+/// Starts a call on a log.
+pub(crate) fn on_log<F>(
+    client: u64,
+    log: &str,
+    work: impl FnOnce(Log) -> F,
+) -> Result<Arc<Call>, Failure>
+where
+    F: Future<Output = CallResult> + Send + 'static,
+{
+    on_client(client, |session| work(session.client.log(log)))
+}
+
+pub(crate) async fn info(log: Log) -> CallResult {
+    let info = log.info().await?;
+    Ok(vec![
+        ("first", info.first.into()),
+        ("end", info.end.into()),
+        ("epoch", info.epoch.into()),
+        ("writer", info.writer.into()),
+        ("announcement", info.announcement.into()),
+        ("segment_created_at", unix_time_ms(info.segment_created_at).into()),
+        ("segments", info.segments.into()),
+        ("deleted_segments", info.deleted_segments.into()),
+        ("bytes", info.bytes.into()),
+        ("is_open", info.is_open.into()),
+        ("is_sealed", info.is_sealed.into()),
+    ])
+}
+
+pub(crate) async fn end(log: Log) -> CallResult {
+    Ok(vec![("end", log.end().await?.into())])
+}
+
+pub(crate) async fn created(log: Log) -> CallResult {
+    Ok(log.created().await.map(|()| Vec::new())?)
+}
+
+pub(crate) async fn position_at(log: Log, time_ms: u64) -> CallResult {
+    let time = UNIX_EPOCH.checked_add(Duration::from_millis(time_ms));
+    let time =
+        time.ok_or_else(|| Failure::invalid(format!("the time {time_ms} is out of range")))?;
+    Ok(vec![("position", log.position_at(time).await?.into())])
+}
+
+pub(crate) async fn outcome(log: Log, epoch: u64, position: u64) -> CallResult {
+    let outcome: u64 = match log.outcome(epoch, position).await? {
+        Outcome::InLog => 1,
+        Outcome::NotInLog => 2,
+        Outcome::Trimmed => 4,
+        _ => 3,
+    };
+    Ok(vec![("outcome", outcome.into())])
+}
+
+pub(crate) async fn trim(log: Log, before: u64) -> CallResult {
+    Ok(vec![("first", log.trim(before).await?.into())])
+}
+
+pub(crate) async fn seal(log: Log) -> CallResult {
+    Ok(vec![("end", log.seal().await?.into())])
+}
+
+pub(crate) async fn delete(log: Log) -> CallResult {
+    Ok(log.delete().await.map(|()| Vec::new())?)
+}
+
+pub(crate) async fn get_options(log: Log) -> CallResult {
+    let options = log.options().await?;
+    Ok(vec![
+        ("ensemble", options.replication.ensemble().into()),
+        ("write_quorum", options.replication.write_quorum().into()),
+        ("ack_quorum", options.replication.ack_quorum().into()),
+        ("strict_racks", options.strict_racks.into()),
+        ("segment_bytes", options.segment_bytes.into()),
+        ("segment_age", options.segment_age.into()),
+    ])
+}
+
+/// Returns the options of a log; none if none of them is set.
+pub(crate) fn read_options(options: &mut Options) -> Result<Option<LogOptions>, Failure> {
+    let (count, default) = (options.len(), LogOptions::default());
+    let replication = Replication::new(
+        options.size("ensemble")?.unwrap_or_else(|| default.replication.ensemble()),
+        options.size("write_quorum")?.unwrap_or_else(|| default.replication.write_quorum()),
+        options.size("ack_quorum")?.unwrap_or_else(|| default.replication.ack_quorum()),
+    );
+    let read = default
+        .with_replication(replication.map_err(Failure::invalid)?)
+        .with_strict_racks(options.flag("strict_racks")?)
+        .with_segment_bytes(options.number("segment_bytes")?.unwrap_or(default.segment_bytes))
+        .with_segment_age(options.duration("segment_age")?.unwrap_or(default.segment_age));
+    Ok((options.len() < count).then_some(read))
+}
+
+pub(crate) async fn set_options(log: Log, options: Option<LogOptions>) -> CallResult {
+    Ok(log.set_options(options.unwrap_or_default()).await.map(|()| Vec::new())?)
+}
+
+pub(crate) async fn retention(log: Log) -> CallResult {
+    let Retention { age, bytes, ignores_cursors, .. } = log.retention().await?;
+    Ok(vec![
+        ("age", age.into()),
+        ("bytes", bytes.into()),
+        ("ignores_cursors", ignores_cursors.into()),
+    ])
+}
+
+pub(crate) fn read_retention(options: &mut Options) -> Result<Retention, Failure> {
+    let mut retention = Retention::default().with_ignored_cursors(options.flag("ignores_cursors")?);
+    (retention.age, retention.bytes) = (options.duration("age")?, options.number("bytes")?);
+    Ok(retention)
+}
+
+pub(crate) async fn set_retention(log: Log, retention: Retention) -> CallResult {
+    Ok(log.set_retention(retention).await.map(|()| Vec::new())?)
+}
+
+pub(crate) async fn cursors(log: Log) -> CallResult {
+    let cursors = log.cursors().await?;
+    Ok(vec![
+        ("positions", cursors.values().copied().collect()),
+        ("names", cursors.into_keys().collect()),
+    ])
+}
+
+pub(crate) async fn cursor_get(log: Log, name: String) -> CallResult {
+    let (position, version) = log.cursor(&name).get().await?;
+    Ok(vec![("position", position.into()), ("version", u64::from(version).into())])
+}
+
+pub(crate) async fn cursor_set(log: Log, name: String, position: u64, version: u64) -> CallResult {
+    Ok(vec![("version", u64::from(log.cursor(&name).set(position, version.into()).await?).into())])
+}
+
+pub(crate) async fn cursor_delete(log: Log, name: String) -> CallResult {
+    Ok(log.cursor(&name).delete().await.map(|()| Vec::new())?)
+}

@@ -1,0 +1,89 @@
+//! Queues of finished calls.
+
+use std::collections::VecDeque;
+use std::io::{self, Read, Write};
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::net::UnixStream;
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use crate::failure::Failure;
+use crate::handles::Object;
+use crate::lock;
+
+pub(crate) struct Queue {
+    /// None once the queue is freed. Each call is added once, so the number of calls bounds it.
+    calls: Mutex<Option<VecDeque<u64>>>,
+    changed: Condvar,
+    /// It has one byte to read while there are calls.
+    signal: UnixStream,
+    sender: UnixStream,
+}
+
+impl Object for Queue {
+    fn on_free(&self) {
+        *lock(&self.calls) = None;
+        self.changed.notify_all();
+    }
+}
+
+impl Queue {
+    pub(crate) fn new() -> io::Result<Self> {
+        let (signal, sender) = UnixStream::pair()?;
+        signal.set_nonblocking(true)?;
+        Ok(Self {
+            calls: Mutex::new(Some(VecDeque::new())),
+            changed: Condvar::new(),
+            signal,
+            sender,
+        })
+    }
+
+    pub(crate) fn descriptor(&self) -> RawFd {
+        self.signal.as_raw_fd()
+    }
+
+    pub(crate) fn push(&self, call: u64) {
+        if let Some(calls) = &mut *lock(&self.calls) {
+            if calls.is_empty() {
+                // The socket has room for one byte.
+                let _ = (&self.sender).write_all(&[0]);
+            }
+            calls.push_back(call);
+        }
+        self.changed.notify_one();
+    }
+
+    /// Returns the next call, or 0 after the timeout.
+    pub(crate) fn next(&self, timeout_ms: i64) -> Result<u64, Failure> {
+        let is_empty =
+            |calls: &mut Option<VecDeque<u64>>| calls.as_ref().is_some_and(VecDeque::is_empty);
+        let mut calls = wait_while(&self.changed, lock(&self.calls), timeout_ms, is_empty);
+        let calls = calls.as_mut().ok_or(Failure::BadHandle)?;
+        let Some(call) = calls.pop_front() else { return Ok(0) };
+        if calls.is_empty() {
+            // It fails only if the caller has read the byte.
+            let _ = (&self.signal).read_exact(&mut [0]);
+        }
+        Ok(call)
+    }
+}
+
+/// Waits while a condition holds, without a timeout if that is negative.
+pub(crate) fn wait_while<'a, T>(
+    changed: &Condvar,
+    state: MutexGuard<'a, T>,
+    timeout_ms: i64,
+    condition: impl FnMut(&mut T) -> bool,
+) -> MutexGuard<'a, T> {
+    match u64::try_from(timeout_ms).map(Duration::from_millis) {
+        Ok(Duration::ZERO) => state,
+        Ok(timeout) => {
+            changed
+                .wait_timeout_while(state, timeout, condition)
+                .unwrap_or_else(PoisonError::into_inner)
+                .0
+        }
+        Err(_) => changed.wait_while(state, condition).unwrap_or_else(PoisonError::into_inner),
+    }
+}

@@ -1,0 +1,285 @@
+//! Readers: streams whose items wait in a buffer until the caller takes them.
+
+use std::collections::VecDeque;
+use std::ops::Bound;
+use std::sync::{Arc, Mutex};
+
+use futures::stream::{BoxStream, StreamExt};
+use futures::{FutureExt, TryStreamExt};
+use inkfast::{Bytes, Consumer, Error, Leader, Record, Start};
+use tokio::sync::{MutexGuard, watch};
+
+use crate::call::{Call, CallResult};
+use crate::failure::Failure;
+use crate::fields::{Options, Value, unix_time_ms};
+use crate::handles::{self, Freed, Object};
+use crate::lock;
+use crate::session::{Session, Threads, on_client};
+
+/// Once the items in the buffer have this size, no more are collected.
+const READY_BYTES_MAX: usize = 256 << 10;
+/// The size of an item without its bytes.
+const HEADER_BYTES: usize = 28;
+
+pub(crate) struct Reader {
+    source: tokio::sync::Mutex<Source>,
+    /// How many commits and seeks wait for the source. A call that only waits for an item lets them pass.
+    queued: watch::Sender<usize>,
+    buffer: Mutex<Buffer>,
+    freed: Freed,
+    threads: Arc<Threads>,
+}
+
+pub(crate) enum Source {
+    Stream(BoxStream<'static, Result<Item, Error>>),
+    Consumer(Box<Consumer>),
+}
+
+pub(crate) struct Item {
+    pub(crate) position: Option<u64>,
+    pub(crate) epoch: Option<u64>,
+    pub(crate) time_ms: Option<u64>,
+    pub(crate) bytes: Option<Bytes>,
+}
+
+/// What was read and not taken. It belongs to no call, so a cancelled call loses nothing.
+#[derive(Default)]
+struct Buffer {
+    items: VecDeque<Item>,
+    size: usize,
+    /// The error after the items.
+    error: Option<Error>,
+}
+
+/// Counts a call in `Reader::queued` until it is dropped.
+struct Queued<'a>(&'a watch::Sender<usize>);
+
+impl Drop for Queued<'_> {
+    fn drop(&mut self) {
+        self.0.send_modify(|count| *count -= 1);
+    }
+}
+
+impl Object for Reader {
+    fn on_free(&self) {
+        self.freed.set();
+    }
+}
+
+impl From<Record> for Item {
+    fn from(Record { position, epoch, time, bytes, .. }: Record) -> Self {
+        Self {
+            position: Some(position),
+            epoch: Some(epoch),
+            time_ms: Some(unix_time_ms(time)),
+            bytes: Some(bytes),
+        }
+    }
+}
+
+impl From<Leader> for Item {
+    fn from(Leader { epoch, announcement, .. }: Leader) -> Self {
+        Self { position: None, epoch, time_ms: None, bytes: announcement }
+    }
+}
+
+impl Item {
+    fn size(&self) -> usize {
+        HEADER_BYTES + self.bytes.as_ref().map_or(0, Bytes::len)
+    }
+
+    fn write(&self, write: &mut impl FnMut(&[u8])) {
+        for number in [self.position, self.epoch, self.time_ms] {
+            write(&number.unwrap_or(u64::MAX).to_le_bytes());
+        }
+        write(
+            &self
+                .bytes
+                .as_ref()
+                .and_then(|it| u32::try_from(it.len()).ok())
+                .unwrap_or(u32::MAX)
+                .to_le_bytes(),
+        );
+        write(self.bytes.as_deref().unwrap_or_default());
+    }
+}
+
+impl Source {
+    async fn next(&mut self) -> Option<Result<Item, Error>> {
+        match self {
+            Self::Stream(items) => items.next().await,
+            Self::Consumer(consumer) => Some(consumer.next().await?.map(Item::from)),
+        }
+    }
+
+    fn consumer(&mut self) -> Result<&mut Consumer, Failure> {
+        match self {
+            Self::Consumer(consumer) => Ok(consumer),
+            Self::Stream(_) => Err(Failure::BadHandle),
+        }
+    }
+}
+
+impl Reader {
+    /// Returns the field of a result that has a new reader.
+    pub(crate) fn field(source: Source, threads: Arc<Threads>) -> (&'static str, Value) {
+        let source = match source {
+            Source::Stream(items) => Source::Stream(items.fuse().boxed()),
+            consumer => consumer,
+        };
+        let (queued, buffer, freed) = Default::default();
+        (
+            "reader",
+            Value::Object(Arc::new(Self { source: source.into(), queued, buffer, freed, threads })),
+        )
+    }
+
+    async fn ready(&self) -> CallResult {
+        let mut queued = self.queued.subscribe();
+        let (mut source, mut next) = loop {
+            // The sender is in `self`.
+            drop(queued.wait_for(|count| *count == 0).await);
+            let mut source = self.source.lock().await;
+            if let Some(result) = lock(&self.buffer).result() {
+                return result;
+            }
+            tokio::select! {
+                biased;
+                next = source.next() => break (source, next),
+                () = queued.wait_for(|count| *count > 0).map(drop) => {}
+            }
+        };
+        while let Some(item) = next {
+            let has_room = lock(&self.buffer).push(item);
+            next = has_room.then(|| source.next().now_or_never()).flatten().flatten();
+        }
+        lock(&self.buffer).result().unwrap_or_else(|| Ok(vec![("size", 0_u64.into())]))
+    }
+
+    /// Waits for the source, ahead of the calls that wait for an item.
+    async fn interrupt(&self) -> MutexGuard<'_, Source> {
+        self.queued.send_modify(|count| *count += 1);
+        let _queued = Queued(&self.queued);
+        self.source.lock().await
+    }
+}
+
+impl Buffer {
+    /// Returns whether more items may follow now.
+    fn push(&mut self, item: Result<Item, Error>) -> bool {
+        match item {
+            Ok(item) => {
+                self.size += item.size();
+                self.items.push_back(item);
+            }
+            Err(error) => self.error = Some(error),
+        }
+        self.error.is_none() && self.size < READY_BYTES_MAX
+    }
+
+    /// Returns the result of `ready`; none if it has to wait. An error that is not retryable stays, because the call
+    /// may be cancelled, and the end of the stream would then look like success.
+    fn result(&mut self) -> Option<CallResult> {
+        if self.size > 0 {
+            return Some(Ok(vec![("size", self.size.into())]));
+        }
+        let error = self.error.take_if(|error| error.is_retryable()).or_else(|| self.error.clone());
+        error.map(|error| Err(error.into()))
+    }
+}
+
+pub(crate) fn read(client: u64, log: &str, options: u64) -> Result<Arc<Call>, Failure> {
+    let session = handles::get::<Session>(client)?;
+    let log = session.client.log(log);
+    let records = Options::read(options, |options| {
+        if options.flag("only_new")? {
+            return Ok(log.tail_new());
+        }
+        let from = options.number("from")?;
+        if options.flag("follow")? {
+            return Ok(
+                log.tail(from.ok_or_else(|| Failure::invalid("the option `follow` needs `from`"))?)
+            );
+        }
+        let end = options.number("to")?.map_or(Bound::Unbounded, Bound::Excluded);
+        Ok(log.read((from.map_or(Bound::Unbounded, Bound::Included), end)))
+    })?;
+    let source = Source::Stream(records.map_ok(Item::from).boxed());
+    Ok(Call::finished(Ok(vec![Reader::field(source, Arc::clone(&session.threads))])))
+}
+
+pub(crate) fn leaders(client: u64, log: &str) -> Result<Arc<Call>, Failure> {
+    let session = handles::get::<Session>(client)?;
+    let source = Source::Stream(session.client.log(log).leaders().map_ok(Item::from).boxed());
+    Ok(Call::finished(Ok(vec![Reader::field(source, Arc::clone(&session.threads))])))
+}
+
+pub(crate) fn consumer(
+    client: u64,
+    log: &str,
+    cursor: String,
+    options: u64,
+) -> Result<Arc<Call>, Failure> {
+    let start = if Options::read(options, |options| options.flag("at_end"))? {
+        Start::End
+    } else {
+        Start::Beginning
+    };
+    on_client(client, |session| {
+        let log = session.client.log(log);
+        async move {
+            let consumer = Box::new(log.consumer(&cursor, start).await?);
+            Ok(vec![
+                ("position", consumer.position().into()),
+                Reader::field(Source::Consumer(consumer), session.threads),
+            ])
+        }
+    })
+}
+
+pub(crate) fn ready(reader: u64) -> Result<Arc<Call>, Failure> {
+    on_reader(reader, |reader| async move { reader.ready().await })
+}
+
+/// Passes as many whole items to `write` as have at most `size` bytes. Returns their size.
+pub(crate) fn take(
+    reader: u64,
+    size: usize,
+    mut write: impl FnMut(&[u8]),
+) -> Result<usize, Failure> {
+    let reader = handles::get::<Reader>(reader)?;
+    let (mut buffer, mut taken) = (lock(&reader.buffer), 0);
+    while let Some(item) = buffer.items.pop_front_if(|item| taken + item.size() <= size) {
+        item.write(&mut write);
+        taken += item.size();
+    }
+    buffer.size -= taken;
+    Ok(taken)
+}
+
+pub(crate) fn commit(consumer: u64, position: u64) -> Result<Arc<Call>, Failure> {
+    on_reader(consumer, |reader| async move {
+        reader.interrupt().await.consumer()?.commit_at(position).await?;
+        Ok(Vec::new())
+    })
+}
+
+pub(crate) fn seek(consumer: u64, position: u64) -> Result<Arc<Call>, Failure> {
+    on_reader(consumer, |reader| async move {
+        let mut source = reader.interrupt().await;
+        source.consumer()?.seek(position);
+        *lock(&reader.buffer) = Buffer::default();
+        Ok(Vec::new())
+    })
+}
+
+/// Starts a call that ends when the reader is freed.
+fn on_reader<F>(reader: u64, work: impl FnOnce(Arc<Reader>) -> F) -> Result<Arc<Call>, Failure>
+where
+    F: Future<Output = CallResult> + Send + 'static,
+{
+    let reader = handles::get::<Reader>(reader)?;
+    let work = work(Arc::clone(&reader));
+    Ok(Arc::clone(&reader.threads)
+        .call(async move { reader.freed.unless(work).await.unwrap_or(Err(Failure::ReaderFreed)) }))
+}

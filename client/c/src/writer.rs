@@ -1,0 +1,217 @@
+//! Takeovers, and the calls on a writer.
+
+use std::any::Any;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use futures::future::{BoxFuture, FutureExt};
+use inkfast::{Bytes, Error, Log, LogWriter, PAYLOAD_BYTES_MAX, Reserved};
+
+use crate::call::{Call, CallResult};
+use crate::failure::Failure;
+use crate::fields::{Options, Value};
+use crate::handles::{self, Freed, Object};
+use crate::session::{Threads, on_client};
+use crate::{lock, log};
+
+/// The longest lease that the metastore grants.
+const LEASE_MAX: Duration = Duration::from_secs(24 * 3600);
+
+pub(crate) struct Writer {
+    writer: LogWriter,
+    freed: Freed,
+    /// Last, so that the runtime outlives the writer.
+    threads: Arc<Threads>,
+}
+
+/// The result of a call of `reserve`.
+struct Reservation {
+    writer: Weak<Writer>,
+    length: usize,
+    reserved: Mutex<Option<Reserved<'static>>>,
+}
+
+impl Object for Writer {
+    fn on_free(&self) {
+        self.freed.set();
+    }
+}
+
+impl Object for Reservation {}
+
+pub(crate) fn take_over(
+    client: u64,
+    log: &str,
+    options: u64,
+    is_campaign: bool,
+) -> Result<Arc<Call>, Failure> {
+    let begin = Options::read(options, |options| read_takeover(options, is_campaign))?;
+    on_client(client, |session| {
+        let taken = begin(session.client.log(log));
+        async move {
+            let writer = taken.await?;
+            let (epoch, next) = (writer.epoch(), writer.status().end);
+            let writer =
+                Arc::new(Writer { writer, freed: Freed::default(), threads: session.threads });
+            Ok(vec![
+                ("writer", Value::Object(writer)),
+                ("epoch", epoch.into()),
+                ("next", next.into()),
+            ])
+        }
+    })
+}
+
+/// Returns a function that begins the takeover or the campaign that some options describe.
+fn read_takeover(
+    options: &mut Options,
+    is_campaign: bool,
+) -> Result<impl FnOnce(Log) -> BoxFuture<'static, Result<LogWriter, Error>> + use<>, Failure> {
+    let (stored, announcement) = (log::read_options(options)?, options.bytes("announce")?);
+    let lease = options.duration("lease")?.map(|lease| lease.min(LEASE_MAX));
+    let after = match is_campaign {
+        true if announcement.is_none() => {
+            return Err(Failure::invalid("a campaign needs the option `announce`"));
+        }
+        true => None,
+        false if options.flag("only_new")? => Some(None),
+        false => options.number("after")?.map(Some),
+    };
+    Ok(move |log: Log| {
+        let log = stored.into_iter().fold(log, Log::with_options);
+        if is_campaign {
+            let campaign = log.campaign(announcement.unwrap_or_default());
+            return lease.into_iter().fold(campaign, |it, lease| it.with_lease(lease)).boxed();
+        }
+        let take_over = after.into_iter().fold(log.take_over(), |it, after| it.after(after));
+        let take_over = announcement.into_iter().fold(take_over, |it, bytes| it.announce(bytes));
+        lease.into_iter().fold(take_over, |it, lease| it.with_lease(lease)).boxed()
+    })
+}
+
+pub(crate) fn append(writer: u64, reservation: u64, record: &[u8]) -> Result<u64, Failure> {
+    let writer = handles::get::<Writer>(writer)?;
+    if record.len() > PAYLOAD_BYTES_MAX {
+        return Err(Error::EntryTooLarge(record.len()).into());
+    }
+    let appended = match reservation {
+        0 => writer.writer.try_append(Bytes::copy_from_slice(record)),
+        call => writer
+            .reserved(&*handles::get(call)?, record.len())?
+            .append(Bytes::copy_from_slice(record)),
+    };
+    match appended {
+        Ok(append) => Ok(append.position()),
+        Err(Error::BudgetFull) => Err(Error::BudgetFull.into()),
+        // Only the code reaches the caller.
+        Err(_) => Err(Error::WriterEnded { writer: String::new(), why: String::new() }.into()),
+    }
+}
+
+pub(crate) fn reserve(writer: u64, length: u64) -> Result<Arc<Call>, Failure> {
+    let length = usize::try_from(length).unwrap_or(usize::MAX);
+    if length > PAYLOAD_BYTES_MAX {
+        return Err(Error::EntryTooLarge(length).into());
+    }
+    on_writer(writer, None, move |writer| async move {
+        let reserved = Mutex::new(Some(writer.writer.reserve(length).await?.detach()));
+        let reservation = Reservation { writer: Arc::downgrade(&writer), length, reserved };
+        Ok(vec![("reservation", Value::Object(Arc::new(reservation)))])
+    })
+}
+
+pub(crate) fn confirmed(writer: u64, position: u64) -> Result<Arc<Call>, Failure> {
+    on_writer(
+        writer,
+        Some(position),
+        move |it| async move { end(it.writer.confirmed(position).await) },
+    )
+}
+
+pub(crate) fn flush(writer: u64) -> Result<Arc<Call>, Failure> {
+    on_writer(writer, first_unconfirmed(writer)?, |it| async move { end(it.writer.flush().await) })
+}
+
+pub(crate) fn ensure_linearizable(writer: u64) -> Result<Arc<Call>, Failure> {
+    on_writer(writer, None, |it| async move { end(it.writer.ensure_linearizable().await) })
+}
+
+pub(crate) fn closed(writer: u64) -> Result<Arc<Call>, Failure> {
+    on_writer(writer, None, |it| async move { Err(it.writer.closed().await.into()) })
+}
+
+pub(crate) fn close(writer: u64, options: u64) -> Result<Arc<Call>, Failure> {
+    let seals = Options::read(options, |options| options.flag("seal"))?;
+    on_writer(writer, first_unconfirmed(writer)?, move |it| async move {
+        end(if seals { it.writer.seal().await } else { it.writer.close().await })
+    })
+}
+
+pub(crate) fn status(writer: u64) -> Result<Arc<Call>, Failure> {
+    let writer = &handles::get::<Writer>(writer)?.writer;
+    let status = writer.status();
+    Ok(Call::finished(Ok(vec![
+        ("is_closed", writer.is_closed().into()),
+        ("end", status.end.into()),
+        ("unconfirmed_records", status.unconfirmed_records.into()),
+        ("unconfirmed_bytes", status.unconfirmed_bytes.into()),
+        ("oldest_unconfirmed", status.oldest_unconfirmed.into()),
+        ("latency_us", u64::try_from(status.latency.as_micros()).ok().into()),
+        ("missing_bookies", status.missing_bookies.into()),
+        ("bookie_failures", status.bookie_failures.into()),
+        ("bookies", status.bookies.iter().map(ToString::to_string).collect()),
+    ])))
+}
+
+fn first_unconfirmed(writer: u64) -> Result<Option<u64>, Failure> {
+    let writer = &handles::get::<Writer>(writer)?.writer;
+    let Some(last) = writer.status().end.checked_sub(1) else { return Ok(None) };
+    // Unless position 0 is unconfirmed, this returns the end of the confirmed records at once.
+    let first = writer.confirmed(0).now_or_never().and_then(Result::ok).unwrap_or_default();
+    Ok((first <= last).then_some(first))
+}
+
+fn end(end: Result<u64, Error>) -> CallResult {
+    Ok(vec![("end", end?.into())])
+}
+
+/// Starts a call that ends when the writer is freed. `awaits` is the first position whose outcome it waits for.
+fn on_writer<F>(
+    writer: u64,
+    awaits: Option<u64>,
+    work: impl FnOnce(Arc<Writer>) -> F,
+) -> Result<Arc<Call>, Failure>
+where
+    F: Future<Output = CallResult> + Send + 'static,
+{
+    let writer = handles::get::<Writer>(writer)?;
+    let work = work(Arc::clone(&writer));
+    Ok(Arc::clone(&writer.threads).call(async move {
+        writer.freed.unless(work).await.unwrap_or_else(|| Err(writer.freed_error(awaits).into()))
+    }))
+}
+
+impl Writer {
+    /// Returns the error of a call that was still waiting when the writer was freed.
+    fn freed_error(&self, awaits: Option<u64>) -> Error {
+        match awaits {
+            Some(position) => Error::Unknown { epoch: self.writer.epoch(), position },
+            None => Error::Closed(format!("log {}", self.writer.log().name())),
+        }
+    }
+
+    /// Takes the reservation out of a call.
+    fn reserved(
+        self: &Arc<Self>,
+        call: &Call,
+        length: usize,
+    ) -> Result<Reserved<'static>, Failure> {
+        let object = call.object("reservation").map(|object| object as Arc<dyn Any + Send + Sync>);
+        let reservation = object.and_then(|object| object.downcast::<Reservation>().ok());
+        let reservation =
+            reservation.filter(|it| it.writer.as_ptr() == Arc::as_ptr(self) && length <= it.length);
+        reservation
+            .and_then(|it| lock(&it.reserved).take())
+            .ok_or_else(|| Failure::invalid("invalid reservation"))
+    }
+}

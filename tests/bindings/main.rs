@@ -1,0 +1,99 @@
+//! The client in all four languages: golden scripts, failovers between them, and the C interface by itself.
+//!
+//! The tests that need Python or Java are ignored. `scripts/check` runs them. Those in C need the compiler that Rust
+//! links with.
+#![expect(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use inkfast_testing::Cluster;
+use tokio::runtime::Runtime;
+
+use driver::{Driver, Language, compile, root};
+
+mod driver;
+mod failover;
+mod rust_driver;
+
+/// Starts three bookies in a runtime of their own.
+fn start() -> (Runtime, Cluster) {
+    let runtime = Runtime::new().unwrap();
+    let cluster = runtime.block_on(Cluster::start(3)).unwrap();
+    (runtime, cluster)
+}
+
+fn run_golden_scripts(language: Language) {
+    for script in ["logs", "writers"] {
+        let (runtime, cluster) = start();
+        let mut driver = Driver::start(language, &cluster);
+        for line in read(&format!("tests/bindings/golden/{script}.txt")).lines() {
+            let (command, output) = line.split_once(" => ").unwrap();
+            assert_eq!(driver.run(command), output, "{language:?}, {script}: {command}");
+        }
+        driver.finish();
+        runtime.block_on(cluster.stop());
+    }
+}
+
+fn read(path: &str) -> String {
+    fs::read_to_string(root().join(path)).unwrap()
+}
+
+#[test]
+fn golden_scripts_in_rust() {
+    run_golden_scripts(Language::Rust);
+}
+
+#[test]
+fn golden_scripts_in_c() {
+    run_golden_scripts(Language::C);
+}
+
+#[test]
+#[ignore = "slow"]
+fn golden_scripts_in_python_and_java() {
+    [Language::Python, Language::Asyncio, Language::Java].into_iter().for_each(run_golden_scripts);
+}
+
+#[test]
+fn programs_in_c_run() {
+    let (runtime, cluster) = start();
+    let run = |source: &str, args: &[&str]| {
+        let output = compile(source)
+            .args(args)
+            .env("INKFAST_CONFIG", cluster.client_file())
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{source}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    assert_eq!(run("client/c/examples/append_and_read.c", &[]), "position 0: first\n");
+    assert!(run("client/c/examples/bench.c", &["100", "10", "0.1"]).starts_with("entries/s "));
+    run("tests/bindings/host.c", &[]);
+    runtime.block_on(cluster.stop());
+}
+
+/// Returns the names of functions in a source: the words with this prefix that a parenthesis follows.
+fn functions<'a>(source: &'a str, prefix: &str) -> BTreeSet<&'a str> {
+    let before_parentheses = source.split('(').filter_map(|text| text.rsplit([' ', '\n']).next());
+    before_parentheses.filter_map(|word| word.strip_prefix(prefix)).collect()
+}
+
+#[test]
+fn the_header_has_the_functions_of_the_library() {
+    let (header, exports) = (read("client/c/include/inkfast.h"), read("client/c/src/exports.rs"));
+    assert_eq!(functions(&header, "inkfast_"), functions(&exports, "inkfast_"));
+    let errors = read("client/src/error.rs");
+    let renamed = [("TOO_LARGE", "ENTRY_TOO_LARGE"), ("DENIED", "PERMISSION_DENIED")];
+    let codes =
+        header.split_once("INKFAST_OK = 0,").unwrap().1.split_once("INKFAST_PENDING").unwrap().0;
+    for (name, code) in
+        codes.lines().filter_map(|line| line.trim().strip_prefix("INKFAST_")?.split_once(" = "))
+    {
+        let name = renamed.iter().find(|(short, _)| *short == name).map_or(name, |(_, long)| long);
+        let arms = [" { .. }", ""]
+            .map(|fields| format!("SELF::{}{fields} => {code}", name.replace('_', "")));
+        assert!(arms.iter().any(|arm| errors.to_uppercase().contains(arm)), "{name} is not {code}");
+    }
+}
