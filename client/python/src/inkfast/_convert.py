@@ -1,0 +1,67 @@
+"""Checks arguments, and converts them for the native library. ctypes alone would silently wrap a number around."""
+
+import operator
+import os
+from collections.abc import Callable
+from typing import TypeAlias, TypeVar
+
+T = TypeVar("T")
+
+Buffer: TypeAlias = bytes | bytearray | memoryview
+FilePath: TypeAlias = str | os.PathLike[str]
+Options: TypeAlias = dict[str, int | bytes]
+
+_LIMIT = 1 << 63
+
+
+def wrong_type(name: str, expected: str, value: object) -> TypeError:
+    return TypeError(f"{name} must be {expected}, not {type(value).__name__}")
+
+
+def number(name: str, value: int) -> int:
+    if isinstance(value, bool) or not hasattr(value, "__index__"):
+        raise wrong_type(name, "an integer", value)
+    value = operator.index(value)
+    if not 0 <= value < _LIMIT:
+        raise ValueError(f"{name} must be at least 0 and less than 2**63")
+    return value
+
+
+def milliseconds(name: str, seconds: float) -> int:
+    if isinstance(seconds, bool) or not isinstance(seconds, int | float):
+        raise wrong_type(name, "a number of seconds", seconds)
+    if not 0 <= seconds * 1000 < _LIMIT:
+        raise ValueError(f"{name} must be at least 0 and less than 2**63 milliseconds")
+    return round(seconds * 1000)
+
+
+def flag(name: str, value: bool) -> int:
+    if not isinstance(value, bool):
+        raise wrong_type(name, "True or False", value)
+    return int(value)
+
+
+def text(name: str, value: str) -> bytes:
+    if not isinstance(value, str):
+        raise wrong_type(name, "a string", value)
+    return value.encode()
+
+
+def path(name: str, value: FilePath) -> bytes:
+    if not isinstance(value, str | os.PathLike):
+        raise wrong_type(name, "a path", value)
+    return os.fsencode(value)
+
+
+def data(name: str, value: Buffer) -> bytes:
+    if type(value) is bytes:
+        return value
+    try:
+        return memoryview(value).tobytes()
+    except TypeError:
+        raise wrong_type(name, "a bytes-like object", value) from None
+
+
+def options(convert: Callable[[str, T], int | bytes], **values: T | None) -> Options:
+    """Converts the options that are not None."""
+    return {name: convert(name, value) for name, value in values.items() if value is not None}

@@ -1,0 +1,120 @@
+"""The operations of readers and consumers."""
+
+import ctypes
+import struct
+from collections import deque
+from collections.abc import Callable
+from itertools import starmap
+from typing import Generic, TypeAlias, TypeVar
+
+from . import _convert
+from ._calls import Operation, call, field, nothing
+from ._native import Handle, lib
+from ._values import Leader, Record
+
+T = TypeVar("T")
+
+Parser: TypeAlias = Callable[[bytes, int], list[T]]
+
+# Position, epoch, time and length. All bits are set in an absent one, which reads as -1.
+_HEADER = struct.Struct("<qqqi")
+
+
+def parse_records(buffer: bytes, size: int) -> list[Record]:
+    records, offset, unpack, header_size = [], 0, _HEADER.unpack_from, _HEADER.size
+    while offset < size:
+        position, epoch, time, length = unpack(buffer, offset)
+        start = offset + header_size
+        offset = start + length
+        records.append(Record(position, epoch, time / 1000, buffer[start:offset]))
+    return records
+
+
+def parse_leaders(buffer: bytes, size: int) -> list[Leader]:
+    leaders, offset = [], 0
+    while offset < size:
+        _, epoch, _, length = _HEADER.unpack_from(buffer, offset)
+        start = offset + _HEADER.size
+        offset = start + max(length, 0)
+        announcement = None if length < 0 else buffer[start:offset]
+        leaders.append(Leader(epoch=None if epoch < 0 else epoch, announcement=announcement))
+    return leaders
+
+
+class BaseReader(Generic[T]):
+    def __init__(self, handle: Handle, parse: Parser[T]) -> None:
+        self._handle = handle
+        self._parse = parse
+        self._items: deque[T] = deque()
+
+    def close(self) -> None:
+        """Closes the reader without waiting. A thread or task that waits for an item gets `Closed`."""
+        self._handle.free()
+        self._items.clear()
+
+    def _pop(self) -> T | None:
+        """Returns an item that has already arrived."""
+        try:
+            return self._items.popleft()
+        except IndexError:
+            return None
+
+    def _next(self) -> Operation[T | None]:
+        while (item := self._pop()) is None:
+            size = yield from call(field("size"), lib.inkfast_ready, self._handle.value)
+            if size == 0:
+                return self._pop()
+            self._take(size)
+        return item
+
+    def _take(self, size: int) -> None:
+        """Moves items out of the library. A KeyboardInterrupt in between must not lose them."""
+        buffer, items = ctypes.create_string_buffer(size), None
+        taken: list[int] = []
+        try:
+            # No bytecode runs between the call and the storing of its result, so no signal handler can.
+            taken.extend(starmap(lib.inkfast_take, [(self._handle.value, buffer, size)]))
+            # After an error, the size is negative, and the next call of `inkfast_ready` reports it.
+            items = self._parse(buffer.raw, sum(taken))
+        finally:
+            self._items.extend(self._parse(buffer.raw, sum(taken)) if items is None else items)
+
+
+class BaseConsumer(BaseReader[Record]):
+    def __init__(self, handle: Handle, position: int, log_end: Callable[[], Operation[int]]) -> None:
+        super().__init__(handle, parse_records)
+        self._position = position
+        self._log_end = log_end
+        self._is_seeking = False
+
+    @property
+    def position(self) -> int:
+        """The position after the last record that the consumer has returned."""
+        return self._position
+
+    def _pop(self) -> Record | None:
+        record = super()._pop()
+        if record is not None:
+            self._position = record.position + 1
+        return record
+
+    def _next(self) -> Operation[Record | None]:
+        if self._is_seeking:
+            # A cancelled seek may not have reached the library.
+            yield from self._seek(self._position)
+        return (yield from super()._next())
+
+    def _commit(self) -> Operation[None]:
+        """Stores `position` in the cursor. Raises `CursorMoved` if another client has moved the cursor."""
+        return call(nothing, lib.inkfast_commit, self._handle.value, self._position)
+
+    def _seek(self, position: int) -> Operation[None]:
+        """Continues at a position, for example after `Trimmed` or `Lost`. It does not commit."""
+        self._position, self._is_seeking, self._items = _convert.number("position", position), True, deque()
+        yield from call(nothing, lib.inkfast_seek, self._handle.value, self._position)
+        self._is_seeking = False
+
+    def _lag(self) -> Operation[int]:
+        """Returns the number of records between `position` and the end of the log."""
+        end = yield from self._log_end()
+        return max(end - self._position, 0)

@@ -1,0 +1,102 @@
+"""Plain values. Durations are in seconds, and points in time are Unix time in seconds, like `time.time()`."""
+
+import builtins
+from dataclasses import dataclass
+from enum import Enum
+
+from . import _batch, _errors
+
+
+# Not frozen, which would triple the cost of creating one.
+@dataclass(slots=True)
+class Record:
+    """A confirmed record."""
+
+    position: int
+    epoch: int
+    """The epoch of the writer that appended it."""
+    time: float
+    data: bytes
+
+    def commands(self) -> list[bytes]:
+        """Returns the commands of a batch. Raises `InvalidArgument` if the record is not exactly a batch."""
+        commands = _batch.decode(self.data)
+        if commands is None:
+            raise _errors.create(_errors.Code.INVALID, f"record {self.position} is not a batch of commands")
+        return commands
+
+
+@dataclass(frozen=True, kw_only=True)
+class Leader:
+    """The current writer of a log."""
+
+    epoch: int | None
+    """None if the log does not exist."""
+    announcement: bytes | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class LogInfo:
+    """The state of a log."""
+
+    first: int
+    """The first remaining position."""
+    end: int
+    """The position of the next record."""
+    epoch: int
+    writer: str
+    announcement: builtins.bytes | None
+    segment_created_at: float
+    segments: int
+    deleted_segments: int
+    bytes: int
+    is_open: bool
+    is_sealed: bool
+
+
+@dataclass(frozen=True, kw_only=True)
+class LogOptions:
+    """How a log is replicated, and when its writer starts a new segment."""
+
+    ensemble: int = 3
+    write_quorum: int = 3
+    ack_quorum: int = 2
+    strict_racks: bool = False
+    segment_bytes: int = 1 << 30
+    segment_age: float = 3600.0
+
+
+@dataclass(frozen=True, kw_only=True)
+class Retention:
+    """When records are deleted. None is no limit."""
+
+    age: float | None = None
+    bytes: int | None = None
+    ignores_cursors: bool = False
+
+
+@dataclass(frozen=True, kw_only=True)
+class WriterStatus:
+    """The state of a writer."""
+
+    is_closed: bool
+    end: int
+    """The position of the next record."""
+    unconfirmed_records: int
+    unconfirmed_bytes: int
+    oldest_unconfirmed: float | None
+    """The age of the oldest unconfirmed record."""
+    latency: float
+    missing_bookies: int
+    bookie_failures: int
+    bookies: tuple[str, ...]
+
+
+class Outcome(Enum):
+    """What became of a record after `UnknownOutcome`."""
+
+    IN_LOG = 1
+    NOT_IN_LOG = 2
+    UNDECIDED = 3
+    """Take over, or wait until another client has, and ask again."""
+    TRIMMED = 4
