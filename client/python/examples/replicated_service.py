@@ -26,7 +26,7 @@ class Leader:
     async def elect(cls, log: aio.Log, address: bytes) -> Leader:
         """Waits until this instance is the leader, and replays the log."""
         # Small segments, so that this short log can be trimmed, too.
-        writer = await log.campaign(address, options=inkfast.LogOptions(segment_bytes=4096))
+        writer = await log.campaign(address, lease=30, options=inkfast.LogOptions(segment_bytes=4096))
         return cls(log, writer, await replay(log, writer.start))
 
     async def add(self, name: str, amount: int) -> int:

@@ -16,7 +16,14 @@ class ApiTest(TestCase):
     def test_with_block_confirms_all_appends(self):
         with self.log.take_over() as writer:
             appends = [writer.submit(b"x") for _ in range(100)]
-        self.client.close()
+        self.assertEqual((writer.is_closed, writer.status().unconfirmed_records), (True, 0))
+        self.assertEqual([append.result() for append in appends], list(range(100)))
+
+    def test_one_confirmation_serves_all_earlier_appends(self):
+        writer = self.log.take_over()
+        appends = [writer.submit(b"x") for _ in range(100)]
+        appends[-1].result()
+        writer.abort()
         self.assertEqual([append.result() for append in appends], list(range(100)))
 
     def test_with_block_raises_if_an_append_fails(self):

@@ -39,15 +39,17 @@ class ThreadTest(TestCase):
         client = self.connect()
         log = client.log(self.new_log().name)
         writer, tail = log.take_over(), log.tail(0)
-        confirmed, goal, is_reached = {}, self.random.randrange(1, 30), threading.Event()
+        confirmed, refused, goal, is_reached = {}, [], self.random.randrange(1, 30), threading.Event()
 
         def append(thread):
-            with self.assertRaises((inkfast.Closed, inkfast.UnknownOutcome)):
+            with self.assertRaises((inkfast.Closed, inkfast.UnknownOutcome)) as raised:
                 for number in itertools.count():
                     record = b"%d %d" % (thread, number)
                     confirmed[writer.append(record)] = record
                     if len(confirmed) >= goal:
                         is_reached.set()
+            if isinstance(raised.exception, inkfast.Closed):
+                refused.append(record)
 
         def follow():
             self.assertRaises(inkfast.Closed, list, tail)
@@ -62,7 +64,9 @@ class ThreadTest(TestCase):
         client.close()
         log = self.client.log(log.name)
         log.take_over().close()
-        self.assertLessEqual(confirmed.items(), dict(enumerate(self.contents(log))).items())
+        contents = self.contents(log)
+        self.assertLessEqual(confirmed.items(), dict(enumerate(contents)).items())
+        self.assertEqual(set(refused) & set(contents), set())
 
     def test_closing_the_client_ends_waits_in_other_threads(self):
         leader = self.log.take_over(announce=b"leader", lease=TIMEOUT)

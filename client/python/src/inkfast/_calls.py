@@ -6,7 +6,7 @@ call has finished. Closing the generator cancels the call. `run` drives an opera
 """
 
 import ctypes
-import functools
+import inspect
 import math
 import time
 from collections.abc import Callable, Generator
@@ -144,7 +144,8 @@ def _step_ms(deadline: float) -> int:
 
 def publish(wrapper: F, operation: Callable[..., Any]) -> F:
     """Gives a wrapper the documentation and parameters of an operation, and its name without the underscore."""
-    functools.update_wrapper(wrapper, operation, assigned=("__doc__",))
+    wrapper.__doc__ = operation.__doc__
+    vars(wrapper)["__signature__"] = inspect.signature(operation).replace(return_annotation=inspect.Signature.empty)
     wrapper.__name__ = wrapper.__qualname__ = operation.__name__.removeprefix("_")
     return wrapper
 

@@ -1,39 +1,46 @@
-"""Connects repeatedly, and fails if threads or descriptors remain. Arguments: a log, and how often."""
+"""Connects repeatedly, and fails if threads or descriptors remain. Arguments: a prefix for logs, and how often."""
 
 import asyncio
 import os
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import inkfast
 import inkfast.aio
 
-name, count = sys.argv[1], int(sys.argv[2])
+prefix, count = sys.argv[1], int(sys.argv[2])
 
 
 def resources():
     return len(os.listdir("/proc/self/task")), len(os.listdir("/proc/self/fd"))
 
 
-def closing():
+def closing(name):
     with inkfast.connect() as client, client.log(name).take_over() as writer:
         writer.append(b"x")
 
 
-def dropping():
-    next(inkfast.connect().log(name).tail(0))
+def dropping(name):
+    log = inkfast.connect().log(name)
+    log.take_over(announce=b"here").append(b"x")
+    next(log.tail(0))
 
 
-async def closing_with_asyncio():
+async def closing_with_asyncio(name):
     async with await inkfast.aio.connect() as client, await client.log(name).take_over() as writer:
         await writer.append(b"x")
+
+
+def connect(number):
+    [closing, dropping, lambda name: asyncio.run(closing_with_asyncio(name))][number % 3](f"{prefix}-{number}")
 
 
 # What the first connect starts for the whole process.
 inkfast._events.start()
 before = resources()
-for number in range(count):
-    [closing, dropping, lambda: asyncio.run(closing_with_asyncio())][number % 3]()
+with ThreadPoolExecutor(8) as pool:
+    list(pool.map(connect, range(count)))
 # A client's threads exit in the background, and no event reports that.
 deadline = time.monotonic() + 50
 while resources() != before:
