@@ -15,6 +15,8 @@ use inkfast_protocol::messages::Load;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, Refusal, Replication, WriterId};
 use inkfast_wire::Endpoint;
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::{Duration, timeout};
 use uuid::Uuid;
 
 use crate::bookies::Bookies;
@@ -34,6 +36,10 @@ mod revocation;
 
 /// The maximum number of remembered request ids that have not returned a writer yet.
 const PENDING_REQUESTS_MAX: usize = 1024;
+/// How long a client that is closed gets to tell the servers.
+const DISCONNECT_TIME: Duration = Duration::from_millis(50);
+/// How many campaigns take over at once.
+const CAMPAIGN_TAKEOVERS_MAX: usize = 128;
 
 /// A client of one cluster. Clones share its connections.
 ///
@@ -50,6 +56,7 @@ pub struct Client {
     pending_requests: Arc<Mutex<BTreeMap<Uuid, WriterId>>>,
     directives: Arc<DirectiveFeed>,
     leases: Arc<LeasePool>,
+    campaign_turns: Arc<Semaphore>,
     acl_changes: Arc<revocation::AclChanges>,
 }
 
@@ -164,6 +171,7 @@ impl Client {
             pending_requests: Arc::default(),
             directives: Arc::default(),
             leases: Arc::default(),
+            campaign_turns: Arc::new(Semaphore::new(CAMPAIGN_TAKEOVERS_MAX)),
             acl_changes: Arc::default(),
         }
     }
@@ -178,7 +186,14 @@ impl Client {
         let disconnect = async move {
             // A lease that cannot be revoked expires.
             join_all(leases.into_iter().map(|lease| client.catalog.end_announcements(lease))).await;
-            client.bookies.connections().endpoint().close("the client is closed").await;
+            // The socket stays open as long as the client has clones, so the endpoint would wait in vain.
+            drop(
+                timeout(
+                    DISCONNECT_TIME,
+                    client.bookies.connections().endpoint().close("the client is closed"),
+                )
+                .await,
+            );
         };
         self.runtime().close(disconnect).await;
     }
@@ -366,6 +381,10 @@ impl Client {
 
     pub(crate) const fn leases(&self) -> &Arc<LeasePool> {
         &self.leases
+    }
+
+    pub(crate) const fn campaign_turns(&self) -> &Arc<Semaphore> {
+        &self.campaign_turns
     }
 
     pub(crate) const fn bookies(&self) -> &Bookies {

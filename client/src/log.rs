@@ -108,7 +108,7 @@ impl Log {
     /// The previous writer is fenced: every record confirmed to it is in the log, and it cannot add more. If
     /// several clients race, one wins and the others fail with [`Error::Fenced`]; if they call again, they take
     /// the log from the winner. The call is also safe to retry after any other error. A takeover
-    /// that finds too few bookies for its [options](LogOptions) fails before it fences the previous writer.
+    /// that finds too few registered bookies for its [options](LogOptions) fails before it fences the previous writer.
     ///
     /// Use the methods of [`TakeOver`] to make the takeover conditional or to announce the writer's address.
     pub fn take_over(&self) -> TakeOver {
@@ -194,8 +194,9 @@ impl Log {
         self.reader().tail(from)
     }
 
-    /// Like [`tail`](Self::tail), but starts at the end of the log as of the stream's first poll. If the log
-    /// does not exist, waits for it to be created.
+    /// Like [`tail`](Self::tail), but starts at the end of the log as of the stream's first poll or,
+    /// during an outage, as of the moment when the servers respond again. To skip no record after some moment, get
+    /// the [`end`](Self::end) then, and tail from it. If the log does not exist, waits for it to be created.
     pub fn tail_new(&self) -> Records {
         self.reader().tail_new()
     }

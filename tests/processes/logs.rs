@@ -131,7 +131,7 @@ fn a_log_keeps_its_options_and_can_be_sealed() {
     let cluster = Cluster::start(3);
     let run = |args: &[&str]| cluster.cli.run(&[&["log"], args].concat());
     let json = |args: &[&str]| -> serde_json::Value {
-        serde_json::from_slice(&run(&[args, &["--format", "json"]].concat()).expect_success())
+        serde_json::from_slice(&run(&[args, &["--output", "json"]].concat()).expect_success())
             .unwrap()
     };
     // Each record is a batch of the commands `a` and `bc`.

@@ -12,15 +12,19 @@ use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_protocol::{LedgerId, Refusal};
 use inkfast_wire::{AUDIT, PeerName, Role, denied};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::timeout;
 
 use super::bad_request;
 
 /// How long a client waits for the metastore at its first request for a ledger.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
+/// How many lookups are in flight, and how many ledgers each reads. When a process takes over thousands of logs, their
+/// ledgers have adjacent ids, so few lookups serve all of them.
+const LOOKUPS_MAX: usize = 8;
+const LOOKUP_LEDGERS: usize = 128;
 /// The number of ledgers that are remembered with what they belong to.
-const SUBJECTS_MAX: usize = 100_000;
+const SUBJECTS_MAX: usize = 250_000;
 
 /// The access of one client to the ledgers of this bookie. Other bookies and admins may use all of them, and
 /// metastore members may read all of them.
@@ -41,6 +45,7 @@ struct Rules {
     current: watch::Sender<AccessRules>,
     /// What the ledgers belong to that clients have used.
     subjects: Mutex<HashMap<LedgerId, Arc<Subject>>>,
+    lookups: Semaphore,
 }
 
 impl LedgerAccess {
@@ -49,7 +54,8 @@ impl LedgerAccess {
     pub(crate) async fn load(catalog: Catalog) -> (Self, impl Future<Output = ()> + Send) {
         let mut subscription = catalog.subscribe_to_access();
         let current = watch::Sender::new(next_rules(&mut subscription).await);
-        let rules = Arc::new(Rules { catalog, current, subjects: Mutex::default() });
+        let lookups = Semaphore::new(LOOKUPS_MAX);
+        let rules = Arc::new(Rules { catalog, current, subjects: Mutex::default(), lookups });
         let access = Self { rules: Some(Arc::clone(&rules)), client: None, member: None };
         (access, async move {
             loop {
@@ -127,8 +133,8 @@ impl LedgerAccess {
     }
 
     /// Returns the rules and the name of the client if it is blocked, or may do only what is granted.
-    fn restricted(&self) -> Option<(&Rules, &str)> {
-        let (rules, client) = (self.rules.as_deref()?, self.client.as_deref()?);
+    fn restricted(&self) -> Option<(&Arc<Rules>, &str)> {
+        let (rules, client) = (self.rules.as_ref()?, self.client.as_deref()?);
         let current = rules.current.borrow();
         (current.needs_grants() || current.is_blocked(client)).then_some((rules, client))
     }
@@ -156,7 +162,12 @@ impl RuleChanges {
 }
 
 impl Rules {
-    async fn check(&self, client: &str, rights: &[Right], ledger: LedgerId) -> Result<(), Refusal> {
+    async fn check(
+        self: &Arc<Self>,
+        client: &str,
+        rights: &[Right],
+        ledger: LedgerId,
+    ) -> Result<(), Refusal> {
         let subject = self.subject(ledger).await?;
         let checked = self.current.borrow().check_any(client, rights, &subject);
         checked.map_err(|why| {
@@ -166,29 +177,49 @@ impl Rules {
     }
 
     /// Returns what a ledger belongs to.
-    async fn subject(&self, ledger: LedgerId) -> Result<Arc<Subject>, Refusal> {
-        if let Some(subject) = self.subjects.lock().get(&ledger) {
-            return Ok(Arc::clone(subject));
+    async fn subject(self: &Arc<Self>, ledger: LedgerId) -> Result<Arc<Subject>, Refusal> {
+        if let Some(subject) = self.known_subject(ledger) {
+            return Ok(subject);
         }
-        let found = timeout(LOOKUP_TIMEOUT, self.catalog.ledger(ledger)).await;
-        let subject = match found {
-            Ok(Ok(found)) => Arc::new(Subject::of(&found.value)),
-            Ok(Err(CatalogError::LedgerDeleted(_))) => return Err(Refusal::Deleted),
-            Ok(Err(CatalogError::LedgerNotFound(_))) => {
-                return Err(bad_request(format!("ledger {ledger} does not exist")));
+        let (rules, (mut sender, receiver)) = (Arc::clone(self), oneshot::channel());
+        // In a task of its own, so that a late response still serves the client's next attempt.
+        tokio::spawn(async move {
+            let _turn = tokio::select! {
+                turn = rules.lookups.acquire() => turn,
+                () = sender.closed() => return,
+            };
+            // The request may have timed out.
+            let _ = sender.send(rules.look_up(ledger).await);
+        });
+        match timeout(LOOKUP_TIMEOUT, receiver).await {
+            Ok(Ok(Ok(subject))) => Ok(subject),
+            Ok(Ok(Err(CatalogError::LedgerDeleted(_)))) => Err(Refusal::Deleted),
+            Ok(Ok(Err(CatalogError::LedgerNotFound(_)))) => {
+                Err(bad_request(format!("ledger {ledger} does not exist")))
             }
-            Ok(Err(error)) => return Err(Refusal::Unknown(error.to_string())),
-            Err(_) => {
-                let why = "cannot check permissions: the metastore timed out";
-                return Err(Refusal::Unknown(why.to_owned()));
-            }
-        };
+            Ok(Ok(Err(error))) => Err(Refusal::Unknown(error.to_string())),
+            _ => Err(Refusal::Unknown(
+                "cannot check permissions: the metastore timed out".to_owned(),
+            )),
+        }
+    }
+
+    fn known_subject(&self, ledger: LedgerId) -> Option<Arc<Subject>> {
+        self.subjects.lock().get(&ledger).cloned()
+    }
+
+    /// Reads what a ledger and the following ones belong to, unless an earlier lookup has.
+    async fn look_up(&self, ledger: LedgerId) -> Result<Arc<Subject>, CatalogError> {
+        if let Some(subject) = self.known_subject(ledger) {
+            return Ok(subject);
+        }
+        let found = self.catalog.ledgers_from(ledger, LOOKUP_LEDGERS).await?;
         let mut subjects = self.subjects.lock();
         if subjects.len() >= SUBJECTS_MAX {
             subjects.clear();
         }
-        subjects.insert(ledger, Arc::clone(&subject));
-        Ok(subject)
+        subjects.extend(found.iter().map(|found| (found.ledger, Arc::new(Subject::of(found)))));
+        subjects.get(&ledger).cloned().ok_or(CatalogError::LedgerNotFound(ledger))
     }
 
     fn set(&self, rules: AccessRules) {

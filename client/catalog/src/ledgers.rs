@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::stream::{StreamExt, TryStreamExt};
-use inkfast_metastore::{KeyValue, Transaction};
+use inkfast_metastore::{KeyValue, Scan, Transaction};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, MetadataVersion};
@@ -81,6 +81,27 @@ impl Catalog {
     ) -> Result<Option<VersionedLedger>, CatalogError> {
         let found = self.store.get(&Key::Ledger(id).to_string()).await?;
         found.as_ref().map(Value::versioned).transpose()
+    }
+
+    /// Returns the metadata of a ledger and of some of the next ones, at most `limit` in all.
+    pub async fn ledgers_from(
+        &self,
+        id: LedgerId,
+        limit: usize,
+    ) -> Result<Vec<LedgerMetadata>, CatalogError> {
+        let after = id
+            .get()
+            .checked_sub(1)
+            .and_then(LedgerId::new)
+            .map(|before| Key::Ledger(before).into());
+        let page =
+            self.store.scan(Scan { after, limit, ..Scan::new(Kind::Ledger.prefix()) }).await?;
+        let found: Vec<_> =
+            page.entries.iter().map_while(|found| LedgerMetadata::of(found).ok()).collect();
+        match found.first() {
+            Some(first) if first.ledger == id => Ok(found),
+            _ => Ok(vec![self.ledger(id).await?.value]),
+        }
     }
 
     /// Returns the error for a ledger without metadata: it was deleted, or never existed.

@@ -42,7 +42,7 @@ pub use crate::log_name::{check_name, check_new_name};
 pub use deletion::Deletion;
 pub use ending::end_last_segment;
 pub use lookup::{Found, Lookup, Outcome};
-pub use metadata::{LOG_FORMAT_VERSION, LogMetadata, Segment};
+pub use metadata::{LogMetadata, Segment};
 pub use relink::{Link, Relinked, relink};
 pub use roll::Roll;
 pub use seal::Seal;
@@ -68,6 +68,10 @@ mod trim;
 pub const SEGMENTS_MAX: usize = 30_000;
 /// The number of positions skipped where records may have been lost.
 pub const GAP: u64 = 1 << 32;
+/// The newest format version of a log's metadata. Version 2 adds the seal.
+pub const LOG_FORMAT_VERSION: u32 = 2;
+/// The format version of a log that is not sealed, which earlier releases can modify too.
+const UNSEALED_VERSION: u32 = 1;
 
 /// A log's metadata and its version.
 pub type VersionedLog = Versioned<LogMetadata>;

@@ -1,6 +1,6 @@
 //! Lists the logs, the ledgers and the bookies of a cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::TryFutureExt;
 use futures::future::try_join;
@@ -43,7 +43,9 @@ struct LedgerList {
 impl Client {
     /// Returns the names of all logs, sorted.
     pub async fn list_logs(&self) -> Result<Vec<String>, Error> {
-        self.runtime().run(self.catalog.log_names().try_collect().err_into()).await
+        let names: BTreeSet<_> =
+            self.runtime().run(self.catalog.log_names().try_collect().err_into()).await?;
+        Ok(names.into_iter().collect())
     }
 
     /// Returns all bookies that have not been decommissioned, running or not, sorted by id.

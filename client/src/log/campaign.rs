@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -9,6 +10,8 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
 use inkfast_catalog::access::Right;
 use inkfast_wire::Backoff;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use super::take_over::check_announcement;
 use super::{Leader, Log, LogWriter};
@@ -16,6 +19,8 @@ use crate::Error;
 
 /// The backoff after a takeover has failed for a temporary reason.
 const BACKOFF: Backoff = Backoff::from_millis(100, 1000);
+/// After this time, a takeover no longer counts towards the limit of its client.
+const TURN_MAX: Duration = Duration::from_secs(5);
 
 /// A leader election, returned by [`Log::campaign`]. It starts when it is awaited.
 ///
@@ -100,6 +105,24 @@ impl Candidate {
         }
     }
 
+    /// Waits until this client has few takeovers in progress. When a process fails, its standby would otherwise
+    /// overload the servers with thousands, until all of them time out.
+    async fn turn(&self) -> oneshot::Sender<()> {
+        let (client, (granted, grant), (turn, ended)) =
+            (&self.log.client, oneshot::channel(), oneshot::channel());
+        let turns = Arc::clone(client.campaign_turns());
+        // In a task of its own, so that a campaign that is stuck or not polled holds up no other.
+        client.runtime().spawn(async move {
+            let _permit = turns.acquire().await;
+            if granted.send(()).is_ok() {
+                drop(timeout(TURN_MAX, ended).await);
+            }
+        });
+        // It fails if the client is closed, which the takeover then reports.
+        let _ = grant.await;
+        turn
+    }
+
     async fn take_vacant_log(&self) -> Result<LogWriter, Error> {
         // A new stream starts with the current state, even if that equals the state of the last attempt.
         let mut leaders = self.log.leaders();
@@ -109,6 +132,7 @@ impl Candidate {
             }
         };
         drop(leaders);
+        let _turn = self.turn().await;
         let take_over = self.log.take_over().after(epoch).announce(self.announcement.clone());
         match self.lease {
             Some(lease) => take_over.with_lease(lease).await,

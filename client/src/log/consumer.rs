@@ -143,8 +143,11 @@ impl Consumer {
     }
 
     /// Returns the number of positions between the consumer and the [end](Log::end) of the log.
-    pub async fn lag(&self) -> Result<u64, Error> {
-        self.log.client.runtime().run(self.log.metadata_of(self.id)).await?;
-        Ok(self.log.end().await?.saturating_sub(self.position))
+    pub fn lag(&self) -> impl Future<Output = Result<u64, Error>> + Send + use<> {
+        let (log, id, position) = (self.log.clone(), self.id, self.position);
+        async move {
+            log.client.runtime().run(log.metadata_of(id)).await?;
+            Ok(log.end().await?.saturating_sub(position))
+        }
     }
 }

@@ -16,7 +16,7 @@ const BYTES_MAX: usize = 16 << 10;
 
 /// The properties of a log as they were read. Change the values, and pass them to [`Log::set_properties`].
 ///
-/// Properties are not secret: every client of the cluster can read them.
+/// Properties are metadata, which ACLs do not keep secret.
 ///
 /// ```
 /// # use inkfast_testing::Cluster;

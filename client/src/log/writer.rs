@@ -326,7 +326,7 @@ impl LogWriter {
     /// to recover it. Returns the position of the next record.
     ///
     /// Further appends fail with [`Error::Closed`]. After a timeout, calling it again continues the close.
-    /// Otherwise it returns the same result. It fails with [`Error::Fenced`] after a takeover, even if all records
+    /// Otherwise it returns the same result. After a takeover it may fail with [`Error::Fenced`], even if all records
     /// are in the log: [`flush`](Self::flush) tells whether they are.
     pub async fn close(&self) -> Result<u64, Error> {
         let close = async {

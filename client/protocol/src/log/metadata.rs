@@ -1,13 +1,8 @@
 //! The metadata of a log: its segments and its writer's epoch.
 
-use super::{GAP, SEGMENTS_MAX, stored};
+use super::{GAP, LOG_FORMAT_VERSION, SEGMENTS_MAX, UNSEALED_VERSION, stored};
 use crate::metadata::METADATA_BYTES_MAX;
 use crate::{LedgerId, LedgerMetadata, MetadataError};
-
-/// The newest format version of a log's metadata. Version 2 adds the seal.
-pub const LOG_FORMAT_VERSION: u32 = 2;
-/// The format version of a log that is not sealed, which earlier releases can modify too.
-pub(super) const UNSEALED_VERSION: u32 = 1;
 
 /// The metadata of a log, as the metastore stores it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

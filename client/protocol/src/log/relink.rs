@@ -5,8 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::metadata::UNSEALED_VERSION;
-use super::{GAP, LogMetadata, Segment};
+use super::{GAP, LogMetadata, Segment, UNSEALED_VERSION};
 use crate::LedgerId;
 use crate::rebuild::End;
 

@@ -3,8 +3,7 @@
 
 use prost::Message;
 
-use super::metadata::UNSEALED_VERSION;
-use super::{LOG_FORMAT_VERSION, LogMetadata, Segment};
+use super::{LOG_FORMAT_VERSION, LogMetadata, Segment, UNSEALED_VERSION};
 use crate::proto;
 use crate::{LedgerId, MetadataError};
 

@@ -74,8 +74,7 @@ pub(super) async fn all_logs(client: &Client) -> Result<Vec<ListedLog>, Error> {
         }
     }
     logs.extend(read_logs(client, others).await);
-    // The order of the keys in the metastore, in which a colon ends the name.
-    logs.sort_by_cached_key(|log| format!("{}:", log.name()));
+    logs.sort_by(|one, other| one.name().cmp(other.name()));
     Ok(logs)
 }
 
