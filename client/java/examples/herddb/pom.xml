@@ -24,7 +24,13 @@
       <artifactId>herddb-core</artifactId>
       <version>0.29.0</version>
     </dependency>
-    <!-- The benchmark's ZooKeeper server needs these two. -->
+    <!-- The benchmark's bookies and ZooKeeper server need these three. -->
+    <dependency>
+      <groupId>commons-cli</groupId>
+      <artifactId>commons-cli</artifactId>
+      <version>1.5.0</version>
+      <scope>runtime</scope>
+    </dependency>
     <dependency>
       <groupId>io.dropwizard.metrics</groupId>
       <artifactId>metrics-core</artifactId>

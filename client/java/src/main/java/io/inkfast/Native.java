@@ -4,6 +4,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import static java.nio.file.StandardOpenOption.WRITE;
 
 import com.sun.jna.NativeLibrary;
+import java.io.File;
 import java.io.IOException;
 import java.io.InputStream;
 import java.io.OutputStream;
@@ -59,14 +60,14 @@ final class Native {
         // Another version may lack functions, so check it before they are bound.
         byte[] version = new byte[64];
         long length = library.getFunction("inkfast_version").invokeLong(new Object[] {version, (long) version.length});
-        checkVersion(new String(version, 0, (int) Math.min(length, version.length), UTF_8), library.getName());
+        checkVersion(new String(version, 0, (int) Math.min(length, version.length), UTF_8), library.getFile());
         com.sun.jna.Native.register(Native.class, library);
         isLoaded = true;
     }
 
-    static void checkVersion(String version, String path) {
+    static void checkVersion(String version, File file) {
         if (!version.equals(VERSION)) {
-            throw new UnsatisfiedLinkError("the native library " + path + " has version " + version
+            throw new UnsatisfiedLinkError("the native library " + file + " has version " + version
                     + ", but the Java binding has version " + VERSION + "; use the same version of both");
         }
     }

@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import java.io.File;
 import java.util.HexFormat;
 import java.util.List;
 import java.util.Map;
@@ -17,7 +18,8 @@ final class ConversionTest {
     void theVersionsOfTheJarAndTheLibraryMustMatch() {
         assertEquals(System.getProperty("project.version"), Native.VERSION);
         Native.load();
-        String message = assertThrows(UnsatisfiedLinkError.class, () -> Native.checkVersion("0.0.7", "x")).getMessage();
+        var error = assertThrows(UnsatisfiedLinkError.class, () -> Native.checkVersion("0.0.7", new File("library")));
+        String message = error.getMessage();
         assertTrue(message.contains("0.0.7") && message.contains(Native.VERSION), message);
     }
 

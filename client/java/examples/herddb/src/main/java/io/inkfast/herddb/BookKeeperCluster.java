@@ -27,7 +27,7 @@ final class BookKeeperCluster {
         try {
             System.out.println("ready " + start(Path.of(arguments[0])));
             System.in.transferTo(OutputStream.nullOutputStream());
-        } catch (Exception error) {
+        } catch (Exception | LinkageError error) {
             error.printStackTrace();
         } finally {
             Runtime.getRuntime().halt(0);

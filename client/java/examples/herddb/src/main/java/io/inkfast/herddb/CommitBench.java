@@ -97,6 +97,8 @@ final class CommitBench {
             commitLog.setEnsemble(3);
             commitLog.setWriteQuorumSize(3);
             commitLog.setAckQuorumSize(2);
+            // As in HerdDB's server. The default of the manager itself starts a new ledger for each entry.
+            commitLog.setMaxLedgerSizeBytes(ServerConfiguration.PROPERTY_BOOKKEEPER_LEDGERS_MAX_SIZE_DEFAULT);
             return measure(new Database(metadata, commitLog, directory));
         } finally {
             cluster.destroyForcibly().waitFor(TIMEOUT_SECONDS, TimeUnit.SECONDS);
