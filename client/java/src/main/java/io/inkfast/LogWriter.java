@@ -128,7 +128,7 @@ public final class LogWriter implements AutoCloseable {
 
     /**
      * Flushes and closes the writer, and withdraws its announcement. The next takeover then needs no recovery. An
-     * interrupt aborts the writer. After {@link #abort}, it does nothing.
+     * interrupt or a timeout aborts the writer. After {@link #abort}, it does nothing.
      */
     @Override
     public void close() {
@@ -141,9 +141,9 @@ public final class LogWriter implements AutoCloseable {
         try {
             long end = handle.number(id -> options.pass(it -> Native.inkfast_close(id, it)), "end");
             return confirmations.confirmBefore(end);
-        } catch (UncheckedInterruptedException interrupt) {
+        } catch (UncheckedInterruptedException | InkfastException.TimedOut failure) {
             abort();
-            throw interrupt;
+            throw failure;
         }
     }
 

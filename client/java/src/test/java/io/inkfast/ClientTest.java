@@ -9,6 +9,7 @@ import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.logging.Level;
 import java.util.logging.Logger;
 import java.util.regex.Pattern;
 import org.junit.jupiter.api.Test;
@@ -42,16 +43,16 @@ final class ClientTest extends ClusterFixture {
     @Test
     void eventsReachTheSystemLogger() throws Exception {
         Logger logger = Logger.getLogger("io.inkfast");
-        var message = new CompletableFuture<String>();
+        var level = new CompletableFuture<Level>();
         logger.setFilter(event -> {
-            message.complete(event.getMessage());
+            if (event.getMessage().contains("log rolled") && event.getMessage().contains(log.name())) {
+                level.complete(event.getLevel());
+            }
             return false;
         });
-        try (Client impatient = Client.connect(config().withDeadline(Config.Deadline.ADD, Duration.ofSeconds(1)))) {
-            LogWriter writer = impatient.log(log.name()).campaign(RECORD).run();
-            stall();
-            writer.append(RECORD);
-            assertTrue(get(message).contains("inkfast"), get(message));
+        try (LogWriter writer = log.takeOver().withOptions(LogOptions.defaults().withSegmentBytes(4096)).run()) {
+            eventually("a new segment is logged", () -> writer.append(new byte[4096]).await() > 0 && level.isDone());
+            assertEquals(Level.INFO, get(level));
         } finally {
             logger.setFilter(null);
         }
