@@ -147,8 +147,8 @@ inkfast_call inkfast_metrics(inkfast_handle client);
 /* Takes over a log, creates it if necessary, and fences its previous writer. Result: `writer`, `epoch`, and `next`,
  * the position of the next record.
  *
- * Options: `after`, the epoch that the log must have, or the flag `only_new`; `announce` (bytes) and its `lease`; and
- * the options of a log, as in inkfast_set_options. */
+ * Options: `after`, the epoch that the log must have, or the flag `only_new`; `announce` (bytes) and its `lease`,
+ * from 0.5 s to 24 h; and the options of a log, as in inkfast_set_options. */
 inkfast_call inkfast_take_over(inkfast_handle client, const void *log, uint64_t log_length, inkfast_handle options);
 /* Like inkfast_take_over, but first waits until no writer has an announcement, and retries while servers are
  * unavailable. `announce` is required, and `after` and `only_new` are not allowed. */
@@ -177,9 +177,9 @@ inkfast_call inkfast_closed(inkfast_handle writer);
 /* Flushes and closes the writer, and withdraws its announcement. Result: `end`. Option: the flag `seal`, which also
  * seals the log. */
 inkfast_call inkfast_close(inkfast_handle writer, inkfast_handle options);
-/* Sends no request, and has finished when it returns. Result: the flag `is_closed`, `end`, `unconfirmed_records`,
- * `unconfirmed_bytes`, `oldest_unconfirmed` (an age; may be absent), `latency_us` (in microseconds), `missing_bookies`,
- * `bookie_failures`, and `bookies`, a list of bytes. */
+/* Sends no request, and has finished when it returns. Result: the flag `is_closed`, `end` (the position of the next
+ * record), `unconfirmed_records`, `unconfirmed_bytes`, `oldest_unconfirmed` (an age; may be absent), `latency_us` (in
+ * microseconds), `missing_bookies`, `bookie_failures`, and `bookies`, a list of bytes. */
 inkfast_call inkfast_status(inkfast_handle writer);
 
 /* ---- Readers ---- */
@@ -189,7 +189,7 @@ inkfast_call inkfast_status(inkfast_handle writer);
 
 /* Reads records. Options: `from`, by default the first remaining position; `to`, the exclusive end; the flag `follow`,
  * which waits for new records until the log is sealed, and needs `from`; or only the flag `only_new`, which follows
- * from the end of the log. */
+ * from the end of the log. That end is looked up only while an inkfast_ready runs: let the first one finish. */
 inkfast_call inkfast_read(inkfast_handle client, const void *log, uint64_t log_length, inkfast_handle options);
 /* Watches the log's writer. An item has the epoch unless the log does not exist, and the announcement as its bytes,
  * if there is one. */
@@ -206,7 +206,8 @@ inkfast_call inkfast_consumer(inkfast_handle client, const void *log, uint64_t l
  * total size; 0 is the end. It fails only after all earlier items were taken. After a retryable error, call it again.
  * Any other error is permanent, unless a consumer seeks. */
 inkfast_call inkfast_ready(inkfast_handle reader);
-/* Moves as many whole items into a buffer as fit. Never blocks. Returns their size, or a negated error code.
+/* Moves as many whole items into a buffer as fit. Never blocks. Returns their size, which is 0 if the first
+ * item does not fit, or a negated error code.
  *
  * An item is its position, epoch and time (8 bytes each), a length (4 bytes), and that many bytes. The numbers are
  * little-endian, and have all bits set if they are absent. An absent length means that there are no bytes. */

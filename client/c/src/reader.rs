@@ -149,11 +149,13 @@ impl Reader {
                 () = queued.wait_for(|count| *count > 0).map(drop) => {}
             }
         };
+        // One lock: if a `take` emptied the buffer in between, size 0 would signal the end of the stream.
+        let mut buffer = lock(&self.buffer);
         while let Some(item) = next {
-            let has_room = lock(&self.buffer).push(item);
+            let has_room = buffer.push(item);
             next = has_room.then(|| source.next().now_or_never()).flatten().flatten();
         }
-        lock(&self.buffer).result().unwrap_or_else(|| Ok(vec![("size", 0_u64.into())]))
+        buffer.result().unwrap_or_else(|| Ok(vec![("size", 0_u64.into())]))
     }
 
     /// Waits for the source, ahead of the calls that wait for an item.

@@ -71,6 +71,17 @@ class AioTest(TestCase):
             self.assertTrue(records == sorted(appended.items()), [position for position, _ in records])
 
     @in_event_loop
+    async def test_tasks_that_wait_for_the_budget_keep_their_order(self, log):
+        writer = await log.take_over()
+        with paused():
+            appends = [asyncio.ensure_future(writer.append(bytes(100_000))) for _ in range(20)]
+            await asyncio.sleep(0)
+        for _ in range(20):
+            appends.append(asyncio.ensure_future(writer.append(b"small")))
+            await appends[len(appends) - 21]
+        self.assertEqual(await asyncio.gather(*appends), list(range(40)))
+
+    @in_event_loop
     async def test_cancelled_seek_is_completed_by_the_next_read(self, log):
         async with await log.take_over() as writer:
             for _ in range(20):

@@ -46,6 +46,7 @@ class BaseReader(Generic[T]):
         self._handle = handle
         self._parse = parse
         self._items: deque[T] = deque()
+        self._opening: Handle | None = None
 
     def close(self) -> None:
         """Closes the reader without waiting. A thread or task that waits for an item gets `Closed`."""
@@ -60,6 +61,8 @@ class BaseReader(Generic[T]):
             return None
 
     def _next(self) -> Operation[T | None]:
+        # This call outlives a timeout, so that `tail_new` finds its start even if each wait is short.
+        self._opening = self._opening or Handle(lib.inkfast_ready(self._handle.value))
         while (item := self._pop()) is None:
             size = yield from call(field("size"), lib.inkfast_ready, self._handle.value)
             if size == 0:

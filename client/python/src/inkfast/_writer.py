@@ -113,7 +113,7 @@ class BaseWriter:
             return
         try:
             yield from self._close()
-        except GeneratorExit:
+        except (GeneratorExit, _errors.TimedOut):
             self.abort()
             raise
 

@@ -6,6 +6,7 @@ cancelled call may have taken effect.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Generator, Iterable
 from typing import Any, TypeVar
 
@@ -14,6 +15,7 @@ from ._calls import Result
 from ._client import BaseClient
 from ._confirmations import Confirmations
 from ._convert import Buffer
+from ._errors import Code
 from ._log import BaseCursor, BaseLog
 from ._loop import awaitable, run
 from ._native import lib
@@ -64,6 +66,8 @@ class LogWriter(BaseWriter):
     def __init__(self, result: Result) -> None:
         super().__init__(result)
         self._confirmations = Confirmations(self._handle)
+        self._turn = asyncio.Lock()
+        self._queued = 0
 
     async def append(self, record: Buffer) -> int:
         """Appends a record, and returns its position once it is confirmed."""
@@ -75,10 +79,22 @@ class LogWriter(BaseWriter):
         It waits while the client's budget is full, or raises `BudgetFull` if `wait` is false.
         """
         data = _convert.data("a record", record)
-        position = lib.inkfast_append(self._handle.value, 0, data, len(data))
-        if position < 0:
+        position = -Code.BUDGET_FULL if self._queued else lib.inkfast_append(self._handle.value, 0, data, len(data))
+        if position == -Code.BUDGET_FULL and wait:
+            position = await self._submit_in_turn(data)
+        elif position < 0:
             position = await run(self._resend(data, -position, wait))
         return Append(self, position)
+
+    async def _submit_in_turn(self, data: bytes) -> int:
+        """Waits for the budget behind earlier tasks, so that records keep the order of their calls."""
+        self._queued += 1
+        try:
+            async with self._turn:
+                position: int = lib.inkfast_append(self._handle.value, 0, data, len(data))
+                return position if position >= 0 else await run(self._resend(data, -position, True))
+        finally:
+            self._queued -= 1
 
     async def append_commands(self, commands: Iterable[Buffer]) -> int:
         """Like `append`, for one record with several commands. `Record.commands` unpacks it."""
