@@ -43,6 +43,14 @@ impl History {
             Key::Holding(_, id) | Key::Namespace(_, id) | Key::Deleted(id) => {
                 changed.contains(&Key::Ledger(*id))
             }
+            // Also in the revision that creates the log.
+            Key::Options(id) | Key::Properties(id) => {
+                let has_id = |name: &&str| after.live_log(name).is_some_and(|log| log.id == *id);
+                match after.names().find(has_id) {
+                    Some(name) => self.rights(&sender.name, name).write,
+                    None => after.value(key).is_none(),
+                }
+            }
             Key::Retention(id)
             | Key::Cursor(id, _)
             | Key::CursorOwner(id, _)
