@@ -13,7 +13,8 @@ export INKFAST_CONFIG=$home/client.toml
 
 pids=()
 stop() {
-    kill "${pids[@]}" || true
+    # Otherwise the bookies would wait for the metastore, to end their leases.
+    kill -9 "${pids[@]}" || true
     wait "${pids[@]}" || true
     pids=()
     rm -rf "$home"/m "$home"/b?

@@ -1,10 +1,11 @@
 //! The bookie's work in the cluster: registration, waiting for a previous process, garbage
-//! collection, removal of obsolete replicas, re-replication, log retention, and detection of
+//! collection, removal of obsolete replicas, re-replication, placement, log retention, and detection of
 //! rolled-back directories.
 
 pub(crate) mod garbage_collection;
 pub(crate) mod mirror;
 pub(crate) mod own_replicas;
+pub(crate) mod placement;
 pub(crate) mod places;
 pub(crate) mod predecessor;
 pub(crate) mod registration;

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt, select_all};
+use inkfast::placement::Site;
 use inkfast::{Budgets, Client, Deadlines};
 use inkfast_catalog::Catalog;
 use inkfast_metastore::{DEFAULT_TIMEOUT, Metastore, RemoteMetastore};
 use inkfast_protocol::BookieId;
 use inkfast_wire::{
-    Backoff, Endpoint, Identity, Role, ServerConfig, check_listen_address, loopback_warning,
-    serve_with,
+    Backoff, Endpoint, Role, ServerConfig, check_listen_address, loopback_warning, serve_with,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -25,7 +25,8 @@ use crate::cluster::own_replicas::OwnReplicas;
 use crate::cluster::registration::Registrar;
 use crate::cluster::repair::Repairs;
 use crate::cluster::{
-    garbage_collection, mirror, replica_checks, retention, stale_directories, unneeded_copies,
+    garbage_collection, mirror, placement, replica_checks, retention, stale_directories,
+    unneeded_copies,
 };
 use crate::directories::identity::BookieIdentity;
 use crate::directories::ownership::ClaimedDirectories;
@@ -116,10 +117,9 @@ impl Bookie {
         // Before the first stream is served.
         let (states, writers) = check_history(&remote, predecessor, process, &directories).await?;
         retention::begin(&catalog).await;
-        unneeded_copies::remove(&catalog, bookie.id, &directories).await;
         let mut maintenance =
             start_maintenance(&directories, catalog.clone(), bookie.id, config.scrub_rate);
-        let client = repair_client(&metastore, &catalog, &config.identity);
+        let client = repair_client(&metastore, &catalog, &config);
         maintenance.extend(start_repairs(&directories, client, &writers, bookie.id, process));
         let (access, limit, stores) = (catalog.clone(), options.max_clients, directories.clone());
         let service =
@@ -128,7 +128,7 @@ impl Bookie {
             metastore: remote,
             bookie: bookie.id,
             addresses: advertised(config.advertise, endpoint.local_addr()),
-            rack: config.rack,
+            site: Site { rack: config.rack, group: options.group.map(|it| it.to_string()) },
             certificate: Some(config.identity),
             space: directories.space(),
             read_only: directories.read_only(),
@@ -354,26 +354,28 @@ async fn check_addresses(config: &Config) -> Result<(), Error> {
 }
 
 /// Returns the client that reads and copies the entries of other bookies.
-fn repair_client(metastore: &Endpoint, catalog: &Catalog, identity: &Identity) -> Client {
-    Client::new(
+fn repair_client(metastore: &Endpoint, catalog: &Catalog, config: &Config) -> Client {
+    let client = Client::new(
         metastore.clone(),
         catalog.clone(),
-        identity.name().name.clone(),
+        config.identity.name().name.clone(),
         Deadlines::default(),
         Budgets::default()
             .with_unconfirmed_bytes(REPAIR_BUDGET_BYTES)
             .with_backlog_bytes(REPAIR_BUDGET_BYTES),
-    )
+    );
+    config.rack.iter().for_each(|rack| client.set_rack(rack.clone()));
+    client
 }
 
-/// Starts the repair of this bookie's replicas, that of the ledgers of lost bookies, and the retention of logs.
+/// Starts the tasks that complete, move and remove replicas, and the retention of logs.
 fn start_repairs(
     directories: &LedgerDirectories,
     client: Client,
     writers: &Writers,
     bookie: BookieId,
     process: Uuid,
-) -> [Task; 4] {
+) -> [Task; 6] {
     let (repairer, catalog) = (client.repairer(), client.catalog().clone());
     let replicas = OwnReplicas {
         client: client.clone(),
@@ -386,12 +388,17 @@ fn start_repairs(
     let (awaiting, awaiting_end) = watch::channel(BTreeSet::new());
     let checks = replica_checks::run(replicas.clone(), awaiting);
     let retention = retention::run(client.clone(), bookie);
+    let placement = placement::run(catalog.clone(), repairer.clone(), bookie);
+    let removal =
+        unneeded_copies::run(catalog.clone(), bookie, directories.clone(), writers.clone());
     let directories = directories.clone();
     let repairs = Repairs { client, repairer, catalog, bookie, directories, awaiting_end };
     [
         Task::new("replica checks", tokio::spawn(checks)),
         Task::new("corrupt entry repair", tokio::spawn(replicas.replace_corrupt())),
         Task::new("repairs", tokio::spawn(repairs.run())),
+        Task::new("placement", tokio::spawn(placement)),
+        Task::new("removal of moved replicas", tokio::spawn(removal)),
         Task::new("log retention", tokio::spawn(retention)),
     ]
 }

@@ -16,9 +16,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use inkfast_disk::Disk;
 use inkfast_protocol::{EntryId, LedgerId};
+use redb::ReadableTable;
 use uuid::Uuid;
 
 use crate::journal::{RecordLocation, ReplayStart, SegmentNumber};
@@ -130,6 +132,8 @@ impl Index {
             for (id, ledger) in &checkpoint.ledgers {
                 rows::set_ledger(&mut ledgers, *id, ledger, &mut delta)?;
             }
+            let highest = ledgers.last()?.map_or(0, |(id, _)| id.value());
+            self.0.ledgers_end.fetch_max(highest.saturating_add(1), Ordering::SeqCst);
             let mut runs = tables.open_table(RUNS)?;
             for ledger in &checkpoint.emptied {
                 runs::remove(&mut runs, *ledger, &mut delta)?;
@@ -168,6 +172,12 @@ impl Index {
     /// Returns the segments that existed at the index's position.
     pub(crate) fn segments(&self) -> Result<BTreeMap<SegmentNumber, SegmentInfo>, IndexError> {
         self.0.read(|tables| rows::segments(&tables.open_table(SEGMENTS)?))
+    }
+
+    /// Returns false if a ledger is newer than all in the index. Unlike a lookup, this never waits for the disk.
+    pub(crate) fn may_have(&self, id: LedgerId) -> bool {
+        let end = self.0.ledgers_end.load(Ordering::SeqCst);
+        end == 0 || id.get() < end
     }
 
     /// Returns the state of a ledger.

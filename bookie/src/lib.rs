@@ -120,8 +120,6 @@
 //! * Corrupt segments are kept permanently, so that a rebuild finds the corruption again.
 //! * Ledgers never move between directories. A lost directory cannot be removed from a bookie, only
 //!   replaced by an empty one with [`Config::rejoin_empty`].
-//! * Replicas of ledgers that were moved to other bookies are removed only at startup, by
-//!   `cluster/unneeded_copies`. A running bookie keeps them until the ledger is deleted.
 
 pub use daemon::{Bookie, Config, Options};
 pub use error::Error;

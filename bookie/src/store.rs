@@ -38,6 +38,7 @@ pub(crate) use progress::Progress;
 pub(crate) use read::LocatedEntry;
 
 mod commands;
+mod ends;
 mod gate_actions;
 mod holdings;
 mod inventory;
@@ -88,6 +89,8 @@ pub(crate) struct Store {
     /// The damage that the scrub has found.
     damage: Arc<DamagedSegments>,
     prefixes: Arc<Prefixes>,
+    /// About how many bytes were moved to other bookies since compaction last reclaimed them.
+    moved_bytes: Arc<AtomicU64>,
     metrics: DirectoryMetrics,
 }
 
@@ -170,6 +173,7 @@ impl Store {
             queries: Arc::new(Semaphore::new(QUERIES_MAX)),
             damage: Arc::default(),
             prefixes: Arc::default(),
+            moved_bytes: Arc::default(),
             metrics,
         };
         Ok((store, report, task))
@@ -222,12 +226,7 @@ impl Store {
     pub(crate) async fn status(&self, ledger: LedgerId) -> Result<LedgerStatus, Refusal> {
         let status = match self.ask(|reply| Command::Status { ledger, reply }).await? {
             Ok(status) => status,
-            Err(index) => {
-                let stored = self.query(index, move |index| index.ledger(ledger)).await?;
-                let StoredLedger { last_add_confirmed, last, fenced, deleted, .. } =
-                    stored.unwrap_or_default();
-                LedgerStatus { last_add_confirmed, last, fenced, deleted }
-            }
+            Err(index) => LedgerStatus::of(self.indexed(index, ledger).await?),
         };
         if status.deleted { Err(Refusal::Deleted) } else { Ok(status) }
     }
@@ -237,8 +236,18 @@ impl Store {
     pub(crate) async fn presence(&self, ledger: LedgerId) -> Result<Presence, Refusal> {
         let unsure = self.ask(|reply| Command::Presence { ledger, reply }).await?;
         let Some((index, unindexed)) = unsure else { return Ok(Presence::Present) };
-        let stored = self.query(index, move |index| index.ledger(ledger)).await?;
-        Ok(stored.map_or(unindexed, |_| Presence::Present))
+        Ok(self.indexed(index, ledger).await?.map_or(unindexed, |_| Presence::Present))
+    }
+
+    async fn indexed(
+        &self,
+        index: Index,
+        ledger: LedgerId,
+    ) -> Result<Option<StoredLedger>, Refusal> {
+        match index.may_have(ledger) {
+            true => self.query(index, move |index| index.ledger(ledger)).await,
+            false => Ok(None),
+        }
     }
 
     /// Follows the progress of a ledger, which need not exist yet. The channel ends with the store.

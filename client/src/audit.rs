@@ -56,7 +56,7 @@ impl Client {
     /// not reported as under-replicated has every entry that was confirmed before this call.
     #[doc(hidden)]
     pub async fn replication_status(&self) -> Result<ReplicationStatus, Error> {
-        self.runtime().run(self.audit_all()).await
+        self.runtime().run(self.audit(&mut |_| {})).await
     }
 
     /// Returns, for each of some ledgers that are not closed, an entry above all that were confirmed before this
@@ -69,12 +69,16 @@ impl Client {
         audit.ledgers.into_iter().map(|(ledger, audited)| (ledger, audited.end)).collect()
     }
 
-    async fn audit_all(&self) -> Result<ReplicationStatus, Error> {
+    /// Like [`replication_status`](Self::replication_status), and shows `observe` every ledger.
+    pub(crate) async fn audit(
+        &self,
+        observe: &mut (dyn FnMut(&LedgerMetadata) + Send),
+    ) -> Result<ReplicationStatus, Error> {
         let mut status = self.catalog().replication_status().await?;
         let connections = self.bookies().connections();
         join_all(status.bookies.iter_mut().map(|(id, copies)| probe(connections, *id, copies)))
             .await;
-        let unverified = self.catalog().unverified_ledgers(&status).await?;
+        let unverified = self.catalog().unverified_ledgers(&status, observe).await?;
         let running = status.bookies.iter().filter(|(_, copies)| copies.has_responded());
         let running = running.map(|(bookie, _)| *bookie).collect();
         let replicas =

@@ -28,6 +28,7 @@ pub(crate) use add_stream::{AddEvent, AddSession};
 pub(crate) use connections::{Connections, refusal};
 pub(crate) use denials::{denial, unconfirmed};
 pub(crate) use in_flight::{InFlight, InFlightBudget, InFlightPermit};
+pub(crate) use registry::Registry;
 pub(crate) use send_queue::SendQueue;
 
 mod add_stream;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures::TryFutureExt;
 use futures::future::join_all;
 use inkfast_catalog::Catalog;
@@ -12,7 +11,7 @@ use inkfast_metastore::validation::usable_addresses;
 use inkfast_metastore::{Metastore, RemoteMetastore};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::Load;
-use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, Refusal, Replication, WriterId};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, Placement, Refusal, WriterId};
 use inkfast_wire::Endpoint;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -22,14 +21,17 @@ use uuid::Uuid;
 use crate::bookies::Bookies;
 use crate::directives::{DirectiveFeed, DirectiveWatch};
 use crate::leases::LeasePool;
+use crate::placement::Rule;
 use crate::recover::forced_end;
 use crate::repair::Repairer;
 use crate::runtime::ClientRuntime;
 use crate::{Budgets, Config, Deadlines, Error, LedgerReader, LedgerWriter, Log, Remains, recover};
 
+pub use create_options::CreateOptions;
 pub(crate) use ensembles::PreparedLedger;
 pub use lists::BookieInfo;
 
+mod create_options;
 mod ensembles;
 mod lists;
 mod revocation;
@@ -38,6 +40,8 @@ mod revocation;
 const PENDING_REQUESTS_MAX: usize = 1024;
 /// How long a client that is closed gets to tell the servers.
 const DISCONNECT_TIME: Duration = Duration::from_millis(50);
+/// The environment variable with the rack of the process.
+const RACK_VARIABLE: &str = "INKFAST_RACK";
 /// How many campaigns take over at once.
 const CAMPAIGN_TAKEOVERS_MAX: usize = 128;
 
@@ -60,73 +64,6 @@ pub struct Client {
     acl_changes: Arc<revocation::AclChanges>,
 }
 
-/// Options for a new ledger. Later versions may add fields, so set only those that you need:
-///
-/// ```
-/// use inkfast::CreateOptions;
-///
-/// let options = CreateOptions { namespace: "billing".to_owned(), ..CreateOptions::default() };
-/// ```
-#[derive(Clone, Debug)]
-pub struct CreateOptions {
-    /// The ensemble size, write quorum and ack quorum. Default: 3, 3 and 2.
-    pub replication: Replication,
-    /// Whether creation fails if all replicas of some entry would be in one rack. By default, spreading them
-    /// over two racks is best effort.
-    pub strict_racks: bool,
-    /// The namespace under which the ledger is listed. Default: `default`.
-    pub namespace: String,
-    /// Application data stored with the ledger's metadata: at most 64 KiB, including the keys.
-    pub custom_metadata: BTreeMap<String, Bytes>,
-    /// An idempotency key: if a call fails, the same client can retry it with the same id without creating a
-    /// second ledger.
-    pub request: Option<Uuid>,
-}
-
-impl Default for CreateOptions {
-    fn default() -> Self {
-        Self {
-            replication: Replication::DEFAULT,
-            strict_racks: false,
-            namespace: "default".to_owned(),
-            custom_metadata: BTreeMap::new(),
-            request: None,
-        }
-    }
-}
-
-impl CreateOptions {
-    /// Sets the ensemble size, write quorum and ack quorum.
-    #[must_use]
-    pub fn with_replication(self, replication: Replication) -> Self {
-        Self { replication, ..self }
-    }
-
-    /// Sets whether creation fails if all replicas of some entry would be in one rack.
-    #[must_use]
-    pub fn with_strict_racks(self, strict_racks: bool) -> Self {
-        Self { strict_racks, ..self }
-    }
-
-    /// Sets the namespace under which the ledger is listed.
-    #[must_use]
-    pub fn with_namespace(self, namespace: impl Into<String>) -> Self {
-        Self { namespace: namespace.into(), ..self }
-    }
-
-    /// Sets the request id, which makes creation idempotent.
-    #[must_use]
-    pub fn with_request(self, request: Uuid) -> Self {
-        Self { request: Some(request), ..self }
-    }
-
-    /// Sets application data to store with the ledger's metadata.
-    #[must_use]
-    pub fn with_custom_metadata(self, custom_metadata: BTreeMap<String, Bytes>) -> Self {
-        Self { custom_metadata, ..self }
-    }
-}
-
 impl Client {
     /// Connects using the `client.toml` named by the `INKFAST_CONFIG` environment variable.
     pub async fn from_env() -> Result<Self, Error> {
@@ -138,7 +75,15 @@ impl Client {
     /// If no server responds in time, the error [is retryable](Error::is_retryable), because the servers may
     /// still be starting. It is not retryable if every address is invalid or belongs to a server that rejects
     /// the certificates, or if the client is blocked ([`Error::PermissionDenied`]).
+    ///
+    /// If the environment variable `INKFAST_RACK` is set, this is [`connect_in_rack`](Self::connect_in_rack).
     pub async fn connect(config: Config) -> Result<Self, Error> {
+        Self::connect_in_rack(config, &std::env::var(RACK_VARIABLE).unwrap_or_default()).await
+    }
+
+    /// Connects like [`connect`](Self::connect), from a rack. Reads and tails then prefer the bookies with this
+    /// rack label, as long as they respond. An empty name stands for no rack.
+    pub async fn connect_in_rack(config: Config, rack: &str) -> Result<Self, Error> {
         if config.metastore.is_empty() {
             return Err(Error::Invalid("no metastore address is configured".to_owned()));
         }
@@ -151,7 +96,18 @@ impl Client {
         store.cluster().await?;
         let catalog = Catalog::new(Arc::new(store));
         let name = config.identity.name().name.clone();
-        Ok(Self::new(endpoint, catalog, name, config.deadlines, config.budgets))
+        let client = Self::new(endpoint, catalog, name, config.deadlines, config.budgets);
+        if !rack.is_empty() {
+            client.set_rack(rack.to_owned());
+            client.bookies.connections().registry().until_loaded().await;
+        }
+        Ok(client)
+    }
+
+    /// Sets the rack of a client that has none.
+    #[doc(hidden)]
+    pub fn set_rack(&self, rack: String) {
+        self.bookies.connections().registry().set_rack(rack);
     }
 
     /// Creates a client from an existing catalog and endpoint. `name` is the name in the process's certificate.
@@ -236,12 +192,14 @@ impl Client {
     async fn create(&self, options: CreateOptions) -> Result<LedgerWriter, Error> {
         let request = options.request;
         let writer = request.map_or_else(new_writer_id, |request| self.writer_id_for(request));
-        let prepared = self.prepare_ledger(writer, options.replication, options.strict_racks);
+        let placement = Placement { strict_racks: options.strict_racks, ..options.placement() };
+        let prepared =
+            self.prepare_ledger(writer, Rule { replication: options.replication, placement });
         let PreparedLedger { metadata, away } = prepared.await?;
         let metadata = LedgerMetadata {
             namespace: options.namespace,
             request,
-            custom: options.custom_metadata,
+            custom: placement.added_to(options.custom_metadata),
             ..metadata
         };
         let created = match (self.catalog.create_without(&away, &metadata).await?, request) {
@@ -256,7 +214,7 @@ impl Client {
             return Err(Error::AlreadyCreated { request, ledger: created.value.ledger });
         }
         let catalog = self.catalog.clone();
-        Ok(LedgerWriter::start(&self.bookies, catalog, created, away, options.strict_racks))
+        Ok(LedgerWriter::start(&self.bookies, catalog, created, away))
     }
 
     /// Opens a ledger for reading, even while it is being written. Does not fence its writer.

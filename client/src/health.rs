@@ -8,14 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::future::{BoxFuture, FutureExt};
 use inkfast_catalog::Catalog;
 use inkfast_metastore::RemoteMetastore;
-use inkfast_protocol::{BookieId, LedgerId};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 
 use crate::clock::unix_time_ms;
+use crate::placement::Misplacement;
 use crate::{Client, Error};
 
 pub use bookies::{Bookie, Bookies};
 pub use finding::{Finding, Severity};
 pub use members::{Member, Members};
+pub use misplaced::topology;
 pub use readiness::Readiness;
 pub use stop::Daemons;
 pub use text::{counted, megabytes, up_to};
@@ -23,6 +25,7 @@ pub use text::{counted, megabytes, up_to};
 mod bookies;
 mod finding;
 mod members;
+mod misplaced;
 mod readiness;
 mod stop;
 mod text;
@@ -39,6 +42,8 @@ pub struct Health {
     pub under_replicated: BTreeMap<LedgerId, BTreeSet<BookieId>>,
     /// The ledgers with incomplete replicas, each with an upper bound on the missing bytes.
     pub incomplete: BTreeMap<LedgerId, u64>,
+    /// The ledgers whose replicas are in the wrong racks or group.
+    pub misplaced: BTreeMap<LedgerId, Misplacement>,
     /// The bookies that have not registered since the metastore was restored from a backup.
     pub missing_since_restore: BTreeSet<BookieId>,
     /// What needs attention, the most severe first.
@@ -75,9 +80,11 @@ impl Health {
         let catalog = client.catalog();
         // This waits for an election, so the members are asked afterwards.
         let repair_delay_s = catalog.repair_settings().await?.delay().as_secs();
+        let mut misplaced = misplaced::Search::new(topology(catalog).await?);
+        let mut observe = |ledger: &LedgerMetadata| misplaced.observe(ledger);
         let (members, replicas, of_clocks, of_logs) = tokio::join!(
             Members::read(store),
-            client.replication_status(),
+            client.audit(&mut observe),
             warnings::of_clocks(client),
             warnings::of_logs(catalog),
         );
@@ -88,12 +95,14 @@ impl Health {
             incomplete: replicas.incomplete(),
             bookies: Bookies::read(catalog, replicas).await?,
             missing_since_restore: catalog.blocking_since_restore().await?,
+            misplaced: misplaced.ledgers(),
             findings: Vec::new(),
         };
         let mut findings = Vec::from_iter(health.of_restore().map(Finding::unhealthy));
         findings.extend(health.members.findings());
         findings.extend(health.bookies.findings(unix_time_ms(), repair_delay_s));
         findings.extend(health.of_incomplete(catalog).await.map(Finding::unhealthy));
+        findings.extend(misplaced.findings());
         findings.extend(of_logs?.into_iter().chain(of_clocks?).map(Finding::warning));
         findings.extend(warnings::of_retention(catalog).await?.map(Finding::warning));
         findings.sort_by_key(|finding| finding.severity);

@@ -13,7 +13,7 @@ use inkfast_metastore::limits::LEASE_KEYS_MAX;
 use inkfast_metastore::{Error as StoreError, LeaseId};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::Error;
 use crate::bookies::Connections;
@@ -28,6 +28,8 @@ pub(crate) struct LeasePool {
     /// Held while a lease is granted.
     granting: tokio::sync::Mutex<()>,
     changes: Semaphore,
+    /// All renewals count their intervals from this time, so that they share datagrams and leadership checks.
+    began_at: Instant,
 }
 
 /// A lease that is renewed until it is dropped.
@@ -49,6 +51,7 @@ impl Default for LeasePool {
             leases: Mutex::default(),
             granting: tokio::sync::Mutex::default(),
             changes: Semaphore::new(CHANGES_MAX),
+            began_at: Instant::now(),
         }
     }
 }
@@ -88,7 +91,12 @@ impl LeasePool {
         let id = catalog.grant_announcement_lease(ttl).await?;
         let (_renewed, dropped) = oneshot::channel();
         let lease = Arc::new(Lease { id, is_retired: watch::Sender::new(false), _renewed });
-        connections.runtime().spawn(renew(catalog, (id, ttl), lease.is_retired.clone(), dropped));
+        connections.runtime().spawn(renew(
+            catalog,
+            (id, ttl, self.began_at),
+            lease.is_retired.clone(),
+            dropped,
+        ));
         let mut leases = self.leases.lock();
         leases.retain(|_, leases| {
             leases.retain(|lease| lease.strong_count() > 0);
@@ -153,19 +161,22 @@ impl Drop for LeaseShare {
 /// Renews a lease until it has expired, or revokes it when its last share is dropped.
 async fn renew(
     catalog: Catalog,
-    (lease, ttl): (LeaseId, Duration),
+    (lease, ttl, began_at): (LeaseId, Duration, Instant),
     is_retired: watch::Sender<bool>,
     mut dropped: oneshot::Receiver<()>,
 ) {
     let (interval, mut backoff) = (ttl * 3 / 10, METASTORE_BACKOFF);
-    let mut delay = interval;
+    let until_next = || {
+        interval - Duration::from_nanos_u128(began_at.elapsed().as_nanos() % interval.as_nanos())
+    };
+    let mut delay = until_next();
     loop {
         tokio::select! {
             _ = &mut dropped => break,
             () = sleep(delay) => {}
         }
         match catalog.renew_announcements(lease).await {
-            Ok(()) => (delay, backoff) = (interval, METASTORE_BACKOFF),
+            Ok(()) => (delay, backoff) = (until_next(), METASTORE_BACKOFF),
             Err(error) if error.is_lease_ended() => {
                 is_retired.send_replace(true);
                 return;

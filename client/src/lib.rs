@@ -100,8 +100,8 @@
 //! # Code layout
 //! The protocol is implemented by the state machines of [`inkfast_protocol`], which do no I/O. This crate
 //! drives them: `log` chains ledgers, `write` appends (its module documentation traces one append through the
-//! code), `read` reads ranges and tails, `recover` recovers ledgers, and `repair` re-replicates the entries of
-//! lost bookies. All of them use the streams in `bookies`. `placement` chooses bookies. The crate
+//! code), `read` reads ranges and tails, `recover` recovers ledgers, and `repair` moves replicas to other
+//! bookies. All of them use the streams in `bookies`. `placement` chooses bookies. The crate
 //! [`inkfast_catalog`] stores the metadata of logs, ledgers and bookies in the metastore.
 //!
 //! # Features
@@ -115,7 +115,7 @@ pub use client::{BookieInfo, Client};
 pub use config::{Budgets, Config, Deadlines};
 pub use error::{Error, ErrorKind, MetastoreError, NetworkError};
 pub use inkfast_protocol::log::Outcome;
-pub use inkfast_protocol::{PAYLOAD_BYTES_MAX, Replication};
+pub use inkfast_protocol::{Group, PAYLOAD_BYTES_MAX, Replication};
 pub use inkfast_wire::{Identity, IdentityError, Role};
 pub use items::Items;
 #[doc(hidden)]
@@ -192,7 +192,8 @@ mod items;
 mod leases;
 mod log;
 mod metrics;
-mod placement;
+#[doc(hidden)]
+pub mod placement;
 #[rustfmt::skip]
 #[expect(unreachable_pub, reason = "it is generated")]
 mod proto;

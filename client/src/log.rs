@@ -125,7 +125,8 @@ impl Log {
     /// after [`Error::Unknown`], or after you have dropped an [`Append`]. It fences no writer.
     ///
     /// The outcome is never [undecided](Outcome::Undecided) after a later takeover. Fails with
-    /// [`Error::LogDeleted`] if the writer's log no longer exists.
+    /// [`Error::LogDeleted`] if the writer's log no longer exists: there is no log with this name, or it is newer than
+    /// the epoch.
     pub async fn outcome(&self, epoch: u64, position: u64) -> Result<Outcome, Error> {
         let epoch = parse_epoch(epoch)?;
         let look_up = async || match run(self, Lookup::new(epoch, position)).await? {

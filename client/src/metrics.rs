@@ -16,6 +16,12 @@ pub(crate) struct WriterMetrics {
     pub(crate) fenced_writers: Counter,
 }
 
+/// The bytes that a client has read, by where they came from.
+pub(crate) struct ReadMetrics {
+    pub(crate) local_bytes: Counter,
+    pub(crate) remote_bytes: Counter,
+}
+
 /// The metrics of one bookie, as this client sees it.
 pub(crate) struct BookieMetrics {
     pub(crate) add_seconds: Histogram,
@@ -37,6 +43,14 @@ impl WriterMetrics {
     pub(crate) fn on_append(&self, bytes: usize) {
         self.appended_records.increment(1);
         self.appended_bytes.increment(bytes as u64);
+    }
+}
+
+impl ReadMetrics {
+    pub(crate) fn new() -> Self {
+        let bytes =
+            |rack: &'static str| counter!("inkfast_client_read_bytes_total", "rack" => rack);
+        Self { local_bytes: bytes("local"), remote_bytes: bytes("remote") }
     }
 }
 
@@ -64,6 +78,11 @@ fn describe() {
         "inkfast_client_add_seconds",
         Unit::Seconds,
         "Write latency of a bookie; one sample per group of entries acknowledged together"
+    );
+    describe_counter!(
+        "inkfast_client_read_bytes_total",
+        Unit::Bytes,
+        "Bytes of entries that a client with a rack has read: from its own rack (local), or from others (remote)"
     );
     describe_gauge!(
         "inkfast_client_backlog_bytes",

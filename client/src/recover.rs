@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::Error;
 use crate::bookies::read_stream::{self, ReadAnswer, ReadStream};
 use crate::bookies::{AddEvent, Bookies, Connections, SendQueue, denial, unconfirmed};
-use crate::placement::{self, Vacancies};
+use crate::placement::{self, Purpose, Rule, Vacancies};
 
 pub(crate) mod forced_end;
 
@@ -237,9 +237,10 @@ fn choose_bookies(bookies: &Bookies, recovery: &Recovery) -> BTreeMap<usize, Boo
     let ensemble = recovery.ensemble();
     let mut candidates = registry.candidates(ensemble);
     candidates.retain(|candidate| !excluded.contains(&candidate.bookie));
-    let racks: Vec<_> = ensemble.iter().map(|bookie| registry.rack(*bookie)).collect();
-    let vacancies = Vacancies { ensemble, racks: &racks, places: recovery.vacant_places() };
-    placement::replacements(&candidates, recovery.replication(), &vacancies, false)
+    let vacancies =
+        Vacancies { ensemble, sites: &registry.sites(ensemble), places: recovery.vacant_places() };
+    let rule = Rule { replication: recovery.replication(), placement: recovery.placement() };
+    placement::replacements(&candidates, rule, &vacancies, Purpose::Restore)
 }
 
 /// The ledger's metadata in the metastore, which may be unavailable for a while.

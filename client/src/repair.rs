@@ -1,5 +1,6 @@
-//! Re-replication: copies the entries of lost or drained bookies to other bookies, and then records these in
-//! the ledger's metadata.
+//! Moves replicas: copies their entries to other bookies, and then records these in the ledger's metadata.
+//!
+//! Re-replication, drains, the correction of placement and rebalancing differ only in their [`plans`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -7,23 +8,25 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures::StreamExt;
+use inkfast_catalog::Catalog;
 use inkfast_catalog::repair::DEFAULT_RATE;
-use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_protocol::log::VersionedLedger;
-use inkfast_protocol::repair::LostCopies;
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, LedgerState};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::bookies::Bookies;
-use crate::placement::{self, Vacancies};
+use crate::placement::Topology;
 use crate::{Error, LedgerReader, UnreadableEntry};
 
 use copies::Copies;
 use pace::Pace;
+use plans::Move;
 
 mod copies;
 mod pace;
+mod plans;
+mod rebalance;
 #[cfg(test)]
 mod tests;
 
@@ -81,26 +84,64 @@ impl Repairer {
         lost: &BTreeSet<BookieId>,
         drained: &BTreeSet<BookieId>,
     ) -> Result<Repaired, Error> {
+        let registry = self.bookies.connections().registry();
+        let leaving = || {
+            let lost = lost.iter().filter(|bookie| registry.registration(**bookie).is_none());
+            lost.chain(drained).copied().collect()
+        };
+        let result = self.relocate(ledger, |it| plans::replace(registry, it, &leaving())).await?;
+        Ok(match result.is_some_and(|metadata| metadata.must_be_recovered(&leaving())) {
+            true => Repaired::AwaitsRecovery,
+            false => Repaired::Complete,
+        })
+    }
+
+    /// Moves replicas as long as that improves the placement of a ledger. The last fragment of an open ledger stays.
+    /// Returns whether there was a move.
+    pub async fn correct_placement(&self, ledger: LedgerId) -> Result<bool, Error> {
+        let (registry, mut has_moved) = (self.bookies.connections().registry(), false);
+        let plan = |metadata: &LedgerMetadata| {
+            let moves = plans::improve(registry, metadata);
+            has_moved |= !moves.is_empty();
+            Ok(moves)
+        };
+        self.relocate(ledger, plan).await?;
+        Ok(has_moved)
+    }
+
+    /// Moves the replicas of a closed ledger from some bookies to others. Fails if that would harm its placement, or
+    /// if one of the bookies is unavailable.
+    pub async fn transfer(
+        &self,
+        ledger: LedgerId,
+        targets: &BTreeMap<BookieId, BookieId>,
+    ) -> Result<(), Error> {
+        let registry = self.bookies.connections().registry();
+        self.relocate(ledger, |it| plans::transfer(registry, it, targets)).await.map(drop)
+    }
+
+    /// Returns the topology of the running bookies, without a request.
+    pub fn topology(&self) -> Topology {
+        self.bookies.connections().registry().topology()
+    }
+
+    /// Moves replicas until `plan` has no more moves. Returns the final metadata, unless the ledger was deleted.
+    async fn relocate(
+        &self,
+        ledger: LedgerId,
+        mut plan: impl FnMut(&LedgerMetadata) -> Result<Vec<Move>, Error>,
+    ) -> Result<Option<LedgerMetadata>, Error> {
+        self.bookies.connections().registry().until_loaded().await;
         for _ in 0..TRIES_MAX {
-            let mut known = match self.catalog.ledger(ledger).await {
-                Err(CatalogError::LedgerDeleted(_) | CatalogError::LedgerNotFound(_)) => {
-                    return Ok(Repaired::Complete);
-                }
-                found => found?,
+            let Some(mut known) = self.catalog.existing_ledger(ledger).await? else {
+                return Ok(None);
             };
-            let mut lost = lost.clone();
-            let registry = self.bookies.connections().registry();
-            lost.retain(|bookie| registry.registration(*bookie).is_none());
-            lost.extend(drained);
-            let copies = known.value.lost_copies(&lost);
-            if copies.is_empty() {
-                return Ok(match known.value.must_be_recovered(&lost) {
-                    true => Repaired::AwaitsRecovery,
-                    false => Repaired::Complete,
-                });
+            let moves = plan(&known.value)?;
+            if moves.is_empty() {
+                return Ok(Some(known.value));
             }
-            let moved = self.copy(&known, copies).await?;
-            self.publish(&mut known, &moved).await?;
+            let copied = self.copy(&known, &moves).await?;
+            self.publish(&mut known, copied).await?;
         }
         Err(Error::Invalid(format!("the metadata of ledger {ledger} keeps changing; try again")))
     }
@@ -143,29 +184,25 @@ impl Repairer {
         Ok(answers.is_empty() || answers.iter().any(|answer| *answer != Ok(false)))
     }
 
-    /// Copies the lost copies of one fragment after another. Returns the fragments with their new
-    /// bookies.
-    async fn copy(
+    /// Copies the entries of the first moves, one fragment after another. Returns these moves.
+    async fn copy<'m>(
         &self,
         known: &VersionedLedger,
-        copies: Vec<LostCopies>,
-    ) -> Result<Vec<(LostCopies, BTreeMap<usize, BookieId>)>, Error> {
-        let mut moved = Vec::new();
+        moves: &'m [Move],
+    ) -> Result<&'m [Move], Error> {
         let mut moved_bytes = 0;
-        for copies in copies {
-            let replacements = self.choose(&known.value, &copies)?;
-            let bytes = known.value.payload_bytes(&copies.fragment);
+        for (index, Move { fragment, last, replacements }) in moves.iter().enumerate() {
+            let bytes = known.value.payload_bytes(fragment);
             let _slots = self.take_slots(bytes).await;
-            if let Some(last) = copies.last {
-                self.copy_entries(known, copies.fragment.first..=last, &replacements).await?;
+            if let Some(last) = *last {
+                self.copy_entries(known, fragment.first..=last, replacements).await?;
             }
-            moved.push((copies, replacements));
             moved_bytes += bytes;
             if moved_bytes > COMMIT_BYTES {
-                break;
+                return Ok(&moves[..=index]);
             }
         }
-        Ok(moved)
+        Ok(moves)
     }
 
     /// Waits until this many bytes may be copied beside the other ledgers.
@@ -173,28 +210,6 @@ impl Repairer {
         let slots = if bytes > SMALL_BYTES { LEDGERS_MAX } else { 1 };
         // It fails only if the semaphore is closed, which it never is.
         self.slots.acquire_many(slots).await.ok()
-    }
-
-    /// Chooses a bookie for each place of a fragment that has lost its own, or for some of them.
-    fn choose(
-        &self,
-        metadata: &LedgerMetadata,
-        copies: &LostCopies,
-    ) -> Result<BTreeMap<usize, BookieId>, Error> {
-        let registry = self.bookies.connections().registry();
-        let ensemble = &copies.fragment.ensemble;
-        let mut candidates = registry.candidates(ensemble);
-        candidates.retain(|candidate| !ensemble.contains(&candidate.bookie));
-        let racks: Vec<_> = ensemble.iter().map(|bookie| registry.rack(*bookie)).collect();
-        let vacancies = Vacancies { ensemble, racks: &racks, places: copies.places };
-        let chosen = placement::replacements(&candidates, metadata.replication, &vacancies, false);
-        if chosen.is_empty() {
-            return Err(Error::NotEnoughBookies(format!(
-                "cannot re-replicate ledger {}: every writable bookie already has a replica",
-                metadata.ledger
-            )));
-        }
-        Ok(chosen)
     }
 
     /// Copies those entries of a range that are due at some places to the bookies there. Returns when all
@@ -258,15 +273,11 @@ impl Repairer {
     ///
     /// If the metadata of a closed ledger has changed, a new bookie may have removed its copies: then this
     /// changes nothing, and the caller has to copy them again.
-    async fn publish(
-        &self,
-        known: &mut VersionedLedger,
-        moved: &[(LostCopies, BTreeMap<usize, BookieId>)],
-    ) -> Result<(), Error> {
+    async fn publish(&self, known: &mut VersionedLedger, moved: &[Move]) -> Result<(), Error> {
         for _ in 0..TRIES_MAX {
             let mut metadata = known.value.clone();
-            for (copies, replacements) in moved {
-                metadata.replace_bookies(&copies.fragment, replacements);
+            for Move { fragment, replacements, .. } in moved {
+                metadata.replace_bookies(fragment, replacements);
             }
             let version = known.version;
             if metadata == known.value {

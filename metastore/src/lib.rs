@@ -103,7 +103,7 @@ pub mod limits;
 pub mod memory;
 pub mod messages;
 #[rustfmt::skip]
-#[expect(unreachable_pub, reason = "it is generated")]
+#[expect(unreachable_pub, clippy::large_enum_variant, reason = "it is generated")]
 mod proto;
 mod remote;
 pub mod state;

@@ -249,6 +249,11 @@ fn optional_id(id: Option<Bytes>) -> Result<Option<Uuid>, Error> {
 
 /// Encodes a response.
 pub fn answer_frame(answer: &Result<Answer, Error>) -> Frame {
+    into_answer_frame(answer.clone())
+}
+
+/// Encodes a response without copying it first.
+pub fn into_answer_frame(answer: Result<Answer, Error>) -> Frame {
     Frame { kind: KIND_ANSWER, body: encode_answer(answer).into() }
 }
 
@@ -263,9 +268,10 @@ pub fn answer_from_frame(frame: Frame) -> Result<Result<Answer, Error>, String> 
 /// Encodes the response to [`Request::Status`]. The release is part of the handshake instead.
 #[doc(hidden)]
 pub fn status_frame(report: MemberReport) -> Frame {
-    let MemberReport { status, not_ready, certificate, .. } = report;
+    let MemberReport { status, not_ready, certificate, rack, .. } = report;
     let body = AnswerBody::Status(proto::Status {
         not_ready,
+        rack,
         certificate_renew_at_ms: certificate.as_ref().and_then(|it| it.renew_at_ms),
         certificate_rejected: certificate.and_then(|it| it.rejected),
         ..status.into()
@@ -286,12 +292,18 @@ pub(crate) fn status_from_frame(frame: Frame) -> Result<MemberReport, String> {
         renew_at_ms: message.certificate_renew_at_ms,
         rejected: message.certificate_rejected,
     });
-    Ok(MemberReport { status, release: None, not_ready: message.not_ready, certificate })
+    Ok(MemberReport {
+        status,
+        release: None,
+        not_ready: message.not_ready,
+        certificate,
+        rack: message.rack,
+    })
 }
 
 /// Encodes the body of an answer. The state also stores it, for retries of the request.
-pub(crate) fn encode_answer(answer: &Result<Answer, Error>) -> Vec<u8> {
-    let body = match answer.clone() {
+pub(crate) fn encode_answer(answer: Result<Answer, Error>) -> Vec<u8> {
+    let body = match answer {
         Ok(Answer::Value(entry)) => {
             AnswerBody::Value(proto::Value { entry: entry.map(Into::into) })
         }

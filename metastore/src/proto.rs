@@ -333,6 +333,9 @@ pub struct Status {
     /// Why the member has rejected the certificate files on its disk, and keeps an earlier certificate.
     #[prost(string, optional, tag = "14")]
     pub certificate_rejected: ::core::option::Option<::prost::alloc::string::String>,
+    /// The rack of the member, if it has a label.
+    #[prost(string, optional, tag = "15")]
+    pub rack: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Member {

@@ -86,7 +86,7 @@ pub fn apply(
         &mut counters,
         StoredRequest { request: request.into_bytes().to_vec().into(), time_ms },
     )?;
-    rows.insert(&request_row(request), &encode_answer(&answer))?;
+    rows.insert(&request_row(request), &encode_answer(answer.clone()))?;
     write(rows, COUNTERS, &counters)?;
     Ok(answer)
 }

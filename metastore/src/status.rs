@@ -53,6 +53,8 @@ pub struct MemberReport {
     pub not_ready: Option<String>,
     /// The state of the member's certificate. The first releases do not report it.
     pub certificate: Option<CertificateState>,
+    /// The member's rack, if it has a label.
+    pub rack: Option<String>,
 }
 
 /// A member of a metastore.

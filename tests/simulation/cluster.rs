@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
-use inkfast::Budgets;
+use inkfast::{Budgets, Group};
 use inkfast_bookie::MinFree;
 use inkfast_catalog::CatalogGuard;
 use inkfast_disk::MemoryDisk;
@@ -103,6 +103,8 @@ struct Node {
     starts: u64,
     /// Whether a bookie has `--rejoin-empty` with its own address.
     rejoins: bool,
+    /// The rack and the group of a bookie.
+    labels: (Option<&'static str>, Option<Group>),
 }
 
 /// The certificates' files, removed when the identities are loaded.
@@ -249,7 +251,8 @@ impl Cluster {
                 }
                 let config = self.bookie_config(index);
                 let options = inkfast_bookie::Options::default()
-                    .with_rejoins_in_place(self.nodes[index].rejoins);
+                    .with_rejoins_in_place(self.nodes[index].rejoins)
+                    .with_group(self.nodes[index].labels.1);
                 self.world.machines[index].start(run_bookie(config, options, is_serving, stopped));
             }
             Role::Admin => self.world.machines[index].start(pending()),
@@ -309,6 +312,7 @@ impl Cluster {
             is_masked: false,
             starts: 0,
             rejoins: false,
+            labels: (None, None),
         });
         self.world.add_machine(machine);
     }
@@ -363,7 +367,7 @@ impl Cluster {
             advertise: Vec::new(),
             metastore: self.metastore_addresses(),
             identity: self.nodes[index].identity.clone(),
-            rack: None,
+            rack: self.nodes[index].labels.0.map(str::to_owned),
             net: self.world.machines[index].net(),
             disks: self.world.machines[index].disks(),
         }

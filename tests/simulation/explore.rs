@@ -12,11 +12,12 @@ use crate::faults;
 use crate::process::{self, Outcome};
 use crate::run::Report;
 
-/// The tests that make the four runs of a seed.
+/// The tests that make the five runs of a seed.
 pub(crate) const GENERAL: &str = "random_faults_break_no_promise";
 pub(crate) const RETENTION: &str = "nothing_is_deleted_by_mistake";
 pub(crate) const RESTORE: &str = "a_restore_loses_no_record";
 pub(crate) const SERVICE: &str = "the_documentation_can_be_followed_literally";
+pub(crate) const RACKS: &str = "the_loss_of_a_rack_loses_no_record";
 
 /// The seeds that `cargo test` runs. They are cheap, and differ much: the second is about the metastore and loses
 /// data, and in the third the operator drains a bookie and replaces disks.
@@ -95,6 +96,15 @@ const SERVICE_EVENTS: [&str; 8] = [
     "unknown outcomes",
 ];
 
+/// The same for the runs about racks.
+const RACK_EVENTS: [&str; 5] = [
+    "ledgers rebalanced",
+    "misplaced ledgers reported",
+    "racks lost during a drain",
+    "racks lost during a rebalance",
+    "racks lost during a repair",
+];
+
 /// The seeds of an exploration that are left, and what the others have shown.
 struct Exploration {
     seeds: Box<dyn Iterator<Item = u64> + Send>,
@@ -148,7 +158,8 @@ pub(crate) fn explore(tests: &[&'static str]) {
         let retention = RETENTION_EVENTS.into_iter().filter(|_| tests.contains(&RETENTION));
         let restore = RESTORE_EVENTS.into_iter().filter(|_| tests.contains(&RESTORE));
         let service = SERVICE_EVENTS.into_iter().filter(|_| tests.contains(&SERVICE));
-        let expected = general.chain(retention).chain(restore).chain(service);
+        let racks = RACK_EVENTS.into_iter().filter(|_| tests.contains(&RACKS));
+        let expected = general.chain(retention).chain(restore).chain(service).chain(racks);
         let missing: Vec<_> = expected.filter(|event| !counts.contains_key(*event)).collect();
         assert!(missing.is_empty(), "these never happened: {missing:?}");
     }

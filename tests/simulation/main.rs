@@ -35,12 +35,12 @@ mod trace;
 mod workloads;
 mod world;
 
-use explore::{GENERAL, RESTORE, RETENTION, SERVICE};
+use explore::{GENERAL, RACKS, RESTORE, RETENTION, SERVICE};
 
 #[test]
 fn random_faults_break_no_promise() {
     if !process::is_alone(GENERAL, || explore::run_one(run::run)) {
-        explore::explore(&[GENERAL, RETENTION, RESTORE, SERVICE]);
+        explore::explore(&[GENERAL, RETENTION, RESTORE, SERVICE, RACKS]);
     }
 }
 
@@ -62,6 +62,13 @@ fn a_restore_loses_no_record() {
 fn the_documentation_can_be_followed_literally() {
     if !process::is_alone(SERVICE, || explore::run_one(run::service::run)) {
         explore::explore(&[SERVICE]);
+    }
+}
+
+#[test]
+fn the_loss_of_a_rack_loses_no_record() {
+    if !process::is_alone(RACKS, || explore::run_one(run::racks::run)) {
+        explore::explore(&[RACKS]);
     }
 }
 

@@ -17,11 +17,13 @@ use tokio::time::sleep;
 use crate::cluster::{Cluster, Shape, Shell};
 use crate::oracle::Oracle;
 use crate::workloads::idle_writers::IdleWriters;
+use crate::workloads::racks::Confirmed;
 use crate::workloads::restored_logs::Told;
 use crate::workloads::{RETRY_PAUSE, Session, check};
 use crate::world::elapsed;
 
 mod drain;
+mod lose_rack;
 mod replace_disks;
 mod restore;
 mod rolling_restart;
@@ -127,6 +129,18 @@ pub(crate) fn start_restores(
         plan,
         |mut operator| async move { restore::run(&mut operator, told).await },
     )
+}
+
+/// Starts an operator who adds bookies, loses a rack, and replaces it.
+pub(crate) fn start_rack_loss(
+    cluster: &mut Cluster,
+    oracle: &Oracle,
+    plan: Plan,
+    confirmed: Confirmed,
+) -> JoinHandle<()> {
+    spawn(cluster, oracle, plan, |mut operator| async move {
+        lose_rack::run(&mut operator, confirmed).await
+    })
 }
 
 fn spawn<F: Future<Output = ()> + Send>(

@@ -8,6 +8,7 @@ mod lost_fence;
 mod metastore_leader;
 mod metastore_start;
 mod overload;
+mod placement;
 mod returned_bookie;
 mod roll;
 mod stale_bookie;

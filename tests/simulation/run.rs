@@ -18,6 +18,7 @@ use crate::workloads::{self, metastore::operate};
 use crate::world::{Machine, elapsed};
 
 mod final_check;
+pub(crate) mod racks;
 pub(crate) mod restore;
 pub(crate) mod retention;
 pub(crate) mod service;

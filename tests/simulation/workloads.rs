@@ -21,6 +21,7 @@ pub(crate) mod logs;
 pub(crate) mod metastore;
 pub(crate) mod old_writers;
 mod race;
+pub(crate) mod racks;
 mod read;
 pub(crate) mod recover;
 pub(crate) mod repair_delay;

@@ -1,9 +1,10 @@
-//! Registration: the bookie's addresses, rack and disk space in the metastore, under a lease.
+//! Registration: the bookie's addresses, rack, group and disk space in the metastore, under a lease.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use inkfast::placement::Site;
 use inkfast_catalog::processes::Registered as Outcome;
 use inkfast_catalog::{Catalog, Registration};
 use inkfast_disk::Space;
@@ -32,7 +33,7 @@ pub(crate) struct Registrar {
     pub(crate) metastore: Arc<dyn Metastore>,
     pub(crate) bookie: BookieId,
     pub(crate) addresses: Vec<String>,
-    pub(crate) rack: Option<String>,
+    pub(crate) site: Site,
     /// The bookie's certificate; none in tests without a network.
     pub(crate) certificate: Option<Identity>,
     pub(crate) directories: LedgerDirectories,
@@ -133,7 +134,8 @@ impl Registrar {
         let certificate = self.certificate.as_ref().map(Identity::certificate_state);
         let registration = Registration {
             addresses: self.addresses.clone(),
-            rack: self.rack.clone(),
+            rack: self.site.rack.clone(),
+            group: self.site.group.clone(),
             capacity_bytes,
             free_bytes,
             read_only: is_read_only.then(|| {
@@ -273,7 +275,7 @@ mod tests {
             metastore: Arc::clone(&metastore),
             bookie,
             addresses: vec!["127.0.0.1:1".to_owned()],
-            rack: None,
+            site: Site::default(),
             certificate: None,
             space: directories.space(),
             read_only: directories.read_only(),
@@ -311,7 +313,7 @@ mod tests {
             metastore: Arc::clone(&metastore),
             bookie,
             addresses: vec!["127.0.0.1:1".to_owned()],
-            rack: Some("r1".to_owned()),
+            site: Site { rack: Some("r1".to_owned()), group: None },
             certificate: None,
             directories: directories().await,
             space: watch::Sender::new(Space::default()).subscribe(),

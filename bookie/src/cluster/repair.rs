@@ -25,11 +25,11 @@ use tokio::time::{Instant, sleep};
 use crate::directories::LedgerDirectories;
 
 /// How often to check for lost and drained bookies.
-const INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const INTERVAL: Duration = Duration::from_secs(2);
 /// How many repairs are in flight: more than the repairer runs at once, so that it is never idle.
-const LEDGERS_MAX: usize = 64;
+pub(super) const LEDGERS_MAX: usize = 64;
 /// How many ledgers are repaired before the next check for lost bookies.
-const ROUND_LEDGERS_MAX: usize = 2000;
+pub(super) const ROUND_LEDGERS_MAX: usize = 2000;
 /// How long a ledger must be without its writer before it is recovered.
 const GRACE: Duration = Duration::from_secs(10);
 
@@ -244,7 +244,7 @@ impl Repairs {
 
 /// Returns the bookie that repairs a ledger. This is rendezvous hashing: few ledgers change their
 /// owner when a bookie starts or stops.
-fn owner(ledger: LedgerId, running: &BTreeSet<BookieId>) -> Option<BookieId> {
+pub(super) fn owner(ledger: LedgerId, running: &BTreeSet<BookieId>) -> Option<BookieId> {
     running.iter().copied().max_by_key(|bookie| weight(*bookie, ledger))
 }
 

@@ -29,7 +29,7 @@ const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// How long a ledger whose writer is connected is not looked at, for each pending ledger. This bounds the load
 /// that idle ledgers cause.
-const REST_PER_LEDGER: Duration = Duration::from_micros(100);
+const REST_PER_LEDGER: Duration = Duration::from_micros(600);
 /// How long a ledger is without its writer before it is checked. A takeover usually closes it before.
 const WRITER_GRACE: Duration = Duration::from_secs(3);
 /// The longest time between two checks of an open ledger whose writer is not connected.
@@ -45,6 +45,10 @@ const SCAN_LEDGERS: usize = 16;
 struct Checks {
     replicas: OwnReplicas,
     pending: BTreeMap<LedgerId, Pending>,
+    /// The pending ledgers that each round looks at.
+    awake: BTreeSet<LedgerId>,
+    /// The others, by the end of their rest.
+    resting: BTreeSet<(Instant, LedgerId)>,
     /// The pending replicas that may have lost entries with a disk. The limbo ends when there are none.
     to_refill: BTreeSet<LedgerId>,
     /// The ledgers that the slow scan has reached.
@@ -60,7 +64,7 @@ struct Pending {
     /// The earliest next check.
     retry_at: Instant,
     /// Until then, the writer is assumed to stay connected.
-    rests_until: Instant,
+    rests_until: Option<Instant>,
     backoff: Backoff,
 }
 
@@ -71,9 +75,16 @@ pub(crate) async fn run(replicas: OwnReplicas, awaiting_end: watch::Sender<BTree
     let rebuilt = join_all(replicas.directories.stores().map(Store::rebuilt));
     let _ = timeout(SCAN_INTERVAL, rebuilt).await;
     let (reached, scanned) = mpsc::channel(SCAN_LEDGERS);
-    let (pending, to_refill) = Default::default();
-    let mut checks =
-        Checks { replicas: replicas.clone(), pending, to_refill, scanned, awaiting_end };
+    let (pending, awake, resting, to_refill) = Default::default();
+    let mut checks = Checks {
+        replicas: replicas.clone(),
+        pending,
+        awake,
+        resting,
+        to_refill,
+        scanned,
+        awaiting_end,
+    };
     tokio::join!(checks.follow_ledgers(), scan(&replicas, reached));
 }
 
@@ -99,6 +110,7 @@ impl Checks {
         match update {
             Ok(Update::Snapshot(unverified)) => {
                 self.pending.extend(unverified.iter().map(|ledger| (*ledger, Pending::new())));
+                self.awake.extend(&unverified);
                 // Not only the marked ones: a restored metastore has forgotten the marks.
                 let limbo_end = self.replicas.directories.limbo_end();
                 self.to_refill =
@@ -132,19 +144,16 @@ impl Checks {
             pending.poll_at += WRITER_GRACE;
         }
         self.pending.insert(ledger, pending);
+        self.awake.insert(ledger);
     }
 
     /// Checks the replicas that are due, those with the fewest other replicas first.
     async fn round(&mut self) {
         while let Ok(ledger) = self.scanned.try_recv() {
             self.pending.entry(ledger).or_insert_with(Pending::new);
+            self.awake.insert(ledger);
         }
-        let (now, writers) = (Instant::now(), &self.replicas.writers);
-        let rest = REST_PER_LEDGER * u32::try_from(self.pending.len()).unwrap_or(u32::MAX);
-        let pending = self.pending.iter_mut().filter(|(_, it)| it.rests_until <= now);
-        let mut due: Vec<_> = pending
-            .filter_map(|(id, it)| it.is_due(writers.resumes_at(*id), now, rest).then_some(*id))
-            .collect();
+        let mut due = self.due();
         if due.iter().filter(|ledger| self.to_refill.contains(ledger)).count() > 1
             && let Ok(status) = self.replicas.client.catalog().replication_status().await
         {
@@ -157,9 +166,10 @@ impl Checks {
             }
         }
         self.to_refill.retain(|ledger| self.pending.contains_key(ledger));
-        let awaiting =
-            self.pending.iter().filter(|(_, it)| it.outcome == Some(Completion::AwaitsEnd));
-        self.awaiting_end.send_replace(awaiting.map(|(ledger, _)| *ledger).collect());
+        let awaits_end = |ledger: &LedgerId| {
+            self.pending.get(ledger).is_some_and(|it| it.outcome == Some(Completion::AwaitsEnd))
+        };
+        self.awaiting_end.send_replace(self.awake.iter().copied().filter(awaits_end).collect());
         let is_in_limbo = self.replicas.directories.limbo_end().is_some();
         if is_in_limbo
             && self.to_refill.is_empty()
@@ -167,6 +177,35 @@ impl Checks {
         {
             tracing::debug!(%error, "end of the refill not recorded, retrying");
         }
+    }
+
+    /// Returns the ledgers to check now. Those whose connected writer sends all entries rest for a while.
+    fn due(&mut self) -> Vec<LedgerId> {
+        let (now, mut due) = (Instant::now(), Vec::new());
+        while let Some((until, ledger)) =
+            self.resting.first().copied().filter(|(until, _)| *until <= now)
+        {
+            self.resting.pop_first();
+            if let Some(pending) =
+                self.pending.get_mut(&ledger).filter(|it| it.rests_until == Some(until))
+            {
+                pending.rests_until = None;
+                self.awake.insert(ledger);
+            }
+        }
+        let rest = REST_PER_LEDGER * u32::try_from(self.pending.len()).unwrap_or(u32::MAX);
+        self.awake.retain(|ledger| {
+            let pending = self.pending.get_mut(ledger).filter(|it| it.rests_until.is_none());
+            let Some(pending) = pending else { return false };
+            due.extend(
+                pending
+                    .is_due(self.replicas.writers.resumes_at(*ledger), now, rest)
+                    .then_some(*ledger),
+            );
+            self.resting.extend(pending.rests_until.map(|until| (until, *ledger)));
+            pending.rests_until.is_none()
+        });
+        due
     }
 
     fn on_checked(&mut self, ledger: LedgerId, outcome: Result<Completion, Error>) {
@@ -194,14 +233,14 @@ impl Pending {
     fn new() -> Self {
         let now = Instant::now();
         let backoff = Backoff::from_millis(1000, 30_000);
-        Self { outcome: None, poll_at: now, retry_at: now, rests_until: now, backoff }
+        Self { outcome: None, poll_at: now, retry_at: now, rests_until: None, backoff }
     }
 
     /// `resumes_at` is the entry from which the connected writer sends all entries.
     fn is_due(&mut self, resumes_at: Option<EntryId>, now: Instant, rest: Duration) -> bool {
         match (resumes_at, self.outcome) {
             (Some(entry), Some(Completion::Below(end))) if entry <= end => {
-                (self.poll_at, self.rests_until) = (now + rest + WRITER_GRACE, now + rest);
+                (self.poll_at, self.rests_until) = (now + rest + WRITER_GRACE, Some(now + rest));
                 false
             }
             (Some(_), Some(Completion::AwaitsEnd)) => true,

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use inkfast_disk::{Disks, MinFree};
-use inkfast_protocol::BookieId;
+use inkfast_protocol::{BookieId, Group};
 use inkfast_wire::{DEFAULT_MAX_CLIENTS, Identity, Net};
 
 use crate::cluster::registration::DEFAULT_LEASE;
@@ -63,6 +63,8 @@ pub struct Options {
     /// Whether empty directories replace lost ones without [`Config::rejoin_empty`]: those of the bookie that owns
     /// the other directories, or else of the bookie that last registered the same address. Disabled by default.
     pub rejoins_in_place: bool,
+    /// The bookie's group. It stores only the ledgers of that group. By default, it stores those without one.
+    pub group: Option<Group>,
 }
 
 impl Options {
@@ -93,6 +95,13 @@ impl Options {
         self.rejoins_in_place = rejoins_in_place;
         self
     }
+
+    /// Sets [`group`](Self::group).
+    #[must_use]
+    pub const fn with_group(mut self, group: Option<Group>) -> Self {
+        self.group = group;
+        self
+    }
 }
 
 impl Default for Options {
@@ -102,6 +111,7 @@ impl Default for Options {
             checks_place: false,
             max_clients: DEFAULT_MAX_CLIENTS,
             rejoins_in_place: false,
+            group: None,
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use inkfast_disk::DiskFile;
 use parking_lot::RwLock;
@@ -22,6 +23,8 @@ pub(super) struct IndexDatabase {
     open: RwLock<Option<OpenDatabase>>,
     /// Notified when the file is found to be damaged.
     damage: Notify,
+    /// Above the ids of all ledgers that have a row; 0 until the first checkpoint.
+    pub(super) ledgers_end: AtomicU64,
 }
 
 struct OpenDatabase {
@@ -38,7 +41,14 @@ impl IndexDatabase {
         pages: Pages,
     ) -> Result<Self, IndexError> {
         let open = RwLock::new(Some(OpenDatabase::new(pages, cache_bytes)?));
-        Ok(Self { file, journal, cache_bytes, open, damage: Notify::new() })
+        Ok(Self {
+            file,
+            journal,
+            cache_bytes,
+            open,
+            damage: Notify::new(),
+            ledgers_end: AtomicU64::new(0),
+        })
     }
 
     /// Runs a read transaction.

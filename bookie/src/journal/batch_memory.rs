@@ -13,6 +13,9 @@ const KEPT_MAX: usize = 2;
 /// A longer buffer, for an entry of several megabytes, is used only once.
 const KEPT_BYTES_MAX: usize = BATCH_BYTES_MAX + HUGE_PAGE_BYTES;
 
+/// A batch up to this size is copied if all other buffers are in use. That is cheaper than zeroing a new huge page.
+const COPIED_BYTES_MAX: usize = 256 << 10;
+
 /// The buffers of the latest batches.
 #[derive(Default)]
 pub(super) struct BatchMemory(Vec<Arc<BatchBuffer>>);
@@ -29,7 +32,6 @@ struct WrittenBatch(Arc<BatchBuffer>);
 impl BatchMemory {
     /// Returns a buffer of this length. It may have the contents of an earlier batch.
     pub(super) fn take(&mut self, len: usize) -> io::Result<BatchBuffer> {
-        let is_free = |buffer: &Arc<BatchBuffer>| Arc::strong_count(buffer) == 1;
         if len <= KEPT_BYTES_MAX
             && let Some(index) = self.0.iter().rposition(is_free)
             && let Some(buffer) = Arc::into_inner(self.0.remove(index))
@@ -39,14 +41,22 @@ impl BatchMemory {
         Ok(BatchBuffer { memory: HugeBuffer::new(len.max(KEPT_BYTES_MAX))?, len })
     }
 
-    /// Returns the bytes of a buffer without a copy, and uses it again once they are dropped.
+    /// Returns the bytes of a buffer and uses it again once they are dropped.
     pub(super) fn lend(&mut self, buffer: BatchBuffer) -> Bytes {
         let buffer = Arc::new(buffer);
         if self.0.len() < KEPT_MAX && buffer.len <= KEPT_BYTES_MAX {
+            let is_last = self.0.len() == KEPT_MAX - 1 && !self.0.iter().any(is_free);
             self.0.push(Arc::clone(&buffer));
+            if is_last && buffer.len <= COPIED_BYTES_MAX {
+                return Bytes::copy_from_slice(buffer.bytes());
+            }
         }
         Bytes::from_owner(WrittenBatch(buffer))
     }
+}
+
+fn is_free(buffer: &Arc<BatchBuffer>) -> bool {
+    Arc::strong_count(buffer) == 1
 }
 
 impl BatchBuffer {
@@ -72,8 +82,8 @@ mod tests {
     #[test]
     fn a_buffer_is_used_again_only_after_its_batch_was_dropped() {
         let mut memory = BatchMemory::default();
-        let mut batches = Vec::new();
-        for (byte, len) in [(1, 10), (2, KEPT_BYTES_MAX + 1), (3, 10), (4, 10)] {
+        let (mut batches, large) = (Vec::new(), COPIED_BYTES_MAX + 1);
+        for (byte, len) in [(1, 10), (2, KEPT_BYTES_MAX + 1), (3, large), (4, large)] {
             let mut buffer = memory.take(len).unwrap();
             buffer.bytes_mut().fill(byte);
             batches.push(memory.lend(buffer));
@@ -82,5 +92,20 @@ mod tests {
         drop(batches);
         let earlier = [(); 3].map(|()| memory.take(KEPT_BYTES_MAX).unwrap().bytes()[0]);
         assert_eq!(earlier, [3, 1, 0]);
+    }
+
+    #[test]
+    fn small_batches_need_no_new_buffer_while_the_store_lags() {
+        let mut memory = BatchMemory::default();
+        let write = |byte| {
+            let mut buffer = memory.take(10).unwrap();
+            let earlier = std::mem::replace(&mut buffer.bytes_mut()[0], byte);
+            (earlier, memory.lend(buffer))
+        };
+        let batches = [1, 2, 3, 4].map(write);
+        assert_eq!(
+            batches.map(|(earlier, batch)| (earlier, batch[0])),
+            [(0, 1), (0, 2), (2, 3), (3, 4)]
+        );
     }
 }

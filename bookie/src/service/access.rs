@@ -1,30 +1,21 @@
 //! Authorization: enforces the ACLs on ledgers.
 
-use std::collections::HashMap;
 use std::future::pending;
 use std::sync::Arc;
-use std::time::Duration;
 
-use inkfast_catalog::access::{AccessRules, Right, Subject};
+use inkfast_catalog::Catalog;
+use inkfast_catalog::access::{AccessRules, Right};
 use inkfast_catalog::guard::blocked;
 use inkfast_catalog::subscription::Subscription;
-use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_protocol::{LedgerId, Refusal};
 use inkfast_wire::{AUDIT, PeerName, Role, denied};
-use parking_lot::Mutex;
-use tokio::sync::{Semaphore, oneshot, watch};
-use tokio::time::timeout;
+use tokio::sync::watch;
 
 use super::bad_request;
 
-/// How long a client waits for the metastore at its first request for a ledger.
-const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
-/// How many lookups are in flight, and how many ledgers each reads. When a process takes over thousands of logs, their
-/// ledgers have adjacent ids, so few lookups serve all of them.
-const LOOKUPS_MAX: usize = 8;
-const LOOKUP_LEDGERS: usize = 128;
-/// The number of ledgers that are remembered with what they belong to.
-const SUBJECTS_MAX: usize = 250_000;
+use subjects::Subjects;
+
+mod subjects;
 
 /// The access of one client to the ledgers of this bookie. Other bookies and admins may use all of them, and
 /// metastore members may read all of them.
@@ -43,9 +34,7 @@ pub(super) struct RuleChanges(Option<watch::Receiver<AccessRules>>);
 struct Rules {
     catalog: Catalog,
     current: watch::Sender<AccessRules>,
-    /// What the ledgers belong to that clients have used.
-    subjects: Mutex<HashMap<LedgerId, Arc<Subject>>>,
-    lookups: Semaphore,
+    subjects: Arc<Subjects>,
 }
 
 impl LedgerAccess {
@@ -54,8 +43,8 @@ impl LedgerAccess {
     pub(crate) async fn load(catalog: Catalog) -> (Self, impl Future<Output = ()> + Send) {
         let mut subscription = catalog.subscribe_to_access();
         let current = watch::Sender::new(next_rules(&mut subscription).await);
-        let lookups = Semaphore::new(LOOKUPS_MAX);
-        let rules = Arc::new(Rules { catalog, current, subjects: Mutex::default(), lookups });
+        let subjects = Arc::new(Subjects::new(catalog.clone()));
+        let rules = Arc::new(Rules { catalog, current, subjects });
         let access = Self { rules: Some(Arc::clone(&rules)), client: None, member: None };
         (access, async move {
             loop {
@@ -101,7 +90,7 @@ impl LedgerAccess {
         }
         if let (Some(rules), Some(_)) = (&self.rules, &self.client)
             && !is_known.await
-            && let Err(refusal) = rules.subject(ledger).await
+            && let Err(refusal) = rules.subjects.of(ledger).await
             // New ledgers can be written while the metastore is unavailable.
             && !refusal.is_temporary()
         {
@@ -162,64 +151,13 @@ impl RuleChanges {
 }
 
 impl Rules {
-    async fn check(
-        self: &Arc<Self>,
-        client: &str,
-        rights: &[Right],
-        ledger: LedgerId,
-    ) -> Result<(), Refusal> {
-        let subject = self.subject(ledger).await?;
+    async fn check(&self, client: &str, rights: &[Right], ledger: LedgerId) -> Result<(), Refusal> {
+        let subject = self.subjects.of(ledger).await?;
         let checked = self.current.borrow().check_any(client, rights, &subject);
         checked.map_err(|why| {
             tracing::warn!(target: AUDIT, name = client, role = %Role::Client, "refused: {why}");
             bad_request(denied(&why))
         })
-    }
-
-    /// Returns what a ledger belongs to.
-    async fn subject(self: &Arc<Self>, ledger: LedgerId) -> Result<Arc<Subject>, Refusal> {
-        if let Some(subject) = self.known_subject(ledger) {
-            return Ok(subject);
-        }
-        let (rules, (mut sender, receiver)) = (Arc::clone(self), oneshot::channel());
-        // In a task of its own, so that a late response still serves the client's next attempt.
-        tokio::spawn(async move {
-            let _turn = tokio::select! {
-                turn = rules.lookups.acquire() => turn,
-                () = sender.closed() => return,
-            };
-            // The request may have timed out.
-            let _ = sender.send(rules.look_up(ledger).await);
-        });
-        match timeout(LOOKUP_TIMEOUT, receiver).await {
-            Ok(Ok(Ok(subject))) => Ok(subject),
-            Ok(Ok(Err(CatalogError::LedgerDeleted(_)))) => Err(Refusal::Deleted),
-            Ok(Ok(Err(CatalogError::LedgerNotFound(_)))) => {
-                Err(bad_request(format!("ledger {ledger} does not exist")))
-            }
-            Ok(Ok(Err(error))) => Err(Refusal::Unknown(error.to_string())),
-            _ => Err(Refusal::Unknown(
-                "cannot check permissions: the metastore timed out".to_owned(),
-            )),
-        }
-    }
-
-    fn known_subject(&self, ledger: LedgerId) -> Option<Arc<Subject>> {
-        self.subjects.lock().get(&ledger).cloned()
-    }
-
-    /// Reads what a ledger and the following ones belong to, unless an earlier lookup has.
-    async fn look_up(&self, ledger: LedgerId) -> Result<Arc<Subject>, CatalogError> {
-        if let Some(subject) = self.known_subject(ledger) {
-            return Ok(subject);
-        }
-        let found = self.catalog.ledgers_from(ledger, LOOKUP_LEDGERS).await?;
-        let mut subjects = self.subjects.lock();
-        if subjects.len() >= SUBJECTS_MAX {
-            subjects.clear();
-        }
-        subjects.extend(found.iter().map(|found| (found.ledger, Arc::new(Subject::of(found)))));
-        subjects.get(&ledger).cloned().ok_or(CatalogError::LedgerNotFound(ledger))
     }
 
     fn set(&self, rules: AccessRules) {

@@ -246,7 +246,7 @@ impl AddStream {
         };
         let (directories, access) = (self.directories.clone(), self.access.clone());
         let (ledger, resumes_at) = (session.ledger, session.resumes_at);
-        let writers = session.is_writer().then(|| self.writers.clone());
+        let (writers, is_writer) = (self.writers.clone(), session.is_writer());
         tracing::debug!(%ledger, "add session opened");
         self.sessions.insert(number, session);
         // Finding the store may take a look at every disk, and admitting a writer a read of the metastore. The
@@ -254,9 +254,10 @@ impl AddStream {
         let find = async move {
             access.check_change(ledger, &[Right::Write], directories.knows(ledger)).await?;
             let store = directories.assign(ledger).await?;
-            let Some(writers) = writers else {
+            if !is_writer {
+                writers.admit_repair(ledger)?;
                 return Ok(Destination::of_recovery(store, ledger).await);
-            };
+            }
             let is_in_limbo = store.is_in_limbo(ledger);
             writers.admit(Applicant { ledger, resumes_at, is_in_limbo }).await?;
             Ok(Destination::new(store))

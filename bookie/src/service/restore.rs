@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use inkfast_protocol::messages::{Inspect, Inspection, Survey, SurveyResult, kind};
-use inkfast_protocol::{EntryId, LedgerId, Refusal};
-use inkfast_wire::{Frame, FrameBatch, Stream};
+use inkfast_protocol::{Entry, EntryId, LedgerId, Refusal};
+use inkfast_wire::{FRAME_HEADER_BYTES, Frame, FrameBatch, Stream};
 use tokio::time::timeout;
 
-use super::ends::length_through;
 use super::{BookieService, Served, bad_request, refuse, send};
+use crate::directories::LedgerStore;
 use crate::directories::mirror_file::MirrorReader;
 use crate::directories::open_directory::OpenDirectory;
 
@@ -98,4 +99,17 @@ impl BookieService {
         }
         mirrors.into_iter().max_by_key(|(revision, ..)| *revision)
     }
+}
+
+/// Returns the total payload size of a ledger up to and including an entry; none if that is unreadable.
+async fn length_through(
+    store: &LedgerStore,
+    ledger: LedgerId,
+    entry: EntryId,
+) -> Result<Option<u64>, Refusal> {
+    let located = store.locate(ledger, vec![entry]).await?;
+    let frame = store.read(ledger, located).await.pop().and_then(Result::ok);
+    let entry =
+        frame.and_then(|it| Entry::decode(Bytes::from(it).slice(FRAME_HEADER_BYTES..)).ok());
+    Ok(entry.map(|entry| entry.header().length))
 }

@@ -1,4 +1,4 @@
-//! The writers that the bookie admits, and those that are connected to it.
+//! The writers and repairs that the bookie admits, and those that are connected to it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +25,8 @@ pub(crate) struct Writers {
     catalog: Option<Catalog>,
     admission: Arc<Mutex<Admission>>,
     sessions: Connected<SessionKey>,
+    /// The ledgers whose entries are being removed.
+    removals: Connected<LedgerId>,
 }
 
 impl Writers {
@@ -51,6 +53,21 @@ impl Writers {
             Err(_) => return Err(unknown(&"the metastore timed out")),
         };
         if self.admission().on_state(ledger, state) { Ok(()) } else { Err(Refusal::Fenced) }
+    }
+
+    /// Refuses new sessions of repairs and recoveries for a ledger, until the result is dropped.
+    pub(crate) fn refuse_repairs(&self, ledger: LedgerId) -> impl Send + Sync + use<> {
+        self.removals.insert(ledger)
+    }
+
+    /// Refuses a repair or a recovery while the entries of its ledger are being removed.
+    pub(super) fn admit_repair(&self, ledger: LedgerId) -> Result<(), Refusal> {
+        match self.removals.last_in(ledger..=ledger) {
+            Some(_) => Err(Refusal::Unknown(
+                "an earlier replica of the ledger is being removed".to_owned(),
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Notes the add session of a writer that was admitted.

@@ -8,7 +8,7 @@ use inkfast_protocol::gate::AddSource;
 use inkfast_protocol::{EntryBatch, EntryId, LedgerId, Refusal};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::ledgers::LedgerStatus;
+use super::ledgers::{End, LedgerStatus};
 use super::maintenance::commands::MaintenanceCommand;
 use super::progress::Progress;
 use crate::index::{Index, IndexGap};
@@ -42,6 +42,10 @@ pub(super) enum Command {
         ledger: LedgerId,
         /// Gets the index instead if the ledger is not in memory.
         reply: oneshot::Sender<Result<LedgerStatus, Index>>,
+    },
+    Ends {
+        ledgers: Vec<LedgerId>,
+        reply: oneshot::Sender<(Vec<Option<End>>, Index)>,
     },
     Presence {
         ledger: LedgerId,

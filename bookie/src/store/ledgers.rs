@@ -52,6 +52,9 @@ pub(crate) struct LedgerStatus {
     pub(super) deleted: bool,
 }
 
+/// The status of a ledger, and the location of its last entry if that is known.
+pub(super) struct End(pub(super) LedgerStatus, pub(super) Option<RecordLocation>);
+
 /// A ledger as its records on disk describe it.
 #[derive(Default)]
 pub(super) struct DurableLedger {
@@ -71,6 +74,15 @@ pub(crate) struct LedgerUpdate {
     pub(super) entries: Arc<Locations>,
     /// Whether the entries that the index has are to be removed.
     pub(super) emptied: bool,
+}
+
+impl LedgerStatus {
+    /// Returns the status of a ledger that is not in memory.
+    pub(super) fn of(indexed: Option<StoredLedger>) -> Self {
+        let StoredLedger { last_add_confirmed, last, fenced, deleted, .. } =
+            indexed.unwrap_or_default();
+        Self { last_add_confirmed, last, fenced, deleted }
+    }
 }
 
 impl DurableLedger {
@@ -173,6 +185,10 @@ impl Ledger {
             fenced: self.gate.is_fenced(),
             deleted: self.durable.stored.deleted,
         }
+    }
+
+    pub(super) fn end(&self) -> End {
+        End(self.status(), self.last().and_then(|last| self.find(last)))
     }
 
     /// Returns the highest entry on disk.
@@ -288,7 +304,12 @@ impl Ledgers {
     ) {
         let changed = self.change(id, |DurableLedger { stored, recent, changed, .. }| {
             if !stored.deleted {
-                for (entry, location) in entries.iter().zip(locations) {
+                // The entries may have been removed while they were copied.
+                let is_kept =
+                    |entry| !stored.moved || (stored.first..=stored.last).contains(&Some(entry));
+                for (entry, location) in
+                    entries.iter().zip(locations).filter(|(it, _)| is_kept(**it))
+                {
                     recent.insert(*entry, *location);
                 }
                 *changed = true;

@@ -191,6 +191,10 @@ impl StoreTask {
                 let status = self.ledgers.get(ledger).map(Ledger::status);
                 let _ = reply.send(status.ok_or_else(|| self.index.handle()));
             }
+            Command::Ends { ledgers, reply } => {
+                let ends = ledgers.into_iter().map(|id| self.ledgers.get(id).map(Ledger::end));
+                let _ = reply.send((ends.collect(), self.index.handle()));
+            }
             Command::Presence { ledger, reply } => {
                 let is_present = self.ledgers.get(ledger).is_some_and(Ledger::is_present);
                 let unindexed = match self.index.gap() {

@@ -242,8 +242,9 @@ inkfast_call inkfast_delete(inkfast_handle client, const void *log, uint64_t log
 /* Result: the stored options, with the names of inkfast_set_options. */
 inkfast_call inkfast_get_options(inkfast_handle client, const void *log, uint64_t log_length);
 /* Replaces the options for later takeovers. Options, with their defaults: `ensemble` (3), `write_quorum` (3),
- * `ack_quorum` (2), the flag `strict_racks`, `segment_bytes` (1 GiB) and `segment_age` (1 hour). A takeover with any of
- * these replaces the stored options in the same way, and one with none of them uses the stored ones. */
+ * `ack_quorum` (2), the flags `strict_racks` and `survive_rack_loss`, `group` (bytes; absent), `segment_bytes` (1 GiB)
+ * and `segment_age` (1 hour). A takeover with any of these replaces the stored options in the same way, and one with
+ * none of them uses the stored ones. */
 inkfast_call inkfast_set_options(inkfast_handle client, const void *log, uint64_t log_length, inkfast_handle options);
 /* Result: the retention policy, with the names of inkfast_set_retention. A limit that is not set is absent. */
 inkfast_call inkfast_retention(inkfast_handle client, const void *log, uint64_t log_length);

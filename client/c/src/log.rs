@@ -83,6 +83,8 @@ pub(crate) async fn get_options(log: Log) -> CallResult {
         ("write_quorum", options.replication.write_quorum().into()),
         ("ack_quorum", options.replication.ack_quorum().into()),
         ("strict_racks", options.strict_racks.into()),
+        ("survive_rack_loss", options.survive_rack_loss.into()),
+        ("group", options.group.map(|group| group.to_string()).into()),
         ("segment_bytes", options.segment_bytes.into()),
         ("segment_age", options.segment_age.into()),
     ])
@@ -96,9 +98,13 @@ pub(crate) fn read_options(options: &mut Options) -> Result<Option<LogOptions>, 
         options.size("write_quorum")?.unwrap_or_else(|| default.replication.write_quorum()),
         options.size("ack_quorum")?.unwrap_or_else(|| default.replication.ack_quorum()),
     );
+    let group: Result<Option<inkfast::Group>, _> =
+        options.text("group")?.as_deref().map(str::parse).transpose();
     let read = default
         .with_replication(replication.map_err(Failure::invalid)?)
         .with_strict_racks(options.flag("strict_racks")?)
+        .with_survive_rack_loss(options.flag("survive_rack_loss")?)
+        .with_group(group.map_err(Failure::invalid)?)
         .with_segment_bytes(options.number("segment_bytes")?.unwrap_or(default.segment_bytes))
         .with_segment_age(options.duration("segment_age")?.unwrap_or(default.segment_age));
     Ok((options.len() < count).then_some(read))

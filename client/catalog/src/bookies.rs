@@ -1,6 +1,7 @@
 //! The cookies and registrations of bookies.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use inkfast_metastore::{KeyValue, LeaseId, Transaction, Version};
 use inkfast_protocol::BookieId;
@@ -9,6 +10,9 @@ use prost::Message;
 use crate::store::bookie_in;
 use crate::value::Value;
 use crate::{Catalog, CatalogError, Cookie, Key, Kind, Registration};
+
+/// The running bookies.
+pub type Registrations = Arc<[(BookieId, Registration)]>;
 
 impl Cookie {
     /// The name of a bookie that a restore of the metastore has found only in ensembles.
@@ -55,13 +59,19 @@ impl Catalog {
     /// Returns the registrations of all running bookies. Of several at the same addresses only the latest
     /// one counts: the others are of bookies that have lost their directories.
     pub async fn registrations(&self) -> Result<Vec<(BookieId, Registration)>, CatalogError> {
+        Ok(self.shared_registrations().await?.to_vec())
+    }
+
+    /// Like [`registrations`](Self::registrations), without a copy for each of many concurrent callers.
+    pub async fn shared_registrations(&self) -> Result<Registrations, CatalogError> {
         let catalog = self.clone();
-        let read =
-            |count: usize| async move { Ok(vec![catalog.registrations_at().await?.0; count]) };
-        let all = self.registrations.call(read).await?;
-        let by_address = all.into_iter().map(|(id, found)| (found.addresses.clone(), (id, found)));
-        // A later one replaces an earlier one.
-        Ok(by_address.collect::<BTreeMap<_, _>>().into_values().collect())
+        let read = |count: usize| async move {
+            let all = catalog.registrations_at().await?.0.into_iter();
+            // A later one replaces an earlier one.
+            let by_address: BTreeMap<_, _> = all.map(|it| (it.1.addresses.clone(), it)).collect();
+            Ok(vec![by_address.into_values().collect(); count])
+        };
+        self.registrations.call(read).await
     }
 
     /// Returns all registrations, the latest last, and the revision to watch them from.

@@ -1,6 +1,6 @@
 //! The keys of the catalog. One table gives each key its text, its value type, and who may read and write it.
 
-use std::fmt::{self, Display, Formatter};
+use std::fmt::{self, Display, Formatter, Write as _};
 
 use inkfast_metastore::KeyValue;
 use inkfast_protocol::log::{LogMetadata, check_name};
@@ -85,7 +85,7 @@ macro_rules! keys {
                 match self {
                     $(Self::$name $(($($part),+))? => {
                         f.write_str($prefix)?;
-                        $(f.write_str(&[$($part.to_part()),+].join("/"))?;)?
+                        $(write_parts(f, &[$($part as &dyn Part),+])?;)?
                         $(f.write_str($end)?;)?
                     })*
                 }
@@ -213,7 +213,7 @@ pub(crate) enum Access {
 impl Key {
     /// Parses a key. Returns `None` unless the text is exactly what the key displays as.
     pub fn parse(text: &str) -> Option<Self> {
-        let key = Self::parse_parts(text).filter(|key| key.to_string() == text)?;
+        let key = Self::parse_parts(text).filter(|key| String::from(key) == text)?;
         match &key {
             Self::Log(name) | Self::Leader(name) if check_name(name).is_err() => None,
             _ => Some(key),
@@ -269,27 +269,47 @@ impl Key {
 
 impl From<Key> for String {
     fn from(key: Key) -> Self {
-        key.to_string()
+        Self::from(&key)
+    }
+}
+
+impl From<&Key> for String {
+    fn from(key: &Key) -> Self {
+        // Enough for most keys, so that the text is allocated once.
+        let mut text = Self::with_capacity(64);
+        let _ = write!(text, "{key}");
+        text
     }
 }
 
 impl Kind {
     /// Returns the prefix of the keys of this kind that have this first part.
     pub(crate) fn within(self, first: &impl Part) -> String {
-        format!("{}{}/", self.prefix(), first.to_part())
+        format!("{}{}/", self.prefix(), fmt::from_fn(|f| first.write_part(f)))
     }
 }
 
 /// A part of a key.
-pub(crate) trait Part: Sized {
-    fn to_part(&self) -> String;
-    fn parse_part(text: &str) -> Option<Self>;
+pub(crate) trait Part {
+    fn write_part(&self, f: &mut Formatter<'_>) -> fmt::Result;
+    fn parse_part(text: &str) -> Option<Self>
+    where
+        Self: Sized;
+}
+
+fn write_parts(f: &mut Formatter<'_>, parts: &[&dyn Part]) -> fmt::Result {
+    parts.iter().enumerate().try_for_each(|(index, part)| {
+        f.write_str(if index == 0 { "" } else { "/" })?;
+        part.write_part(f)
+    })
 }
 
 impl Part for LedgerId {
     /// Has 16 digits, so that keys sort as numbers do.
-    fn to_part(&self) -> String {
-        format!("{:016}", self.get())
+    fn write_part(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        // Faster than padding, which writes each zero by itself.
+        let digits = self.get().checked_ilog10().unwrap_or(0) as usize + 1;
+        write!(f, "{}{}", &"0000000000000000"[digits.min(16)..], self.get())
     }
 
     fn parse_part(text: &str) -> Option<Self> {
@@ -298,8 +318,8 @@ impl Part for LedgerId {
 }
 
 impl Part for Uuid {
-    fn to_part(&self) -> String {
-        self.to_string()
+    fn write_part(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        write!(f, "{self}")
     }
 
     fn parse_part(text: &str) -> Option<Self> {
@@ -308,8 +328,8 @@ impl Part for Uuid {
 }
 
 impl Part for BookieId {
-    fn to_part(&self) -> String {
-        self.0.to_part()
+    fn write_part(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        self.0.write_part(f)
     }
 
     fn parse_part(text: &str) -> Option<Self> {
@@ -318,8 +338,8 @@ impl Part for BookieId {
 }
 
 impl Part for String {
-    fn to_part(&self) -> String {
-        self.clone()
+    fn write_part(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.write_str(self)
     }
 
     fn parse_part(text: &str) -> Option<Self> {

@@ -1,9 +1,10 @@
 //! Ledgers, and the keys that are created and deleted with them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::stream::{StreamExt, TryStreamExt};
+use inkfast_metastore::limits::PAGE_ENTRIES_MAX;
 use inkfast_metastore::{KeyValue, Scan, Transaction};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::writer::CasOutcome;
@@ -83,25 +84,28 @@ impl Catalog {
         found.as_ref().map(Value::versioned).transpose()
     }
 
-    /// Returns the metadata of a ledger and of some of the next ones, at most `limit` in all.
-    pub async fn ledgers_from(
+    /// Returns the readable ledgers from `first` to `last`, as far as one page has them, and perhaps some more.
+    pub async fn ledgers_between(
         &self,
-        id: LedgerId,
-        limit: usize,
-    ) -> Result<Vec<LedgerMetadata>, CatalogError> {
-        let after = id
+        first: LedgerId,
+        last: LedgerId,
+    ) -> Result<BTreeMap<LedgerId, LedgerMetadata>, CatalogError> {
+        let after = first
             .get()
             .checked_sub(1)
             .and_then(LedgerId::new)
             .map(|before| Key::Ledger(before).into());
+        let limit = usize::try_from(last.get() - first.get() + 1)
+            .unwrap_or(usize::MAX)
+            .min(PAGE_ENTRIES_MAX);
         let page =
             self.store.scan(Scan { after, limit, ..Scan::new(Kind::Ledger.prefix()) }).await?;
-        let found: Vec<_> =
-            page.entries.iter().map_while(|found| LedgerMetadata::of(found).ok()).collect();
-        match found.first() {
-            Some(first) if first.ledger == id => Ok(found),
-            _ => Ok(vec![self.ledger(id).await?.value]),
-        }
+        Ok(page
+            .entries
+            .iter()
+            .filter_map(|found| LedgerMetadata::of(found).ok())
+            .map(|it| (it.ledger, it))
+            .collect())
     }
 
     /// Returns the error for a ledger without metadata: it was deleted, or never existed.

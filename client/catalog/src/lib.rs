@@ -23,9 +23,10 @@
 use std::sync::Arc;
 
 use inkfast_metastore::Metastore;
-use inkfast_protocol::{BookieId, LedgerId};
+use inkfast_protocol::LedgerId;
 use inkfast_wire::Backoff;
 
+pub use bookies::Registrations;
 pub use error::CatalogError;
 pub use guard::CatalogGuard;
 pub use key::{Key, Kind};
@@ -79,7 +80,7 @@ pub struct Catalog {
     store: Arc<dyn Metastore>,
     group_commit: GroupCommit,
     ledger_ids: Arc<Coalescer<LedgerId>>,
-    registrations: Arc<Coalescer<Vec<(BookieId, Registration)>>>,
+    registrations: Arc<Coalescer<Registrations>>,
 }
 
 impl Catalog {

@@ -19,6 +19,9 @@ use crate::{Catalog, CatalogError, Key, Kind, Listing};
 /// arrive; the next scan then finds the metastore idle.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Leased keys do not outlive a restore, and the bookies verify all replicas again.
+const SKIPPED: [Kind; 3] = [Kind::Holding, Kind::Registration, Kind::Leader];
+
 /// The keys of the catalog at one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
@@ -76,7 +79,7 @@ impl MirrorFeed {
         if self.pages.is_none() {
             let Update::Snapshot(revision) = self.updates.next().await? else { return Ok(None) };
             self.followed_to = revision;
-            self.pages = Some(self.catalog.pages("").fuse().boxed());
+            self.pages = Some(self.catalog.pages_except("", &SKIPPED).fuse().boxed());
         }
         if let Some(pages) = &mut self.pages
             && let Some(Page { entries, more, revision }) = pages.try_next().await?
@@ -146,10 +149,11 @@ impl Snapshot {
 }
 
 fn row(key: String, value: Option<Bytes>) -> Option<MirrorRow> {
-    Key::parse(&key).filter(is_mirrored).map(|_| MirrorRow { key, value })
+    // Most keys are skipped, and need not be parsed.
+    let is_skipped = SKIPPED.iter().any(|kind| key.starts_with(kind.prefix()));
+    (!is_skipped && Key::parse(&key).is_some()).then_some(MirrorRow { key, value })
 }
 
-/// Leased keys do not outlive a restore, and the bookies verify all replicas again.
-const fn is_mirrored(key: &Key) -> bool {
-    !matches!(key, Key::Holding(..) | Key::Registration(_) | Key::Leader(_))
+fn is_mirrored(key: &Key) -> bool {
+    !SKIPPED.contains(&key.kind())
 }

@@ -92,6 +92,9 @@ pub struct Registration {
     /// Why the bookie has rejected the certificate files on its disk, and keeps an earlier certificate.
     #[prost(string, optional, tag = "13")]
     pub certificate_rejected: ::core::option::Option<::prost::alloc::string::String>,
+    /// The bookie's group. It stores only the ledgers of that group.
+    #[prost(string, optional, tag = "14")]
+    pub group: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// How long a log keeps its records. Without a limit it keeps them forever.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -223,6 +226,12 @@ pub struct StoredOptions {
     /// The age at which the writer starts a new segment.
     #[prost(uint64, tag = "7")]
     pub segment_age_ms: u64,
+    /// Whether no rack may have an ack quorum of any record.
+    #[prost(bool, tag = "8")]
+    pub survive_rack_loss: bool,
+    /// The group of the bookies.
+    #[prost(string, optional, tag = "9")]
+    pub group: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The application's properties of a log.
 #[derive(Clone, PartialEq, ::prost::Message)]

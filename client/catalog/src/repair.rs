@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use futures::stream::{StreamExt, TryStreamExt};
 use inkfast_metastore::Transaction;
+use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{BookieId, LedgerId, LedgerState};
 use prost::Message;
 
 pub use crate::proto::RepairSettings;
 use crate::store::{bookie_in, ledger_in};
+use crate::subscription::{Subscription, Update};
 use crate::{Catalog, CatalogError, Cookie, Key, Kind};
 
 /// How many bytes a second are copied, unless that is set.
@@ -140,24 +142,39 @@ impl Catalog {
         holdings.map(|found| ledger_in(&found?.key)).try_collect().await
     }
 
-    /// Makes sure that no metadata will name a bookie for the replicas of a ledger that it has now. Returns
-    /// false if that is not certain: the ledger is not closed, or names the bookie.
-    ///
-    /// The metadata gets a new version for that: a repair that has copied entries to the bookie names it
-    /// only if the metadata of a closed ledger has not changed since.
-    pub async fn renounce_copies(
+    /// Subscribes to the ledgers that stop naming a bookie, because they were moved or deleted. After a snapshot,
+    /// that may be true of any ledger.
+    pub fn subscribe_to_departures(&self, bookie: BookieId) -> Subscription<Update<(), LedgerId>> {
+        let read = move |catalog: Self| async move {
+            Ok((Update::Snapshot(()), catalog.get_at(Key::Cookie(bookie)).await?.1))
+        };
+        self.subscribe(vec![Kind::Holding.within(&bookie)], read, |changes| {
+            let removed = changes.iter().filter(|change| change.now.is_none());
+            Some(Update::Changes(removed.filter_map(|it| ledger_in(&it.key).ok()).collect()))
+        })
+    }
+
+    /// Returns a ledger if it exists and does not name a bookie.
+    pub async fn moved_ledger(
         &self,
         ledger: LedgerId,
         bookie: BookieId,
-    ) -> Result<bool, CatalogError> {
-        let Some(mut known) = self.existing_ledger(ledger).await? else { return Ok(false) };
-        let is_closed = matches!(known.value.state, LedgerState::Closed { .. });
-        if !is_closed || known.value.bookies().contains(&bookie) {
-            return Ok(false);
-        }
+    ) -> Result<Option<VersionedLedger>, CatalogError> {
+        Ok(self.existing_ledger(ledger).await?.filter(|it| !it.value.bookies().contains(&bookie)))
+    }
+
+    /// Makes sure that no metadata will name another bookie for the entries that it has received so far. Returns
+    /// false if that is not certain: the ledger is not closed, or has changed.
+    ///
+    /// The metadata gets a new version for that: a repair that has copied entries to a bookie names it
+    /// only if the metadata of a closed ledger has not changed since.
+    pub async fn renounce_copies(&self, mut known: VersionedLedger) -> Result<bool, CatalogError> {
         let same = known.clone();
-        let replaced = self.replace(&mut known, same.version, same.value).await?;
-        Ok(matches!(replaced, CasOutcome::Won(_)))
+        Ok(matches!(same.value.state, LedgerState::Closed { .. })
+            && matches!(
+                self.replace(&mut known, same.version, same.value).await?,
+                CasOutcome::Won(_)
+            ))
     }
 
     /// Returns the settings of repairs.

@@ -66,13 +66,15 @@ impl Catalog {
     }
 
     /// Returns the ledgers with replicas that neither a mark nor a record decides, each with the bookies to ask.
-    /// For an open ledger these are all of its bookies: they tell how far it has got.
+    /// For an open ledger these are all of its bookies: they tell how far it has got. `observe` sees every ledger.
     pub async fn unverified_ledgers(
         &self,
         status: &ReplicationStatus,
+        observe: &mut (dyn FnMut(&LedgerMetadata) + Send),
     ) -> Result<Vec<(LedgerMetadata, BTreeSet<BookieId>)>, CatalogError> {
         let mut unverified = Vec::new();
         let mut visit = |known: VersionedLedger| {
+            observe(&known.value);
             let mut bookies = known.value.bookies();
             let holding =
                 |bookie: &BookieId| status.bookies.get(bookie)?.holdings.get(&known.value.ledger);

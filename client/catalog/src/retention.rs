@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use futures::stream::TryStreamExt;
-use inkfast_metastore::{Change, Condition, KeyValue, Transaction, Version};
+use inkfast_metastore::{Condition, KeyValue, Transaction, Version};
 use inkfast_protocol::log::{LogMetadata, VersionedLog};
 use inkfast_protocol::{LedgerId, LedgerMetadata};
 use prost::Message;
@@ -166,16 +166,23 @@ impl Catalog {
         let read = |catalog: Self| async move {
             Ok((Update::Snapshot(()), catalog.get_at(Key::CloseTimesFrom).await?.1))
         };
-        let kinds = [Kind::Log, Kind::Ledger, Kind::Retention, Kind::Roll];
-        self.subscribe(kinds.map(|kind| kind.prefix().to_owned()).into(), read, |changes| {
-            let log = |Change { key, now, .. }: &Change| {
-                let (key, now) = (Key::parse(key)?, now.as_ref()?);
-                let is_new =
-                    key.kind() == Kind::Log && LogMetadata::of(now).is_ok_and(|log| is_new(&log));
-                log_of(&key, &now.value).filter(|_| !is_new)
-            };
-            Some(Update::Changes(changes.iter().filter_map(log).collect()))
+        self.subscribe(WATCHED.map(|kind| kind.prefix().to_owned()).into(), read, |changes| {
+            let logs = changes.iter().filter_map(|change| log_to_visit(change.now.as_ref()?));
+            Some(Update::Changes(logs.collect()))
         })
+    }
+
+    /// Returns the logs that any change so far would have concerned.
+    pub async fn logs_to_visit(&self) -> Result<BTreeSet<String>, CatalogError> {
+        let mut logs = BTreeSet::new();
+        for kind in WATCHED {
+            let mut visit = |found: &KeyValue| {
+                logs.extend(log_to_visit(found));
+                Ok(())
+            };
+            self.for_each_under(kind.prefix(), &mut visit).await?;
+        }
+        Ok(logs)
     }
 
     /// Returns the logs with at least this many segments, each with the number.
@@ -190,6 +197,16 @@ impl Catalog {
         };
         self.entries(Kind::Log.prefix()).try_filter_map(long).try_collect().await
     }
+}
+
+/// The keys that retention reacts to.
+const WATCHED: [Kind; 4] = [Kind::Log, Kind::Ledger, Kind::Retention, Kind::Roll];
+
+/// Returns the log that a key concerns, if it may need housekeeping.
+fn log_to_visit(found: &KeyValue) -> Option<String> {
+    let key = Key::parse(&found.key)?;
+    let is_new = key.kind() == Kind::Log && LogMetadata::of(found).is_ok_and(|log| is_new(&log));
+    log_of(&key, &found.value).filter(|_| !is_new)
 }
 
 /// Returns whether a log has only its first segment, and so needs no housekeeping before that is closed.

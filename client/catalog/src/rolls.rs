@@ -26,12 +26,15 @@ pub enum Directive {
 pub type DirectiveUpdate = Update<Vec<(LedgerId, Directive)>, (LedgerId, Directive)>;
 
 impl Catalog {
-    /// Requests the end of a log's last segment. Fails with a conflict if the log has changed.
-    pub async fn request_roll(&self, name: &str, log: &VersionedLog) -> Result<(), CatalogError> {
+    /// Requests the end of a log's last segment, and returns the request's version. Fails with a conflict if the log has changed.
+    pub async fn request_roll(
+        &self,
+        name: &str,
+        log: &VersionedLog,
+    ) -> Result<Version, CatalogError> {
         let request = RollRequest { log: name.to_owned(), ledger: log.value.last().ledger.get() };
         let transaction = provided([unchanged(name, log)]);
-        self.commit(transaction.put(Key::Roll(log.value.id), request.encode_to_vec())).await?;
-        Ok(())
+        self.commit(transaction.put(Key::Roll(log.value.id), request.encode_to_vec())).await
     }
 
     /// Returns the version of a log's pending roll request, and the request.

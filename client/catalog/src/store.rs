@@ -7,7 +7,7 @@ use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{BookieId, LedgerId, MetadataVersion};
 
 use crate::value::Value;
-use crate::{Catalog, CatalogError, Key};
+use crate::{Catalog, CatalogError, Key, Kind};
 
 /// A stream that reads the metastore a page at a time. Keys that are written meanwhile may be missed.
 pub type Listing<T> = BoxStream<'static, Result<T, CatalogError>>;
@@ -48,13 +48,33 @@ impl Catalog {
 
     /// Returns all pages of the keys with a prefix: at least one.
     pub(crate) fn pages(&self, prefix: impl Into<String>) -> Listing<Page> {
-        let pages =
-            stream::try_unfold((self.clone(), Some(Scan::new(prefix))), |(catalog, scan)| async {
+        self.pages_except(prefix, &[])
+    }
+
+    /// Like [`pages`](Self::pages), but has at most a page of the keys of each of some kinds.
+    pub(crate) fn pages_except(
+        &self,
+        prefix: impl Into<String>,
+        skipped: &'static [Kind],
+    ) -> Listing<Page> {
+        let skip = move |scan: Scan| {
+            let kind = skipped
+                .iter()
+                .find(|it| scan.after.as_ref().is_some_and(|key| key.starts_with(it.prefix())));
+            Scan {
+                after: kind.map(|it| format!("{}{}", it.prefix(), char::MAX)).or(scan.after),
+                ..scan
+            }
+        };
+        let pages = stream::try_unfold(
+            (self.clone(), Some(Scan::new(prefix))),
+            move |(catalog, scan)| async move {
                 let Some(scan) = scan else { return Ok(None) };
                 let page = catalog.store.scan(scan.clone()).await?;
-                let next = next_scan(scan, &page);
+                let next = next_scan(scan, &page).map(skip);
                 Ok(Some((page, (catalog, next))))
-            });
+            },
+        );
         pages.boxed()
     }
 

@@ -202,9 +202,16 @@ pub(crate) struct ReplicationArgs {
     /// The number of replicas that must be durable before an entry is confirmed
     #[arg(long, value_name = "QA", default_value_t = Replication::DEFAULT.ack_quorum())]
     ack_quorum: usize,
-    /// Requires replicas of each entry in at least two racks. By default, this is best effort
+    /// Requires replicas of each entry in at least two racks. By default, replicas are spread as widely as
+    /// the racks allow
     #[arg(long)]
     strict_racks: bool,
+    /// Requires that no rack has an ack quorum of any entry. The default replication then needs three racks
+    #[arg(long)]
+    survive_rack_loss: bool,
+    /// Uses only the bookies of this group [default: those without a group]
+    #[arg(long, value_name = "NAME")]
+    group: Option<inkfast::Group>,
 }
 
 impl ReplicationArgs {
@@ -216,7 +223,8 @@ impl ReplicationArgs {
 
     pub(crate) fn options(&self) -> Result<CreateOptions, CommandError> {
         let options = CreateOptions::default().with_replication(self.replication()?);
-        Ok(options.with_strict_racks(self.strict_racks))
+        let options = options.with_strict_racks(self.strict_racks).with_group(self.group);
+        Ok(options.with_survive_rack_loss(self.survive_rack_loss))
     }
 }
 

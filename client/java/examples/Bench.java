@@ -13,7 +13,7 @@ import java.util.stream.LongStream;
 /** Measures appends and reads on the cluster of INKFAST_CONFIG. Arguments: RECORD_BYTES WINDOW SECONDS. */
 public final class Bench {
     /** How long the warm-up for the JIT compiler takes. */
-    private static final double WARM_UP_SECONDS = 2;
+    private static final double WARM_UP_SECONDS = 6;
 
     private record Result(double appendsPerSecond, double medianMillis, double readsPerSecond) {}
 

@@ -139,6 +139,7 @@ pub use entry::{
 };
 pub use ids::{BookieId, EntryId, LedgerId, MetadataVersion, Tenure, Versioned, WriterId};
 pub use metadata::{ForcedEnd, Fragment, LedgerMetadata, LedgerState, MetadataError};
+pub use placement::{Group, Placement};
 pub use quorum::{ENSEMBLE_MAX, Places, Replication};
 pub use refusal::Refusal;
 pub use small_queue::SmallQueue;
@@ -151,6 +152,7 @@ pub mod log;
 mod log_name;
 pub mod messages;
 pub mod metadata;
+mod placement;
 #[doc(hidden)]
 pub mod prefetch;
 #[rustfmt::skip]

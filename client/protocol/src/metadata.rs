@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use uuid::Uuid;
 
-use crate::{BookieId, EntryId, LedgerId, Replication, WriterId, log_name};
+use crate::{BookieId, EntryId, LedgerId, Replication, WriterId, log_name, placement};
 
 mod stored;
 
@@ -47,7 +47,8 @@ pub struct LedgerMetadata {
     /// The idempotency key of the request that created the ledger, if any. Retrying that request does not
     /// create another ledger.
     pub request: Option<Uuid>,
-    /// Application-defined keys and values, set at creation. The protocol ignores them.
+    /// Application-defined keys and values, set at creation. Keys that start with `inkfast.` are reserved:
+    /// they hold the placement rule, unless that is the default.
     pub custom: BTreeMap<String, Bytes>,
     /// Set if the ledger was closed without a recovery because replicas were lost.
     pub forced_end: Option<Box<ForcedEnd>>,
@@ -223,7 +224,8 @@ impl LedgerMetadata {
 
     /// Returns the first violated rule as an error.
     fn check(&self) -> Result<(), String> {
-        let custom: usize = self.custom.iter().map(|(key, value)| key.len() + value.len()).sum();
+        let custom = self.custom.iter().filter(|(key, _)| !placement::KEYS.contains(&key.as_str()));
+        let custom: usize = custom.map(|(key, value)| key.len() + value.len()).sum();
         if custom > CUSTOM_METADATA_BYTES_MAX {
             return Err(format!(
                 "custom metadata is too large: {custom} bytes, limit {CUSTOM_METADATA_BYTES_MAX}"

@@ -106,6 +106,15 @@ pub struct LedgerLabel {
     /// Set if the ledger is a segment of a log.
     #[prost(message, optional, tag = "4")]
     pub segment: ::core::option::Option<SegmentLabel>,
+    /// The placement rule: every write set spans two racks.
+    #[prost(bool, tag = "5")]
+    pub strict_racks: bool,
+    /// The placement rule: no rack has an ack quorum of any write set.
+    #[prost(bool, tag = "6")]
+    pub survive_rack_loss: bool,
+    /// The placement rule: the group of the bookies.
+    #[prost(string, optional, tag = "7")]
+    pub group: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The place of a ledger in its log.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -484,7 +493,8 @@ pub struct LedgerMetadata {
     /// Unix time in milliseconds, by the clock of the client that created the ledger.
     #[prost(uint64, tag = "11")]
     pub created_at_ms: u64,
-    /// Application-defined metadata.
+    /// Application-defined metadata, and the placement rule: the keys inkfast.strict_racks and
+    /// inkfast.survive_rack_loss with empty values, and inkfast.group with the name of a group of bookies.
     #[prost(btree_map = "string, bytes", tag = "12")]
     pub custom: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,

@@ -42,6 +42,8 @@ pub struct Reader {
     /// The unresponsive bookies, ordered by their latest failure. They are tried in this order, and only after
     /// all others have refused.
     unresponsive: Vec<BookieId>,
+    /// The bookies that are tried first, unless they are unresponsive.
+    near: Vec<BookieId>,
     /// The size of the largest entry so far.
     largest_bytes: Option<usize>,
     /// The bytes of all entries that arrived and are not delivered yet.
@@ -50,6 +52,17 @@ pub struct Reader {
     window_bytes: usize,
     ended: bool,
     actions: VecDeque<ReaderAction>,
+}
+
+/// Which bookies a [`Reader`] prefers, and how far it reads ahead.
+#[derive(Clone, Debug, Default)]
+pub struct Preferences {
+    /// The bookies to try last.
+    pub unresponsive: Vec<BookieId>,
+    /// The bookies to try first: those in the client's rack.
+    pub near: Vec<BookieId>,
+    /// About how many bytes are requested and held. The default is 8 MiB.
+    pub window_bytes: Option<usize>,
 }
 
 /// The state of a requested entry.
@@ -111,15 +124,14 @@ impl Reader {
         entries: RangeInclusive<EntryId>,
         unresponsive: Vec<BookieId>,
     ) -> Self {
-        Self::with_window(metadata, entries, unresponsive, WINDOW_BYTES_MAX)
+        Self::with(metadata, entries, Preferences { unresponsive, ..Preferences::default() })
     }
 
-    /// Like [`new`](Self::new), but requests and holds about `window_bytes` instead of 8 MiB.
-    pub fn with_window(
+    /// Like [`new`](Self::new), with further preferences.
+    pub fn with(
         metadata: LedgerMetadata,
         entries: RangeInclusive<EntryId>,
-        unresponsive: Vec<BookieId>,
-        window_bytes: usize,
+        Preferences { unresponsive, near, window_bytes }: Preferences,
     ) -> Self {
         let mut reader = Self {
             metadata,
@@ -127,9 +139,10 @@ impl Reader {
             lowest: *entries.start(),
             window: VecDeque::new(),
             unresponsive,
+            near,
             largest_bytes: None,
             held_bytes: 0,
-            window_bytes,
+            window_bytes: window_bytes.unwrap_or(WINDOW_BYTES_MAX),
             ended: false,
             actions: VecDeque::new(),
         };
@@ -260,7 +273,9 @@ impl Reader {
         let write_set = write_set.map(|place| (distance(place), ensemble[place]));
         let untried = write_set.filter(|(_, b)| refusals.iter().all(|(tried, _)| tried != b));
         let noted = |bookie| self.unresponsive.iter().position(|other| *other == bookie);
-        let next = untried.min_by_key(|(distance, bookie)| (noted(*bookie), *distance));
+        let next = untried.min_by_key(|(distance, bookie)| {
+            (noted(*bookie), !self.near.contains(bookie), *distance)
+        });
         match next.map(|(_, bookie)| bookie) {
             Some(bookie) => {
                 self.actions.push_back(ReaderAction::Read { bookie, entry });

@@ -39,6 +39,7 @@ pub fn rebuild(ledger: LedgerId, holdings: &BTreeMap<BookieId, Holding>) -> Opti
         owner: label.owner.clone(),
         created_at_ms: label.created_at_ms,
         log: label.link(ledger).map(|(name, _)| name.to_owned()),
+        custom: label.placement().to_custom(),
         ..metadata.clone()
     });
     // Bookies store what writers send, valid or not.

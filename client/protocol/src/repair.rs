@@ -52,23 +52,29 @@ impl LedgerMetadata {
         self.fragments.iter().filter_map(impact).max()
     }
 
+    /// Returns the fragments that cannot grow any more, each with its last entry unless it is empty.
+    pub fn fixed_fragments(&self) -> impl Iterator<Item = (&Fragment, Option<EntryId>)> {
+        self.fragments.iter().enumerate().map_while(|(index, fragment)| {
+            let next = self.fragments.get(index + 1).map(|next| next.first.previous());
+            let last = match self.state {
+                LedgerState::Closed { last, .. } => last.min(next.unwrap_or(last)),
+                LedgerState::Open | LedgerState::InRecovery => next?,
+            };
+            Some((fragment, last.filter(|last| *last >= fragment.first)))
+        })
+    }
+
     /// Returns the lost replicas of all fragments that can be repaired.
     pub fn lost_copies(&self, lost: &BTreeSet<BookieId>) -> Vec<LostCopies> {
-        let mut copies = Vec::new();
-        for (index, fragment) in self.fragments.iter().enumerate() {
-            let next = self.fragments.get(index + 1).map(|next| next.first.previous());
-            let last = match (self.state, next) {
-                (LedgerState::Closed { last, .. }, next) => last.min(next.unwrap_or(last)),
-                (_, Some(last)) => last,
-                (_, None) => break,
-            };
+        let copies = self.fixed_fragments().filter_map(|(fragment, last)| {
             let places = places_of(fragment, lost);
-            if places != Places::default() {
-                let last = last.filter(|last| *last >= fragment.first);
-                copies.push(LostCopies { fragment: fragment.clone(), last, places });
-            }
-        }
-        copies
+            (places != Places::default()).then(|| LostCopies {
+                fragment: fragment.clone(),
+                last,
+                places,
+            })
+        });
+        copies.collect()
     }
 
     /// Returns whether the ledger must be recovered before its last fragment can be repaired.

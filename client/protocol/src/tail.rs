@@ -39,6 +39,8 @@ pub struct Tail {
     /// The bookies that could not be reached or were too slow. They are asked last, until they push
     /// an entry.
     unresponsive: BTreeSet<BookieId>,
+    /// The bookies that are asked first, unless they are unresponsive.
+    near: Vec<BookieId>,
     /// [`TailAction::ReadMetadata`] is outstanding.
     reading_metadata: bool,
     /// [`TailAction::Retry`] is outstanding.
@@ -83,6 +85,11 @@ impl Tail {
     /// Starts following a ledger at entry `from`, which need not exist yet. If the ledger is closed and ends
     /// before that entry, the tail finishes immediately.
     pub fn new(metadata: LedgerMetadata, from: EntryId) -> Self {
+        Self::with_near(metadata, from, Vec::new())
+    }
+
+    /// Like [`new`](Self::new), but prefers the bookies in `near`.
+    pub fn with_near(metadata: LedgerMetadata, from: EntryId, near: Vec<BookieId>) -> Self {
         let stripes = metadata.replication.ensemble() as u64;
         let new_stripe = |stripe: u64| Stripe {
             // The stripe's lowest entry that is not below `from`.
@@ -101,6 +108,7 @@ impl Tail {
             stripes: (0..stripes).map(new_stripe).collect(),
             last_stream: 0,
             unresponsive: BTreeSet::new(),
+            near,
             reading_metadata: false,
             pausing: false,
             ended: false,
@@ -235,6 +243,20 @@ impl Tail {
         }
     }
 
+    /// Replaces the preferred bookies. Stripes that have left them after a failure try them again.
+    pub fn on_near(&mut self, near: Vec<BookieId>) {
+        self.unresponsive.retain(|bookie| !near.contains(bookie));
+        self.near = near;
+        for stripe in 0..self.stripes.len() {
+            let Stripe { next, source, tried, .. } = &self.stripes[stripe];
+            let is_far = matches!(source, StripeSource::Stream { bookie, .. } if !self.near.contains(bookie));
+            if is_far && tried.is_empty() && self.write_set(*next).any(|it| self.near.contains(&it))
+            {
+                self.open_stream(stripe);
+            }
+        }
+    }
+
     /// Returns the next action, if there is one.
     pub fn next_action(&mut self) -> Option<TailAction> {
         self.actions.pop_front()
@@ -308,7 +330,8 @@ impl Tail {
         let informed_last = self.write_set(from).next();
         let untried = self.write_set(from).filter(|bookie| !tried.contains(bookie));
         let best = untried.min_by_key(|bookie| {
-            (self.unresponsive.contains(bookie), Some(*bookie) == informed_last)
+            let is_far = !self.near.contains(bookie);
+            (self.unresponsive.contains(bookie), is_far, Some(*bookie) == informed_last)
         });
         self.stripes[stripe].source = if self.is_beyond_end(from) {
             StripeSource::Ended

@@ -79,7 +79,9 @@ class ApiTest(TestCase):
     def test_options_and_retention_are_stored(self):
         self.log.take_over().close()
         self.assertEqual(self.log.options(), inkfast.LogOptions())
-        options = inkfast.LogOptions(write_quorum=2, strict_racks=True, segment_bytes=5000, segment_age=90.5)
+        options = inkfast.LogOptions(
+            write_quorum=2, strict_racks=True, survive_rack_loss=True, group="ssd", segment_bytes=5000, segment_age=90.5
+        )
         retention = inkfast.Retention(age=86400.25, bytes=1 << 40, ignores_cursors=True)
         self.log.set_options(options)
         self.log.set_retention(retention)

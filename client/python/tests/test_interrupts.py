@@ -90,3 +90,20 @@ class InterruptTest(TestCase):
         reader._parse = interrupted
         self.assertRaises(KeyboardInterrupt, next, reader)
         self.assertEqual([record.position for record in reader], list(range(10)))
+
+    def test_a_close_that_times_out_aborts_the_writer(self):
+        writer = self.connect(close_deadline=0.2).log(self.log.name).take_over()
+        with paused(), self.assertRaises(inkfast.TimedOut), writer:
+            writer.submit(b"unconfirmed")
+        with self.assertRaises(inkfast.Closed):
+            writer.status()
+
+    def test_a_new_tail_finds_its_start_after_a_timeout(self):
+        writer = self.log.take_over()
+        tail = self.log.tail_new()
+        with paused(), self.assertRaises(TimeoutError):
+            tail.next(timeout=0)
+        # There is no event for the start, which takes fewer round trips than these appends.
+        last = [writer.append(b"record") for _ in range(200)][-1]
+        writer.seal()
+        self.assertEqual([record.position for record in tail][-1:], [last])

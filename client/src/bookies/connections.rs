@@ -9,7 +9,7 @@ use inkfast_protocol::messages::{
     CheckReplicas, Ends, Fence, FenceStatus, GetEnds, GetLoad, Load, Refused, ReplicasProgress,
     kind,
 };
-use inkfast_protocol::{BookieId, EntryId, LedgerId, Refusal};
+use inkfast_protocol::{BookieId, Entry, EntryId, LedgerId, Refusal};
 use inkfast_wire::{Backoff, Connection, Endpoint, Frame, Remote, Role, Stream, Target, denied};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -18,7 +18,7 @@ use tokio::time::{Duration, sleep, sleep_until};
 use super::registry::Registry;
 use crate::Deadlines;
 use crate::clock::Clock;
-use crate::metrics::WriterMetrics;
+use crate::metrics::{ReadMetrics, WriterMetrics};
 use crate::runtime::ClientRuntime;
 
 /// The delay before the first probe of a bookie that was reachable but refused an add.
@@ -37,6 +37,7 @@ struct Shared {
     deadlines: Deadlines,
     clock: Clock,
     writer_metrics: WriterMetrics,
+    read_metrics: ReadMetrics,
     runtime: ClientRuntime,
     remotes: Mutex<BTreeMap<(BookieId, Traffic), RegisteredBookie>>,
 }
@@ -66,6 +67,7 @@ impl Connections {
             deadlines,
             clock: Clock::start(),
             writer_metrics: WriterMetrics::new(),
+            read_metrics: ReadMetrics::new(),
             runtime: ClientRuntime::current(),
             remotes: Mutex::default(),
         });
@@ -87,6 +89,15 @@ impl Connections {
 
     pub(crate) fn writer_metrics(&self) -> &WriterMetrics {
         &self.0.writer_metrics
+    }
+
+    /// Counts entries that were read from a bookie.
+    pub(crate) fn on_read<'a>(&self, bookie: BookieId, entries: impl Iterator<Item = &'a Entry>) {
+        let ReadMetrics { local_bytes, remote_bytes } = &self.0.read_metrics;
+        if let Some(is_near) = self.0.registry.is_near(bookie) {
+            let bytes = entries.map(|entry| entry.bytes().len() as u64).sum();
+            if is_near { local_bytes } else { remote_bytes }.increment(bytes);
+        }
     }
 
     pub(crate) fn runtime(&self) -> &ClientRuntime {

@@ -4,17 +4,17 @@
 //! last known registrations.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use inkfast_catalog::subscription::Update;
 use inkfast_catalog::{Catalog, Registration};
-use inkfast_protocol::BookieId;
+use inkfast_protocol::{BookieId, LedgerMetadata};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
-use crate::placement::Candidate;
+use crate::placement::{Candidate, Site, Topology};
 
 /// How long a bookie that has failed is chosen only if no other is left.
 const FAILED_LATELY: Duration = Duration::from_secs(60);
@@ -24,6 +24,9 @@ const REST_MIN: Duration = Duration::from_secs(5);
 /// The rest doubles each time, up to this.
 const REST_MAX: Duration = Duration::from_secs(60);
 
+/// How long a caller waits for the first read of the registrations.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Clones are the same registry. It watches the metastore until the last one is dropped.
 #[derive(Clone)]
 pub(crate) struct Registry(Arc<Shared>);
@@ -32,6 +35,8 @@ struct Shared {
     state: Mutex<State>,
     /// Notifies writers that there may be other candidates.
     changes: watch::Sender<()>,
+    /// The rack of this client.
+    rack: OnceLock<String>,
 }
 
 #[derive(Default)]
@@ -43,7 +48,10 @@ struct State {
     /// The latest addresses of all bookies that have run since this process began. They are few: a bookie
     /// gets another id only with new directories.
     addresses: BTreeMap<BookieId, Vec<String>>,
+    /// The latest sites of these bookies, and of those that were down when an ensemble was chosen.
+    sites: BTreeMap<BookieId, Site>,
     failures: BTreeMap<BookieId, Failure>,
+    is_loaded: bool,
 }
 
 struct Failure {
@@ -59,7 +67,11 @@ struct Failure {
 impl Registry {
     /// Begins to watch the registrations.
     pub(super) fn start(catalog: Catalog) -> Self {
-        let shared = Arc::new(Shared { state: Mutex::default(), changes: watch::Sender::new(()) });
+        let shared = Arc::new(Shared {
+            state: Mutex::default(),
+            changes: watch::Sender::new(()),
+            rack: OnceLock::new(),
+        });
         tokio::spawn(run(Arc::downgrade(&shared), catalog));
         Self(shared)
     }
@@ -91,9 +103,61 @@ impl Registry {
         away.copied().collect()
     }
 
-    /// Returns the rack of a bookie that runs.
-    pub(crate) fn rack(&self, bookie: BookieId) -> Option<String> {
-        self.registration(bookie).and_then(|found| found.rack)
+    /// Waits until the registrations have been read, for a short time.
+    pub(crate) async fn until_loaded(&self) {
+        let mut changes = self.changes();
+        let loaded =
+            async { while !self.0.state.lock().is_loaded && changes.changed().await.is_ok() {} };
+        let _ = timeout(LOAD_TIMEOUT, loaded).await;
+    }
+
+    /// Returns the last known site of each of some bookies.
+    pub(crate) fn sites(&self, bookies: &[BookieId]) -> Vec<Option<Site>> {
+        let state = self.0.state.lock();
+        bookies.iter().map(|bookie| state.sites.get(bookie).cloned()).collect()
+    }
+
+    /// Remembers the site of a bookie in a new ensemble. Its writer needs it even if the bookie is down.
+    pub(crate) fn note_site(&self, bookie: BookieId, site: &Site) {
+        self.0.state.lock().sites.entry(bookie).or_insert_with(|| site.clone());
+    }
+
+    /// Returns the topology of the running bookies.
+    pub(crate) fn topology(&self) -> Topology {
+        let state = self.0.state.lock();
+        Topology::new(state.running.iter().map(|(bookie, found)| {
+            (*bookie, Site::of(found), found.read_only.is_none() && state.is_answering(*bookie))
+        }))
+    }
+
+    /// Sets the rack of this client, once.
+    pub(crate) fn set_rack(&self, rack: String) {
+        let _ = self.0.rack.set(rack);
+    }
+
+    pub(crate) fn rack(&self) -> Option<&str> {
+        self.0.rack.get().map(String::as_str)
+    }
+
+    /// Returns whether a bookie is in this client's rack; none if the client has no rack.
+    pub(crate) fn is_near(&self, bookie: BookieId) -> Option<bool> {
+        let rack = self.rack()?;
+        Some(
+            self.0
+                .state
+                .lock()
+                .sites
+                .get(&bookie)
+                .is_some_and(|it| it.rack.as_deref() == Some(rack)),
+        )
+    }
+
+    /// Returns the bookies of a ledger that are in this client's rack, and are not known to be down.
+    pub(crate) fn near(&self, metadata: &LedgerMetadata) -> Vec<BookieId> {
+        let bookies = self.rack().map(|_| metadata.bookies()).into_iter().flatten();
+        bookies
+            .filter(|it| self.is_near(*it) == Some(true) && self.0.state.lock().is_answering(*it))
+            .collect()
     }
 
     /// Returns the bookies that are running, responsive and writable, for places in an ensemble.
@@ -195,6 +259,7 @@ impl State {
                     others.filter(|(_, other)| other.addresses == registration.addresses);
                 self.replaced.extend(replaced.map(|(other, _)| *other));
                 self.addresses.insert(bookie, registration.addresses.clone());
+                self.sites.insert(bookie, Site::of(&registration));
                 self.running.insert(bookie, registration);
             }
         }
@@ -208,12 +273,9 @@ impl State {
     fn candidate(&self, bookie: BookieId, found: &Registration) -> Option<Candidate> {
         let failure = self.failures.get(&bookie);
         found.read_only.is_none().then(|| Candidate {
-            bookie,
-            rack: found.rack.clone(),
-            free_bytes: found.free_bytes,
             failed_lately: failure.is_some_and(Failure::is_recent),
             is_resting: failure.is_some_and(|failure| failure.rests_until > Instant::now()),
-            predecessor: None,
+            ..Candidate::new(bookie, Site::of(found), found.free_bytes)
         })
     }
 }
@@ -237,6 +299,7 @@ async fn run(registry: Weak<Shared>, catalog: Catalog) {
         let Some(shared) = registry.upgrade() else { return };
         match update {
             Ok(Update::Snapshot(running)) => shared.update(|state| {
+                state.is_loaded = true;
                 state.running.clear();
                 state.replaced.clear();
                 state.register(running.into_iter().map(|(bookie, found)| (bookie, Some(found))));

@@ -1,11 +1,13 @@
 //! Chooses the id and the ensemble of a new ledger.
 
+use futures::future::try_join;
 use inkfast_catalog::Registration;
 use inkfast_catalog::away::AwayBookie;
-use inkfast_protocol::{BookieId, LedgerMetadata, Replication, WriterId};
+use inkfast_protocol::{BookieId, LedgerMetadata, WriterId};
 
 use crate::clock::unix_time_ms;
-use crate::{Client, Error, placement};
+use crate::placement::{self, Rule, Site};
+use crate::{Client, Error};
 
 /// The maximum number of read-only bookies, and of bookies that are down, named in an error.
 const SHORTAGE_BOOKIES_MAX: usize = 5;
@@ -22,56 +24,71 @@ impl Client {
     pub(crate) async fn prepare_ledger(
         &self,
         writer: WriterId,
-        replication: Replication,
-        strict_racks: bool,
+        rule: Rule,
     ) -> Result<PreparedLedger, Error> {
-        let (ensemble, away) = self.choose_ensemble(replication, strict_racks).await?;
+        let (ensemble, away) = self.choose_ensemble(rule).await?;
         let ledger = self.catalog.next_ledger_id().await?;
         let metadata = LedgerMetadata {
             owner: self.name.clone(),
             created_at_ms: unix_time_ms(),
-            ..LedgerMetadata::new(ledger, writer, replication, ensemble)
+            custom: rule.placement.to_custom(),
+            ..LedgerMetadata::new(ledger, writer, rule.replication, ensemble)
         };
         Ok(PreparedLedger { metadata, away })
     }
 
     /// Chooses the ensemble of a new ledger. Also returns its bookies that are down or read-only, which are
-    /// included only if there are too few others.
-    async fn choose_ensemble(
-        &self,
-        replication: Replication,
-        strict_racks: bool,
-    ) -> Result<(Vec<BookieId>, Vec<AwayBookie>), Error> {
+    /// included only if the others cannot satisfy the rule.
+    async fn choose_ensemble(&self, rule: Rule) -> Result<(Vec<BookieId>, Vec<AwayBookie>), Error> {
+        rule.check()?;
         let registry = self.bookies.connections().registry();
-        let registered = self.catalog.registrations().await?;
+        let registered = self.catalog.shared_registrations().await?;
         let candidates = registry.candidates_of(&registered);
-        let why = match placement::ensemble(&candidates, replication, strict_racks) {
-            Err(Error::NotEnoughBookies(why)) => why,
-            chosen => return Ok((chosen?, Vec::new())),
-        };
-        if candidates.len() < replication.ensemble() {
-            let mut away = self.catalog.away_bookies(&registered).await?;
-            away.retain(|away| !registry.is_succeeded(away.bookie, &registered));
-            let chosen =
-                placement::incomplete_ensemble(&candidates, &away, replication, strict_racks);
-            if let Some(ensemble) = chosen {
-                away.retain(|away| ensemble.contains(&away.bookie));
-                return Ok((ensemble, away));
+        let (ensemble, mut away) = match placement::ensemble(&candidates, rule) {
+            Err(Error::NotEnoughBookies(why)) => {
+                let away = self.away_bookies(&registered).await?;
+                match placement::incomplete_ensemble(&candidates, &away, rule) {
+                    Some(ensemble) => (ensemble, away),
+                    None => {
+                        return Err(Error::NotEnoughBookies(
+                            self.explain_shortage(why, &registered).await,
+                        ));
+                    }
+                }
             }
-        }
-        Err(Error::NotEnoughBookies(self.explain_shortage(why, &registered).await))
+            chosen => (chosen?, Vec::new()),
+        };
+        away.retain(|(away, _)| ensemble.contains(&away.bookie));
+        away.iter().for_each(|(away, site)| registry.note_site(away.bookie, site));
+        let chosen = candidates.iter().filter(|candidate| ensemble.contains(&candidate.bookie));
+        chosen.for_each(|candidate| registry.note_site(candidate.bookie, &candidate.site));
+        Ok((ensemble, away.into_iter().map(|(away, _)| away).collect()))
+    }
+
+    /// Returns the bookies that are down or read-only and expected back, with their last sites.
+    async fn away_bookies(
+        &self,
+        registered: &[(BookieId, Registration)],
+    ) -> Result<Vec<(AwayBookie, Site)>, Error> {
+        let registry = self.bookies.connections().registry();
+        let (mut away, last) =
+            try_join(self.catalog.away_bookies(registered), self.catalog.last_registrations())
+                .await?;
+        away.retain(|away| !registry.is_succeeded(away.bookie, registered));
+        let site = |bookie| {
+            let running = registered.iter().find(|(id, _)| *id == bookie).map(|(_, found)| found);
+            running.or_else(|| last.get(&bookie)).map(Site::of).unwrap_or_default()
+        };
+        Ok(away.into_iter().map(|away| (away, site(away.bookie))).collect())
     }
 
     /// Fails if a new ledger could not get an ensemble now. Sends no request if the known bookies are enough.
-    pub(crate) async fn check_ensemble(
-        &self,
-        replication: Replication,
-        strict_racks: bool,
-    ) -> Result<(), Error> {
+    pub(crate) async fn check_ensemble(&self, rule: Rule) -> Result<(), Error> {
+        rule.check()?;
         let known = self.bookies.connections().registry().candidates(&[]);
-        match placement::ensemble(&known, replication, strict_racks) {
+        match placement::ensemble(&known, rule) {
             Ok(_) => Ok(()),
-            Err(_) => self.choose_ensemble(replication, strict_racks).await.map(drop),
+            Err(_) => self.choose_ensemble(rule).await.map(drop),
         }
     }
 

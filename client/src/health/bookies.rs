@@ -137,7 +137,7 @@ impl Bookie {
         self.copies.registration.is_some() || !self.copies.ledgers.is_empty()
     }
 
-    const fn is_writable(&self) -> bool {
+    pub(crate) const fn is_writable(&self) -> bool {
         self.copies.is_available() && self.place.read_only.is_none() && !self.is_drained
     }
 

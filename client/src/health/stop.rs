@@ -14,6 +14,7 @@ use super::bookies::{Bookie, Bookies};
 use super::members::Members;
 use super::text::{self, NAMED_LEDGERS_MAX, counted};
 use crate::Error;
+use crate::placement::{self, Candidate, Purpose, Rule, Site, Vacancies};
 
 /// The daemons that are to be stopped.
 #[derive(Clone, Debug, Default)]
@@ -139,8 +140,8 @@ impl<'a> Remaining<'a> {
         if !replication.is_fenced_by(left(last)) {
             return Some(Risk::Recovery);
         }
-        let was_writable = self.is_writable(replication, last, &BTreeSet::new());
-        (was_writable && !self.is_writable(replication, last, self.stopped)).then_some(Risk::Writer)
+        let was_writable = self.is_writable(ledger, &BTreeSet::new());
+        (was_writable && !self.is_writable(ledger, self.stopped)).then_some(Risk::Writer)
     }
 
     /// Returns the bookie if it had a replica of the ledger at the evaluation.
@@ -158,17 +159,22 @@ impl<'a> Remaining<'a> {
     }
 
     /// Returns whether a writer has an ack quorum without these bookies, after it has replaced what it can.
-    fn is_writable(
-        &self,
-        replication: Replication,
-        fragment: &Fragment,
-        stopped: &BTreeSet<BookieId>,
-    ) -> bool {
-        let writable: BTreeSet<_> = self.writable.difference(stopped).collect();
-        let spares = writable.iter().filter(|id| !fragment.ensemble.contains(id)).count();
-        let kept = places(fragment, |id| writable.contains(&id));
-        let vacant = (0..fragment.ensemble.len()).filter(|place| !kept.contains(*place));
-        replication.is_writable_on(kept.iter().chain(vacant.take(spares)).collect())
+    fn is_writable(&self, ledger: &LedgerMetadata, stopped: &BTreeSet<BookieId>) -> bool {
+        let (rule, fragment) = (Rule::of(ledger), ledger.last_fragment());
+        let kept = places(fragment, |id| self.writable.contains(&id) && !stopped.contains(&id));
+        if rule.replication.is_writable_on(kept) {
+            return true;
+        }
+        let site = |id: &BookieId| Some(Site::of(&self.all.get(id)?.place));
+        let spares = self.writable.difference(stopped).filter(|id| !fragment.ensemble.contains(id));
+        let spares: Vec<_> =
+            spares.filter_map(|id| Some(Candidate::new(*id, site(id)?, 1))).collect();
+        let (ensemble, sites) =
+            (&fragment.ensemble, Vec::from_iter(fragment.ensemble.iter().map(site)));
+        let places = (0..ensemble.len()).filter(|place| !kept.contains(*place)).collect();
+        let vacancies = Vacancies { ensemble, sites: &sites, places };
+        let filled = placement::replacements(&spares, rule, &vacancies, Purpose::Write);
+        rule.replication.is_writable_on(kept.iter().chain(filled.into_keys()).collect())
     }
 
     /// Objects if new logs could be created with the default replication now, and not afterwards.

@@ -24,6 +24,8 @@ const UNCONFIRMED_MAX: usize = 2;
 const WAITING_BYTES_MAX: usize = 8 << 20;
 /// The least that a command takes of them, and the most that it takes beside its bytes in a record.
 const COMMAND_BYTES: usize = 64;
+/// What a flush takes of them until it has its outcome, even if it was cancelled.
+const FLUSH_BYTES: u32 = 256;
 
 /// Batches small commands into records. Under load this gives higher throughput than one record per command,
 /// and a lone command is sent without delay.
@@ -81,7 +83,7 @@ pub struct CommandAppend(oneshot::Receiver<Result<CommandPosition, Error>>);
 enum Request {
     Append(Command),
     /// Reports the outcome of all earlier commands.
-    Flush(oneshot::Sender<Result<u64, Error>>),
+    Flush(oneshot::Sender<Result<u64, Error>>, OwnedSemaphorePermit),
 }
 
 struct Command {
@@ -105,10 +107,12 @@ impl BatchWriter {
     /// Wraps a log's writer. Do not append to that writer directly while the `BatchWriter` exists.
     pub fn new(writer: LogWriter) -> Self {
         let (writer, waiting) = (Arc::new(writer), Arc::new(Semaphore::new(WAITING_BYTES_MAX)));
-        // Without a bound of its own: each command holds a part of `waiting`.
+        // Without a bound of its own: each request holds a part of `waiting`.
         let (requests, received) = mpsc::unbounded_channel();
-        let queue = requests.downgrade();
-        writer.before_close.get_or_init(|| Box::new(move || flush(queue.upgrade()).boxed()));
+        let (queue, budget) = (requests.downgrade(), Arc::clone(&waiting));
+        writer
+            .before_close
+            .get_or_init(|| Box::new(move || flush(queue.upgrade(), Arc::clone(&budget)).boxed()));
         let (next, unconfirmed) = Default::default();
         let batcher = Batcher {
             writer: Arc::clone(&writer),
@@ -128,11 +132,12 @@ impl BatchWriter {
 
     /// Appends a command after all earlier ones. Returns a future that resolves when the command is confirmed.
     ///
-    /// The call waits while the send queue is full. If it is dropped before it returns, nothing is appended.
+    /// A command may have 64 bytes less than [`PAYLOAD_BYTES_MAX`]. The call waits while the send queue is full. If it is dropped before it returns, nothing is appended.
     pub async fn append(&self, command: impl Into<Bytes>) -> Result<CommandAppend, Error> {
         let bytes = command.into();
         if bytes.len() > PAYLOAD_BYTES_MAX - COMMAND_BYTES {
-            return Err(Error::EntryTooLarge(bytes.len()));
+            // The size of its record, so that the error does not name a size below the limit.
+            return Err(Error::EntryTooLarge(bytes.len() + COMMAND_BYTES));
         }
         let permits =
             u32::try_from(bytes.len().clamp(COMMAND_BYTES, WAITING_BYTES_MAX)).unwrap_or(u32::MAX);
@@ -148,7 +153,7 @@ impl BatchWriter {
     /// Waits until every command appended so far is confirmed. Returns the position of the next record, or fails
     /// like the first command that fails.
     pub async fn flush(&self) -> Result<u64, Error> {
-        flush(Some(self.requests.clone())).await
+        flush(Some(self.requests.clone()), Arc::clone(&self.waiting)).await
     }
 
     /// Waits until every command appended so far is confirmed, and verifies that this is still the log's
@@ -165,10 +170,16 @@ impl BatchWriter {
     }
 }
 
-async fn flush(requests: Option<mpsc::UnboundedSender<Request>>) -> Result<u64, Error> {
+async fn flush(
+    requests: Option<mpsc::UnboundedSender<Request>>,
+    waiting: Arc<Semaphore>,
+) -> Result<u64, Error> {
     let (flushed, outcome) = oneshot::channel();
     // The task ends before its requests only with its runtime, which drops the request.
-    let _ = requests.map(|requests| requests.send(Request::Flush(flushed)));
+    let permit = waiting.acquire_many_owned(FLUSH_BYTES).await.ok();
+    let _ = requests
+        .zip(permit)
+        .map(|(requests, permit)| requests.send(Request::Flush(flushed, permit)));
     outcome.await.unwrap_or(Err(Error::RuntimeEnded { begun: true }))
 }
 
@@ -239,7 +250,7 @@ impl Batcher {
                 self.next_bytes += bytes;
                 self.next.push(command);
             }
-            Request::Flush(flushed) => {
+            Request::Flush(flushed, permit) => {
                 self.send().await;
                 let (writer, refusal) = (Arc::clone(&self.writer.writer), self.refusal.clone());
                 let end = writer.driver().lock().next();
@@ -248,6 +259,7 @@ impl Batcher {
                         writer.outcome(0..end).await.and_then(|()| refusal.map_or(Ok(end), Err));
                     // Its caller may have gone.
                     let _ = flushed.send(outcome);
+                    drop(permit);
                 }));
             }
         }

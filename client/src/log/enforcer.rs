@@ -8,7 +8,7 @@ use std::mem;
 use std::time::Duration;
 
 use futures::future::join_all;
-use futures::stream::{self, StreamExt, TryStreamExt};
+use futures::stream::{self, StreamExt};
 use inkfast_catalog::Kind;
 use inkfast_catalog::logs::ChangeDetails;
 use inkfast_catalog::retention::expiry::Clocks;
@@ -149,7 +149,7 @@ impl Enforcer {
         self.due
             .extend(mem::take(&mut self.unfinished).into_iter().chain(self.held.keys().cloned()));
         if Instant::now() >= self.full_at {
-            self.due.append(&mut catalog.log_names().try_collect().await?);
+            self.due.append(&mut catalog.logs_to_visit().await?);
             self.full_at = Instant::now() + FULL_INTERVAL;
             catalog.remove_orphans().await?;
         }

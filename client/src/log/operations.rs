@@ -112,8 +112,7 @@ pub(super) async fn prepare_ledger(
     log: &Log,
     options: &LogOptions,
 ) -> Result<PreparedLedger, Error> {
-    let prepared =
-        log.client.prepare_ledger(new_writer_id(), options.replication, options.strict_racks);
+    let prepared = log.client.prepare_ledger(new_writer_id(), options.rule());
     let PreparedLedger { metadata, away } = prepared.await?;
     let metadata = LedgerMetadata { log: Some(log.name.to_string()), ..metadata };
     Ok(PreparedLedger { metadata, away })
@@ -138,6 +137,7 @@ pub(super) async fn prepare_in_place(
     let metadata = LedgerMetadata {
         owner: current.owner.clone(),
         log: current.log.clone(),
+        custom: current.placement().to_custom(),
         created_at_ms: unix_time_ms(),
         ..LedgerMetadata::new(next, new_writer_id(), current.replication, ensemble)
     };
@@ -188,7 +188,7 @@ async fn answer(
         LogRequest::Recover(ledger) => {
             if let Some(NewWriter { options, .. }) = writer {
                 // Otherwise the previous writer would be fenced without a successor.
-                log.client.check_ensemble(options.replication, options.strict_racks).await?;
+                log.client.check_ensemble(options.rule()).await?;
             }
             let closed = recover(log, *ledger).await?;
             if let Some(last) = last {

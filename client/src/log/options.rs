@@ -6,11 +6,12 @@ use futures::future::try_join;
 use inkfast_catalog::CatalogError;
 use inkfast_catalog::access::Right;
 use inkfast_catalog::settings::StoredOptions;
-use inkfast_protocol::Replication;
 use inkfast_protocol::log::LogMetadata;
+use inkfast_protocol::{Group, LedgerMetadata, Placement, Replication};
 
 use super::Log;
 use crate::Error;
+use crate::placement::Rule;
 
 /// Options for how a writer stores records.
 ///
@@ -20,9 +21,14 @@ use crate::Error;
 pub struct LogOptions {
     /// The ensemble size, write quorum and ack quorum. Default: 3, 3 and 2.
     pub replication: Replication,
-    /// Whether it is an error if all replicas of some record would be in one rack. By default, spreading them
-    /// over two racks is best effort.
+    /// Whether it is an error if all replicas of some record would be in one rack. By default, they are
+    /// spread as widely as the racks allow.
     pub strict_racks: bool,
+    /// Whether it is an error if one rack would have an ack quorum of some record. Then the loss of any rack loses
+    /// no confirmed record, and the log can still be taken over. The default replication needs three racks.
+    pub survive_rack_loss: bool,
+    /// The group of the bookies that store the log. By default, these are the bookies without a group.
+    pub group: Option<Group>,
     /// The size at which the writer starts a new segment. Trimming deletes whole segments. Default: 1 GiB.
     /// A [retention policy](super::Retention) can lower this limit and the next.
     pub segment_bytes: u64,
@@ -35,6 +41,8 @@ impl Default for LogOptions {
         Self {
             replication: Replication::DEFAULT,
             strict_racks: false,
+            survive_rack_loss: false,
+            group: None,
             segment_bytes: 1 << 30,
             segment_age: Duration::from_secs(60 * 60),
         }
@@ -54,6 +62,18 @@ impl LogOptions {
         Self { strict_racks, ..self }
     }
 
+    /// Sets whether it is an error if one rack would have an ack quorum of some record.
+    #[must_use]
+    pub const fn with_survive_rack_loss(self, survive_rack_loss: bool) -> Self {
+        Self { survive_rack_loss, ..self }
+    }
+
+    /// Sets the group of the bookies that store the log.
+    #[must_use]
+    pub fn with_group(self, group: impl Into<Option<Group>>) -> Self {
+        Self { group: group.into(), ..self }
+    }
+
     /// Sets the size at which the writer starts a new segment.
     #[must_use]
     pub const fn with_segment_bytes(self, segment_bytes: u64) -> Self {
@@ -66,6 +86,23 @@ impl LogOptions {
         Self { segment_age, ..self }
     }
 
+    pub(super) const fn rule(&self) -> Rule {
+        let Self { replication, strict_racks, survive_rack_loss, group, .. } = *self;
+        Rule { replication, placement: Placement { strict_racks, survive_rack_loss, group } }
+    }
+
+    /// Returns the default options with the replication and the placement of a segment.
+    fn of_segment(ledger: &LedgerMetadata) -> Self {
+        let Placement { strict_racks, survive_rack_loss, group } = ledger.placement();
+        Self {
+            replication: ledger.replication,
+            strict_racks,
+            survive_rack_loss,
+            group,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn to_stored(self, log: &Log) -> StoredOptions {
         let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         StoredOptions {
@@ -74,18 +111,22 @@ impl LogOptions {
             write_quorum: number(self.replication.write_quorum()),
             ack_quorum: number(self.replication.ack_quorum()),
             strict_racks: self.strict_racks,
+            survive_rack_loss: self.survive_rack_loss,
+            group: self.group.map(|group| group.to_string()),
             segment_bytes: self.segment_bytes,
             segment_age_ms: u64::try_from(self.segment_age.as_millis()).unwrap_or(u64::MAX),
         }
     }
 
-    /// Returns none if the stored replication is invalid.
+    /// Returns none if the stored options are invalid.
     fn of_stored(stored: &StoredOptions) -> Option<Self> {
         let [ensemble, write_quorum, ack_quorum] =
             [stored.ensemble, stored.write_quorum, stored.ack_quorum].map(|it| it as usize);
         Some(Self {
             replication: Replication::new(ensemble, write_quorum, ack_quorum).ok()?,
             strict_racks: stored.strict_racks,
+            survive_rack_loss: stored.survive_rack_loss,
+            group: stored.group.as_deref().map(str::parse).transpose().ok()?,
             segment_bytes: stored.segment_bytes,
             segment_age: Duration::from_millis(stored.segment_age_ms),
         })
@@ -101,7 +142,7 @@ impl Log {
     }
 
     /// Returns the stored options, which a takeover without [options](Self::with_options) uses. If the log has
-    /// none, these are the defaults with the replication of its last segment.
+    /// none, these are the defaults with the replication and the placement of its last segment.
     pub async fn options(&self) -> Result<LogOptions, Error> {
         self.client
             .runtime()
@@ -112,6 +153,7 @@ impl Log {
     /// Stores the options for later takeovers. The current writer keeps its own, and existing segments do not
     /// change. Requires the permission to write the log.
     pub async fn set_options(&self, options: LogOptions) -> Result<(), Error> {
+        options.rule().check()?;
         let stored = options.to_stored(self);
         let store = async {
             let mut log = self.metadata().await?;
@@ -138,11 +180,8 @@ impl Log {
             catalog.existing_ledger(log.last().ledger),
         )
         .await?;
-        let replication = last.map_or(Replication::DEFAULT, |last| last.value.replication);
+        let of_last = last.map(|last| LogOptions::of_segment(&last.value));
         let stored = stored.as_ref().and_then(LogOptions::of_stored);
-        Ok((
-            stored.unwrap_or_else(|| LogOptions::default().with_replication(replication)),
-            stored.is_some(),
-        ))
+        Ok((stored.or(of_last).unwrap_or_default(), stored.is_some()))
     }
 }

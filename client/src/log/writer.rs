@@ -88,8 +88,8 @@ impl LogWriter {
         let (epoch, version) = (known.value.epoch, created.version);
         let unknown = move |position| Err(Error::Unknown { epoch: epoch.get(), position });
         let confirmations = Confirmations::new(known.value.last().first, unknown);
-        let (strict_racks, link) = (options.strict_racks, Some(known.value.link()));
-        let ledger = NewLedger { created, away, strict_racks, confirmations, link };
+        let link = Some(known.value.link());
+        let ledger = NewLedger { created, away, confirmations, link };
         let writer =
             LedgerWriter::start_with(log.client.bookies(), log.client.catalog().clone(), ledger);
         let (chain, rolling) = (Chain::new(log), Arc::default());

@@ -5,38 +5,41 @@ use std::collections::BTreeMap;
 use inkfast_catalog::away::AwayBookie;
 use inkfast_protocol::{BookieId, Places, Replication};
 
-use super::{Candidate, Ensemble, common};
+use super::choose::Ensemble;
+use super::{Candidate, Rule, Site};
 
-/// Chooses the ensemble of a new ledger when there are fewer candidates than places. Unwritable bookies
-/// get the other places, the first ones before the others.
+/// Chooses the ensemble of a new ledger when the candidates are too few, or in too few racks. As few unwritable
+/// bookies as possible get the other places, the first ones before the others.
 ///
-/// Returns none if there are too few of them, or if without them the ledger could not be written or not be
-/// recovered. With strict racks, every write set must stand in two racks without them.
+/// Returns none if without them the ledger could not be written or not be recovered. The ensemble satisfies the
+/// rule, so it stays valid when they return. With strict racks, every write set spans two racks without them.
 pub(crate) fn incomplete_ensemble(
     candidates: &[Candidate],
-    away: &[AwayBookie],
-    replication: Replication,
-    strict_racks: bool,
+    away: &[(AwayBookie, Site)],
+    rule: Rule,
 ) -> Option<Vec<BookieId>> {
-    let size = replication.ensemble();
-    let missing = size.checked_sub(candidates.len())?;
-    let away = away.get(..missing)?;
-    let places = places_of_missing(size, missing, fastrand::usize(..size));
-    let live: Places = (0..size).filter(|place| !places.contains(place)).collect();
-    let with_away = || places.iter().copied().zip(away);
-    let running = with_away().filter(|(_, away)| away.is_running).map(|(place, _)| place);
-    if !replication.may_begin_on(live, live.iter().chain(running).collect()) {
-        return None;
-    }
-    let empty = Ensemble { replication, strict_racks, racks: vec![None; size] };
-    let mut chosen = empty.fill(live, candidates, |_| None);
-    if chosen.len() < candidates.len()
-        || (strict_racks && !is_spread(&chosen, candidates, replication))
-    {
-        return None;
-    }
-    chosen.extend(with_away().map(|(place, away)| (place, away.bookie)));
-    Some(chosen.into_values().collect())
+    let (replication, size) = (rule.replication, rule.replication.ensemble());
+    (1..size).find_map(|missing| {
+        let places = places_of_missing(size, missing, fastrand::usize(..size));
+        let live: Places = (0..size).filter(|place| !places.contains(place)).collect();
+        replication.is_writable_on(live).then_some(())?;
+        let writable = Ensemble::empty(rule).fill(live, candidates, |_| None);
+        let mut sites: Vec<_> = (0..size).map(|place| Some(&writable.get(&place)?.site)).collect();
+        (writable.len() + missing == size && is_spread(rule, &sites)).then_some(())?;
+        let mut chosen: BTreeMap<_, _> =
+            writable.iter().map(|(place, it)| (*place, it.bookie)).collect();
+        let mut running = live;
+        for place in places {
+            let mut unused =
+                away.iter().filter(|(away, _)| chosen.values().all(|it| *it != away.bookie));
+            let (away, site) =
+                unused.find(|(_, site)| rule.cost_with(&sites, place, site).violations == 0)?;
+            sites[place] = Some(site);
+            chosen.insert(place, away.bookie);
+            running = running.union(away.is_running.then_some(place).into_iter().collect());
+        }
+        replication.may_begin_on(live, running).then(|| chosen.into_values().collect())
+    })
 }
 
 /// Returns the minimum number of writable bookies with which a ledger can start.
@@ -55,50 +58,33 @@ fn places_of_missing(size: usize, missing: usize, first: usize) -> Vec<usize> {
     (0..missing).map(|at| (first + at * size / missing) % size).collect()
 }
 
-/// Returns whether the chosen bookies of every write set stand in two racks at least. The racks of the
-/// others are not known.
-fn is_spread(
-    chosen: &BTreeMap<usize, BookieId>,
-    candidates: &[Candidate],
-    replication: Replication,
-) -> bool {
-    let rack_at = |place| {
-        let bookie = chosen.get(&place)?;
-        let candidate = candidates.iter().find(|candidate| candidate.bookie == *bookie)?;
-        Some(candidate.rack.as_deref())
+/// Returns whether the writable bookies alone satisfy strict racks, if the rule has them.
+fn is_spread(Rule { replication, placement }: Rule, sites: &[Option<&Site>]) -> bool {
+    let spans_two = |entry| {
+        let racks: Vec<_> = replication.write_set(entry).filter_map(|it| sites[it]).collect();
+        racks.iter().any(|site| site.rack != racks[0].rack)
     };
-    let mut write_sets =
-        (0..replication.ensemble() as u64).map(|entry| replication.write_set(entry));
-    replication.write_quorum() == 1
-        || write_sets.all(|write_set| common(write_set.filter_map(rack_at)).is_none())
+    !placement.strict_racks
+        || replication.write_quorum() == 1
+        || (0..sites.len() as u64).all(spans_two)
 }
 
 #[cfg(test)]
 mod tests {
     use inkfast_metastore::Version;
+    use inkfast_protocol::Placement;
     use uuid::Uuid;
 
     use super::*;
+    use crate::placement::tests::{in_racks, site};
 
-    fn candidates(racks: &str) -> Vec<Candidate> {
-        let candidate = |(number, rack): (usize, char)| Candidate {
-            bookie: BookieId(Uuid::from_u128(number as u128)),
-            rack: Some(rack.to_string()),
-            free_bytes: 1,
-            failed_lately: false,
-            is_resting: false,
-            predecessor: None,
-        };
-        racks.char_indices().map(candidate).collect()
-    }
-
-    fn away(is_running: &[bool]) -> Vec<AwayBookie> {
+    fn away(racks: &str, is_running: &[bool]) -> Vec<(AwayBookie, Site)> {
         let away = |(number, is_running): (u128, &bool)| AwayBookie {
             bookie: BookieId(Uuid::from_u128(number)),
             is_running: *is_running,
             cookie: Version::new(1),
         };
-        (100..).zip(is_running).map(away).collect()
+        (100..).zip(is_running).map(away).zip(racks.chars().map(site)).collect()
     }
 
     fn choose(
@@ -107,8 +93,26 @@ mod tests {
         (e, w, a): (usize, usize, usize),
         strict_racks: bool,
     ) -> Option<Vec<BookieId>> {
-        let replication = Replication::new(e, w, a).unwrap();
-        incomplete_ensemble(&candidates(racks), &away(is_running), replication, strict_racks)
+        let placement = Placement { strict_racks, ..Placement::default() };
+        let rule = Rule { replication: Replication::new(e, w, a).unwrap(), placement };
+        incomplete_ensemble(&in_racks(racks), &away("zz", is_running), rule)
+    }
+
+    #[test]
+    fn a_rack_that_is_down_keeps_its_place() {
+        let placement = Placement { survive_rack_loss: true, ..Placement::default() };
+        for (size, missing) in [(3, 1), (6, 2)] {
+            let rule = Rule { replication: Replication::new(size, 3, 2).unwrap(), placement };
+            let chosen =
+                incomplete_ensemble(&in_racks("aaabbb"), &away("acc", &[false; 3]), rule).unwrap();
+            let down: Vec<_> =
+                chosen.iter().map(|it| it.0.as_u128()).filter(|it| *it >= 100).collect();
+            assert!(down.len() == missing && !down.contains(&100), "{chosen:?}");
+            assert_eq!(
+                incomplete_ensemble(&in_racks("aaabbb"), &away("ab", &[false; 2]), rule),
+                None
+            );
+        }
     }
 
     #[test]

@@ -1,26 +1,30 @@
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use inkfast_protocol::BookieId;
 use uuid::Uuid;
 
 use super::*;
+
+mod properties;
 
 fn bookie(number: usize) -> BookieId {
     BookieId(Uuid::from_u128(number as u128))
 }
 
 fn candidate(number: usize, rack: Option<&str>) -> Candidate {
-    Candidate {
-        bookie: bookie(number),
-        rack: rack.map(str::to_owned),
-        free_bytes: 1 << 30,
-        failed_lately: false,
-        is_resting: false,
-        predecessor: None,
-    }
+    Candidate::new(bookie(number), Site { rack: rack.map(str::to_owned), group: None }, 1 << 30)
+}
+
+pub(super) fn site(rack: char) -> Site {
+    Site { rack: Some(rack.to_string()), group: None }
+}
+
+fn rule(replication: Replication, strict_racks: bool) -> Rule {
+    Rule { replication, placement: Placement { strict_racks, ..Placement::default() } }
 }
 
 /// Makes one candidate for each letter, which is its rack.
-fn in_racks(racks: &str) -> Vec<Candidate> {
+pub(super) fn in_racks(racks: &str) -> Vec<Candidate> {
     let racks = racks.char_indices();
     racks.map(|(number, rack)| candidate(number, Some(&rack.to_string()))).collect()
 }
@@ -32,7 +36,7 @@ fn replication(ensemble: usize, write_quorum: usize) -> Replication {
 fn racks_of(ensemble: &[BookieId], candidates: &[Candidate]) -> String {
     let rack = |bookie| {
         let found = candidates.iter().find(|candidate| candidate.bookie == bookie).unwrap();
-        found.rack.clone().unwrap()
+        found.site.rack.clone().unwrap()
     };
     ensemble.iter().map(|&bookie| rack(bookie)).collect()
 }
@@ -71,11 +75,11 @@ fn the_racks_of_a_small_ensemble_are_spread_as_well_as_possible() {
                 let replication = replication(ensemble_size, write_quorum);
                 let in_one_rack = |racks: &str| write_sets_in_one_rack(replication, racks);
                 let least = ensembles.iter().map(|racks| in_one_rack(racks)).min().unwrap();
-                let chosen = ensemble(&candidates, replication, false).unwrap();
+                let chosen = ensemble(&candidates, rule(replication, false)).unwrap();
                 let racks = racks_of(&chosen, &candidates);
                 assert_eq!(in_one_rack(&racks), least, "{replication} on {sizes:?}: {racks}");
                 // With strict racks there is an ensemble exactly if none has to stand in one rack.
-                match ensemble(&candidates, replication, true) {
+                match ensemble(&candidates, rule(replication, true)) {
                     Ok(chosen) => assert_eq!(in_one_rack(&racks_of(&chosen, &candidates)), 0),
                     Err(_) => assert!(least > 0, "{replication} on {sizes:?}"),
                 }
@@ -93,14 +97,19 @@ fn a_replacement_is_in_the_best_rack_there_is() {
         {
             let replication = replication(size, write_quorum);
             let members: Vec<_> = (100..100 + size).map(bookie).collect();
-            let racks: Vec<_> = before.chars().map(|rack| Some(rack.to_string())).collect();
+            let racks: Vec<_> = before.chars().map(|rack| Some(site(rack))).collect();
             let replaced =
                 |rack: &str| write_sets_in_one_rack(replication, &(rack.to_owned() + &before[1..]));
             for others in ["a", "ab", "abc", "bbc", "ca"] {
                 let candidates = in_racks(others);
                 let places = [0].into_iter().collect();
-                let vacancies = Vacancies { ensemble: &members, racks: &racks, places };
-                let chosen = replacements(&candidates, replication, &vacancies, false);
+                let vacancies = Vacancies { ensemble: &members, sites: &racks, places };
+                let chosen = replacements(
+                    &candidates,
+                    rule(replication, false),
+                    &vacancies,
+                    Purpose::Restore,
+                );
                 let rack = racks_of(&[chosen[&0]], &candidates);
                 let least = others.split("").filter(|rack| !rack.is_empty()).map(replaced).min();
                 assert_eq!(Some(replaced(&rack)), least, "{replication} on {before}: {rack}");
@@ -122,7 +131,7 @@ fn large_ensembles_are_spread() {
         let bookies = ["a", "b", "c"].iter().zip(sizes).map(|(rack, size)| rack.repeat(size));
         let candidates = in_racks(&bookies.collect::<String>());
         let replication = replication(ensemble_size, write_quorum);
-        let chosen = ensemble(&candidates, replication, true).unwrap();
+        let chosen = ensemble(&candidates, rule(replication, true)).unwrap();
         let racks = racks_of(&chosen, &candidates);
         assert_eq!(write_sets_in_one_rack(replication, &racks), 0, "{replication}: {racks}");
     }
@@ -132,11 +141,11 @@ fn large_ensembles_are_spread() {
 fn as_many_places_are_filled_as_there_are_bookies() {
     fastrand::seed(0);
     let members = [0, 1, 2].map(bookie);
-    let racks = ["a", "b", "c"].map(|rack| Some(rack.to_owned()));
+    let racks = ['a', 'b', 'c'].map(|rack| Some(site(rack)));
     let replaced = |candidates: &[Candidate], places: &[usize]| {
         let places = places.iter().copied().collect();
-        let vacancies = Vacancies { ensemble: &members, racks: &racks, places };
-        replacements(candidates, replication(3, 2), &vacancies, false)
+        let vacancies = Vacancies { ensemble: &members, sites: &racks, places };
+        replacements(candidates, rule(replication(3, 2), false), &vacancies, Purpose::Restore)
     };
     let all = in_racks("abcab");
     for _ in 0..100 {
@@ -161,10 +170,10 @@ fn a_bookie_that_failed_lately_is_chosen_only_if_no_other_is_left() {
         candidate.free_bytes = u64::MAX;
     }
     for _ in 0..100 {
-        let chosen = ensemble(&candidates, replication(3, 3), false).unwrap();
+        let chosen = ensemble(&candidates, rule(replication(3, 3), false)).unwrap();
         assert_eq!(racks_of(&chosen, &candidates), "aaa");
         // With strict racks, one from the other rack has to be among them.
-        let chosen = ensemble(&candidates, replication(3, 3), true).unwrap();
+        let chosen = ensemble(&candidates, rule(replication(3, 3), true)).unwrap();
         assert_eq!(racks_of(&chosen, &candidates).matches('b').count(), 1);
     }
 }
@@ -176,7 +185,7 @@ fn a_bookie_with_twice_the_free_space_is_chosen_twice_as_often() {
     let count = |candidates: &[Candidate]| {
         let mut count = [0; 6];
         for _ in 0..6000 {
-            let chosen = ensemble(candidates, replication(1, 1), false).unwrap()[0];
+            let chosen = ensemble(candidates, rule(replication(1, 1), false)).unwrap()[0];
             count[candidates.iter().position(|c| c.bookie == chosen).unwrap()] += 1;
         }
         count
@@ -194,7 +203,8 @@ fn a_bookie_with_twice_the_free_space_is_chosen_twice_as_often() {
 #[test]
 fn errors_name_the_racks() {
     let error =
-        |candidates: &[Candidate], replication| match ensemble(candidates, replication, true) {
+        |candidates: &[Candidate], replication| match ensemble(candidates, rule(replication, true))
+        {
             Err(error @ Error::NotEnoughBookies(_)) => error.to_string(),
             other => panic!("{other:?}"),
         };
@@ -210,5 +220,8 @@ fn errors_name_the_racks() {
     assert!(one_without.contains("1 without a label, 3 in rack a"), "{one_without}");
     let too_few = error(&in_racks("aab"), replication(4, 2));
     assert!(too_few.contains("needs 4, but 3 are running"), "{too_few}");
-    assert!(ensemble(&unlabelled, replication(3, 1), true).is_ok(), "there is nothing to spread");
+    assert!(
+        ensemble(&unlabelled, rule(replication(3, 1), true)).is_ok(),
+        "there is nothing to spread"
+    );
 }

@@ -6,7 +6,7 @@ use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
 use std::time::Duration;
 
-use inkfast_protocol::reader::{Reader, ReaderAction};
+use inkfast_protocol::reader::{Preferences, Reader, ReaderAction};
 use inkfast_protocol::{BookieId, Entry, EntryId, LedgerId};
 use inkfast_wire::Backoff;
 use tokio::sync::mpsc;
@@ -116,10 +116,10 @@ async fn try_read(
         let mut avoided = reader.asked_last.to_vec();
         let ensembles = metadata.fragments.iter().flat_map(|fragment| &fragment.ensemble);
         avoided.extend(reader.connections.registry().away(&ensembles.copied().collect()));
-        let state = match reader.window_bytes {
-            Some(bytes) => Reader::with_window(metadata.clone(), *next..=last, avoided, bytes),
-            None => Reader::new(metadata.clone(), *next..=last, avoided),
-        };
+        let near = reader.connections.registry().near(&metadata);
+        let preferences =
+            Preferences { unresponsive: avoided, near, window_bytes: reader.window_bytes };
+        let state = Reader::with(metadata.clone(), *next..=last, preferences);
         let mut driver = RangeDriver::new(&reader.connections, ledger, patience);
         driver.asked_last = Arc::clone(&reader.asked_last);
         let ended = driver.run(state, delivery).await;
@@ -225,6 +225,10 @@ impl<'a> RangeDriver<'a> {
                 let late = answers.iter().find(|answer| answer.is_unresponsive);
                 if let Some(ReadAnswer { bookie, copy: Err(refusal), .. }) = late {
                     self.connections.on_late_read(*bookie, refusal);
+                }
+                if let Some(first) = answers.first() {
+                    let copies = answers.iter().filter_map(|answer| answer.copy.as_ref().ok());
+                    self.connections.on_read(first.bookie, copies);
                 }
                 answers.into_iter().for_each(|answer| on_answer(&mut reader, answer));
             }

@@ -37,6 +37,8 @@ const OVERDUE: Duration = Duration::from_secs(30);
 /// After how long without an event all bookies are asked for their last add confirmed. The ones
 /// that push may have lost the connection to the writer.
 const QUIET: Duration = Duration::from_secs(10);
+/// How often a tail returns to the bookies in its rack, if it has left them.
+const NEAR_INTERVAL: Duration = Duration::from_secs(10);
 
 impl LedgerReader {
     /// Tails the ledger starting at an entry, which need not exist yet. Yields each entry in order once it is
@@ -102,6 +104,8 @@ struct TailDriver {
     backoff: Backoff,
     awaited: Option<Awaited>,
     quiet_since: Instant,
+    /// When to look for bookies in the client's rack again.
+    near_at: Instant,
 }
 
 /// The next entry for the user: it is confirmed, and has not come.
@@ -128,13 +132,15 @@ impl TailDriver {
         // It may be old. The watch reports newer metadata.
         let VersionedLedger { version, value: metadata } = reader.versioned_metadata();
         let ledger = metadata.ledger;
+        let near = reader.connections.registry().near(&metadata);
         let (event, events) = mpsc::channel(EVENTS_MAX);
         let lateness = reader.connections.deadlines().read;
         let stripes = (0..metadata.replication.ensemble()).map(|_| Stripe::new(lateness));
         Self {
             metadata_watch: MetadataWatch::start(reader.catalog.clone(), ledger, version),
             stripes: stripes.collect(),
-            tail: Tail::new(metadata, from),
+            near_at: Instant::now() + NEAR_INTERVAL,
+            tail: Tail::with_near(metadata, from, near),
             reader,
             ledger,
             version,
@@ -165,7 +171,10 @@ impl TailDriver {
             self.note_awaited();
             let alarm_at = self.alarm_at();
             tokio::select! {
-                Some(events) = self.events.recv() => self.on_events(events),
+                Some(events) = self.events.recv() => {
+                    self.on_events(events);
+                    self.prefer_near();
+                }
                 permit = delivery.reserve(), if !self.ready.is_empty() => match permit {
                     Ok(permit) => permit.send(self.take_batch()),
                     Err(_) => return Ok(()),
@@ -241,6 +250,13 @@ impl TailDriver {
 
     fn on_events(&mut self, PushEvents { stream, events }: PushEvents) {
         let ledger = self.ledger;
+        if let Some((_, bookie)) = self.tail.source_of(stream) {
+            let entries = events.iter().filter_map(|event| match event {
+                PushEvent::Entry(entry) => Some(entry),
+                _ => None,
+            });
+            self.reader.connections.on_read(bookie, entries);
+        }
         for event in events {
             // Events of a stream that was replaced do not count.
             let Some((stripe, bookie)) = self.tail.source_of(stream) else { return };
@@ -270,6 +286,13 @@ impl TailDriver {
                     self.tail.on_failed(stream, &refusal.to_string());
                 }
             }
+        }
+    }
+
+    fn prefer_near(&mut self) {
+        if self.near_at <= self.quiet_since {
+            self.near_at = self.quiet_since + NEAR_INTERVAL;
+            self.tail.on_near(self.reader.connections.registry().near(&self.reader.metadata()));
         }
     }
 

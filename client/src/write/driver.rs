@@ -28,14 +28,13 @@ use crate::Error;
 use crate::bookies::{Bookies, InFlight, InFlightBudget, InFlightPermit, SendQueue};
 use crate::clock::unix_time_ms;
 use crate::metrics::WriterMetrics;
-use crate::placement::{self, Vacancies};
+use crate::placement::{self, Purpose, Rule, Vacancies};
 
 /// The state of one open writer. It is used under its lock, by callers, add streams and the
 /// writer's own tasks. The lock is never held across an `await`.
 pub(crate) struct WriterDriver {
     writer: Writer,
     bookies: Bookies,
-    strict_racks: bool,
     send_queue: SendQueue,
     /// The tenure of each place's add session; none before the first entry.
     sessions: ByPlace<Option<Tenure>>,
@@ -95,7 +94,6 @@ pub(crate) struct NewLedger {
     pub(crate) created: VersionedLedger,
     /// The bookies that were down or read-only when the ledger was prepared.
     pub(crate) away: Vec<AwayBookie>,
-    pub(crate) strict_racks: bool,
     pub(crate) confirmations: Confirmations,
     /// The place of the ledger in its log, if it is a segment.
     pub(crate) link: Option<Link>,
@@ -120,7 +118,7 @@ impl WriterDriver {
     /// Makes the driver of a ledger that was just created.
     pub(super) fn new(
         bookies: &Bookies,
-        NewLedger { created, away, strict_racks, confirmations, link }: NewLedger,
+        NewLedger { created, away, confirmations, link }: NewLedger,
         timers: Timers,
         metadata_requests: mpsc::Sender<MetadataRequest>,
     ) -> Arc<Mutex<Self>> {
@@ -133,7 +131,6 @@ impl WriterDriver {
                 confirmations,
                 writer: Writer::new_without(&failed, version, metadata),
                 bookies: bookies.clone(),
-                strict_racks,
                 send_queue: SendQueue::new(places),
                 sessions: ByPlace::from_elem(None, places),
                 followed: Places::default(),
@@ -405,12 +402,13 @@ impl WriterDriver {
                 places.remove(place);
             }
         }
-        let racks: Vec<_> = ensemble.iter().map(|bookie| registry.rack(*bookie)).collect();
-        let vacancies = Vacancies { ensemble, racks: &racks, places };
-        let replication = metadata.replication;
-        let others =
-            placement::replacements(&candidates, replication, &vacancies, self.strict_racks);
-        chosen.extend(others);
+        let vacancies = Vacancies { ensemble, sites: &registry.sites(ensemble), places };
+        chosen.extend(placement::replacements(
+            &candidates,
+            Rule::of(metadata),
+            &vacancies,
+            Purpose::Write,
+        ));
         tracing::debug!(ledger = %self.ledger(), ?chosen, "replacement bookies chosen");
         self.writer.on_chosen(&chosen);
     }

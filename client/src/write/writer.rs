@@ -81,16 +81,11 @@ impl LedgerWriter {
         catalog: Catalog,
         created: VersionedLedger,
         away: Vec<AwayBookie>,
-        strict_racks: bool,
     ) -> Self {
         let ledger = created.value.ledger;
         let closed = move |_| Err(Error::Closed(format!("ledger {ledger}")));
         let confirmations = Confirmations::new(0, closed);
-        Self::start_with(
-            bookies,
-            catalog,
-            NewLedger { created, away, strict_racks, confirmations, link: None },
-        )
+        Self::start_with(bookies, catalog, NewLedger { created, away, confirmations, link: None })
     }
 
     pub(crate) fn start_with(bookies: &Bookies, catalog: Catalog, ledger: NewLedger) -> Self {

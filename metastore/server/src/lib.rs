@@ -221,7 +221,7 @@ impl MetastoreServer {
         let transport = Arc::new(WireTransport::new(endpoint.clone()));
         let (mut service, consensus) =
             MetastoreService::start(local.clone(), &storage, transport.clone()).await?;
-        service.guard = options.guard;
+        (service.guard, service.rack) = (options.guard, options.rack);
         let publisher =
             GenerationPublisher::start(local.clone(), endpoint.clone(), &storage, &consensus)
                 .await?;

@@ -40,6 +40,7 @@ pub struct Options {
     pub(crate) min_free: Option<MinFree>,
     pub(crate) guard: Option<&'static dyn Guard>,
     pub(crate) max_clients: Option<usize>,
+    pub(crate) rack: Option<&'static str>,
 }
 
 impl Options {
@@ -77,6 +78,13 @@ impl Options {
     #[must_use]
     pub const fn with_max_clients(mut self, max_clients: usize) -> Self {
         self.max_clients = Some(max_clients);
+        self
+    }
+
+    /// Sets the rack that the member reports, so that operators can tell which members a rack has.
+    #[must_use]
+    pub const fn with_rack(mut self, rack: &'static str) -> Self {
+        self.rack = Some(rack);
         self
     }
 }

@@ -68,6 +68,7 @@ pub(crate) struct MetastoreService {
     disk_fault: Arc<Mutex<Option<String>>>,
     /// Decides who may change which keys. Without it, every process may change all of them.
     pub(crate) guard: Option<&'static dyn Guard>,
+    pub(crate) rack: Option<&'static str>,
     metrics: MemberMetrics,
 }
 
@@ -121,6 +122,7 @@ impl MetastoreService {
             unknown_senders: UnknownSenders::default(),
             disk_fault: Arc::default(),
             guard: None,
+            rack: None,
         };
         Ok((service, consensus))
     }
@@ -242,7 +244,13 @@ impl MetastoreService {
     fn report(&self, status: MemberStatus) -> MemberReport {
         let certificate = self.local.certificate.as_ref().map(|it| it.certificate_state());
         let not_ready = self.disk_fault.lock().clone().or_else(|| self.consensus.not_ready());
-        MemberReport { status, release: None, not_ready, certificate }
+        MemberReport {
+            status,
+            release: None,
+            not_ready,
+            certificate,
+            rack: self.rack.map(str::to_owned),
+        }
     }
 
     /// Adds the member at an address. `expected` is its id if the member itself sends the request.

@@ -69,7 +69,8 @@ impl Cluster {
         let cli = Cli::new(home.path(), config);
         let bookie_flags = bookie_flags.iter().map(|&flag| flag.to_owned()).collect();
         let mut cluster = Self { metastore, bookies: Vec::new(), cli, bookie_flags, home };
-        let starting = racks.iter().enumerate().map(|(n, rack)| cluster.spawn_bookie(n, *rack));
+        let starting =
+            racks.iter().enumerate().map(|(n, rack)| cluster.spawn_bookie(n, &rack_flags(*rack)));
         let starting: Vec<_> = starting.collect();
         cluster.bookies = starting.into_iter().map(StartingDaemon::wait_ready).collect();
         cluster
@@ -82,7 +83,12 @@ impl Cluster {
 
     /// Starts another bookie in a rack. Returns its index.
     pub(crate) fn add_bookie_in(&mut self, rack: Option<&str>) -> usize {
-        self.bookies.push(self.spawn_bookie(self.bookies.len(), rack).wait_ready());
+        self.add_bookie_with(&rack_flags(rack))
+    }
+
+    /// Starts another bookie with these flags. Returns its index.
+    pub(crate) fn add_bookie_with(&mut self, flags: &[&str]) -> usize {
+        self.bookies.push(self.spawn_bookie(self.bookies.len(), flags).wait_ready());
         self.bookies.len() - 1
     }
 
@@ -147,14 +153,18 @@ impl Cluster {
         }
     }
 
-    fn spawn_bookie(&self, index: usize, rack: Option<&str>) -> StartingDaemon {
+    fn spawn_bookie(&self, index: usize, flags: &[&str]) -> StartingDaemon {
         let dir = format!("bookie-{index}");
         let metastore = self.metastore.address.to_string();
         let mut args = vec!["bookie", "--dir", &dir, "--metastore", &metastore, "--certs", "certs"];
         // The tests must also pass on a disk that is nearly full.
         args.extend(["--min-free", "0"]);
         args.extend(self.bookie_flags.iter().map(String::as_str));
-        args.extend(rack.iter().flat_map(|rack| ["--rack", rack]));
+        args.extend(flags);
         Daemon::spawn(self.home(), &args)
     }
+}
+
+fn rack_flags(rack: Option<&str>) -> Vec<&str> {
+    rack.into_iter().flat_map(|rack| ["--rack", rack]).collect()
 }

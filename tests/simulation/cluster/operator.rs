@@ -80,6 +80,21 @@ impl Cluster {
         self.nodes[bookie].is_serving = Arc::default();
     }
 
+    /// Gives a bookie a rack and a group, from its next start on.
+    pub(crate) fn label(&mut self, bookie: usize, rack: Option<&'static str>, group: Option<&str>) {
+        self.nodes[bookie].labels = (rack, group.map(|name| name.parse().unwrap()));
+    }
+
+    /// Kills a server, and replaces its disks. It stays stopped, and then starts as a new one.
+    pub(crate) fn destroy(&mut self, server: usize) {
+        self.kill(server, None);
+        self.mask(server);
+        for dir in self.shape.dirs(server) {
+            self.replace_disk(server, dir, MemoryDisk::new());
+        }
+        self.nodes[server].is_founder = false;
+    }
+
     /// Starts a request to the metastore. Returns whether it has surely succeeded.
     pub(crate) fn operate<F: Future<Output = bool> + Send>(
         &self,
@@ -102,9 +117,7 @@ impl Cluster {
     /// Kills all members, and replaces their disks. They stay stopped.
     pub(crate) fn destroy_metastore(&mut self) {
         for member in 0..self.shape.metastores {
-            self.kill(member, None);
-            self.mask(member);
-            self.replace_disk(member, 0, MemoryDisk::new());
+            self.destroy(member);
             self.nodes[member].is_founder = member == 0;
         }
     }

@@ -115,7 +115,9 @@ impl StoreIndex {
         ledgers: &mut Ledgers,
         ids: impl IntoIterator<Item = LedgerId>,
     ) -> Result<(), IndexError> {
-        let missing: Vec<_> = ids.into_iter().filter(|id| ledgers.get(*id).is_none()).collect();
+        let missing = ids.into_iter().filter(|id| ledgers.get(*id).is_none());
+        let (missing, new): (Vec<_>, Vec<_>) = missing.partition(|id| self.index.may_have(*id));
+        new.into_iter().for_each(|id| ledgers.insert(id, DurableLedger::new(None)));
         if missing.is_empty() {
             return Ok(());
         }

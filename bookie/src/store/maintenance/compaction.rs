@@ -1,6 +1,7 @@
 //! Compaction: frees journal segments with few live records, by copying these to the end of the journal.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -34,6 +35,20 @@ const COPIES_MAX: usize = 1024;
 /// The assumed size of a ledger's writer, fence and tombstone in the journal.
 const STATE_BYTES: u64 = 128;
 
+/// Moved replicas are reclaimed once they are more than this part of the journal.
+const MOVED_PART: u64 = 50;
+/// For how many intervals no further replica must have moved. Otherwise a rebalance would copy the rest repeatedly.
+const MOVED_QUIET_INTERVALS: u32 = 6;
+
+/// Reclaims the space of moved replicas, also in segments that are mostly live. A rebalance would otherwise free
+/// little, because the ledgers of a segment are interleaved.
+#[derive(Default)]
+struct Reclaim {
+    moved_bytes: u64,
+    quiet_intervals: u32,
+    segments: Vec<SegmentNumber>,
+}
+
 /// The free space of a store's file system.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FreeSpace {
@@ -52,13 +67,13 @@ impl FreeSpace {
 /// Compacts the journal of a store for as long as the store is open.
 pub(crate) async fn run(store: Store, free_space: watch::Receiver<FreeSpace>) {
     // Segments with records that cannot be copied.
-    let mut stuck = BTreeSet::new();
+    let (mut stuck, mut reclaim) = (BTreeSet::new(), Reclaim::default());
     for interval in 1_u32.. {
         sleep(INTERVAL).await;
         if interval.is_multiple_of(RETRY_INTERVALS) {
             stuck.clear();
         }
-        if let Err(refusal) = compact(&store, &free_space, &mut stuck).await {
+        if let Err(refusal) = compact(&store, &free_space, &mut stuck, &mut reclaim).await {
             tracing::warn!(%refusal, "journal compaction failed, retrying");
         }
     }
@@ -70,12 +85,14 @@ async fn compact(
     store: &Store,
     free_space: &watch::Receiver<FreeSpace>,
     stuck: &mut BTreeSet<SegmentNumber>,
+    reclaim: &mut Reclaim,
 ) -> Result<(), Refusal> {
+    reclaim.plan(store).await?;
     let free = *free_space.borrow();
     end_growing_segment(store, free).await?;
     loop {
         let free = *free_space.borrow();
-        if !free_segment(store, free, stuck).await? {
+        if !free_segment(store, free, stuck).await? && !reclaim.next(store, free, stuck).await? {
             return Ok(());
         }
     }
@@ -105,6 +122,15 @@ pub(crate) async fn free_segment(
     let worth = ended.filter(|(number, info)| is_worth(info, free) && !stuck.contains(number));
     let least_live = worth.min_by_key(|(_, info)| info.live_bytes);
     let Some((segment, info)) = least_live else { return Ok(false) };
+    copy_live_records(store, segment, info, stuck).await.map(|()| true)
+}
+
+async fn copy_live_records(
+    store: &Store,
+    segment: SegmentNumber,
+    info: SegmentInfo,
+    stuck: &mut BTreeSet<SegmentNumber>,
+) -> Result<(), Refusal> {
     tracing::debug!(%segment, ?info, "compacting a journal segment");
     let compaction =
         Compaction { store, segment, end: info.bytes, began: Instant::now(), copied_bytes: 0 };
@@ -115,7 +141,7 @@ pub(crate) async fn free_segment(
     if let Err(refusal) = copied {
         tracing::warn!(%segment, %refusal, "cannot compact a journal segment");
         stuck.insert(segment);
-        return Ok(true);
+        return Ok(());
     }
     store.checkpoint().await?;
     if let Some((segments, _)) = store.segments().await?
@@ -124,19 +150,62 @@ pub(crate) async fn free_segment(
         tracing::warn!(%segment, "journal segment kept: some of its live records cannot be copied");
         stuck.insert(segment);
     }
-    Ok(true)
+    Ok(())
+}
+
+impl Reclaim {
+    /// Lists all segments, once enough replicas have moved and no more follow.
+    async fn plan(&mut self, store: &Store) -> Result<(), Refusal> {
+        let moved_bytes = store.moved_bytes.load(Ordering::Relaxed);
+        let is_quiet = std::mem::replace(&mut self.moved_bytes, moved_bytes) == moved_bytes;
+        self.quiet_intervals = if is_quiet { self.quiet_intervals.saturating_add(1) } else { 0 };
+        if moved_bytes == 0 || self.quiet_intervals != MOVED_QUIET_INTERVALS {
+            return Ok(());
+        }
+        let Some((segments, _)) = store.segments().await? else { return Ok(()) };
+        if moved_bytes > segments.values().map(|it| u64::from(it.bytes)).sum::<u64>() / MOVED_PART {
+            store.end_segment().await?;
+            store.checkpoint().await?;
+            store.moved_bytes.fetch_sub(moved_bytes, Ordering::Relaxed);
+            self.segments = segments.into_keys().collect();
+        }
+        Ok(())
+    }
+
+    /// Frees the next listed segment if at least a twentieth of it is dead. Returns whether one was listed.
+    async fn next(
+        &mut self,
+        store: &Store,
+        free: FreeSpace,
+        stuck: &mut BTreeSet<SegmentNumber>,
+    ) -> Result<bool, Refusal> {
+        let Some(segment) = self.segments.pop() else { return Ok(false) };
+        let info = store
+            .segments()
+            .await?
+            .and_then(|(mut all, growing)| all.remove(&segment).filter(|_| segment < growing));
+        if let Some(info) =
+            info.filter(|info| is_live_below(info, 95, free) && !stuck.contains(&segment))
+        {
+            copy_live_records(store, segment, info, stuck).await?;
+        }
+        Ok(true)
+    }
 }
 
 /// Returns whether a segment is worth freeing: less than half of it is live, or less than three
 /// quarters while free space is low.
+fn is_worth(info: &SegmentInfo, free: FreeSpace) -> bool {
+    is_live_below(info, if free.is_low { 75 } else { 50 }, free)
+}
+
+/// Returns whether less than a percentage of a segment is live, and can be copied.
 ///
 /// The live part takes space twice until the segment is dropped. So it must fit into the free
 /// space, with some of that left for the index.
-fn is_worth(info: &SegmentInfo, free: FreeSpace) -> bool {
+fn is_live_below(info: &SegmentInfo, percent: u64, free: FreeSpace) -> bool {
     let live = u64::from(info.live_bytes) + u64::from(info.pins) * STATE_BYTES;
-    let bytes = u64::from(info.bytes);
-    let is_little = if free.is_low { live * 4 < bytes * 3 } else { live * 2 < bytes };
-    is_little && !info.is_dead() && live <= free.bytes / 5 * 4
+    live * 100 < u64::from(info.bytes) * percent && !info.is_dead() && live <= free.bytes / 5 * 4
 }
 
 /// The compaction of one segment.

@@ -65,12 +65,20 @@ impl Store {
         Ok((found.map(|(id, _)| id).collect(), last))
     }
 
-    /// Fences ledgers and removes their entries, which other bookies have. No entry may be added to these
-    /// ledgers until it returns.
+    /// Fences ledgers and removes their entries, which other bookies have. Entries that are added before it
+    /// returns may be removed too, although they were acknowledged.
     pub(crate) async fn remove_entries(&self, ledgers: Vec<LedgerId>) -> Result<(), Refusal> {
         try_join_all(ledgers.iter().map(|ledger| self.fence(*ledger))).await?;
-        self.maintain(|done| MaintenanceCommand::RemoveEntries { ledgers, done }).await?;
-        self.checkpoint().await
+        self.maintain(|done| MaintenanceCommand::RemoveEntries { ledgers: ledgers.clone(), done })
+            .await?;
+        self.checkpoint().await?;
+        ledgers.into_iter().for_each(|ledger| self.forget_progress(ledger));
+        Ok(())
+    }
+
+    /// Tells compaction that about this many bytes were moved to other bookies.
+    pub(crate) fn note_moved(&self, bytes: u64) {
+        self.moved_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Makes a checkpoint of everything that is durable now, after which dead segments are dropped.

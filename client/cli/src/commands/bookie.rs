@@ -1,4 +1,4 @@
-//! `inkfast bookie`: lists, drains and decommissions bookies, and configures re-replication.
+//! `inkfast bookie`: lists, drains, decommissions and rebalances bookies, and configures re-replication.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -17,11 +17,13 @@ use crate::output::{Output, print_line};
 use details::BookieDetails;
 use drain::{Force, check_dispensable, decommission, drain};
 use impact::ImpactView;
+use rebalance::RebalanceArgs;
 use view::BookiesView;
 
 mod details;
 mod drain;
 mod impact;
+mod rebalance;
 pub(crate) mod view;
 
 #[derive(clap::Subcommand)]
@@ -66,6 +68,12 @@ pub(crate) enum BookieCommand {
     /// If the bookie is running, stop it once it is drained, and repeat the command. It cannot start again with
     /// its data directories.
     Decommission(LeavingArgs),
+    /// Moves closed ledgers from the fullest bookies to the emptiest, for example after you have added bookies
+    ///
+    /// Evens out the stored bytes, relative to each bookie's disk size, as far as racks and groups allow. No move
+    /// makes a ledger's placement worse. The entries pass through this command, at the rate of `inkfast bookie
+    /// repairs`. It is safe to interrupt: run it again to continue. Exits with 1 if a move has failed.
+    Rebalance(RebalanceArgs),
     /// Binds a bookie to a certificate with a different name
     Accept {
         /// The bookie's id, address or name
@@ -122,13 +130,15 @@ impl BookieCommand {
             Self::List(_)
             | Self::Show(_)
             | Self::CheckImpact { .. }
+            | Self::Rebalance(RebalanceArgs { dry_run: true, .. })
             | Self::Repairs { delay: None, rate: None } => User::Client,
             _ => User::Admin,
         }
     }
 
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
-        let catalog = Catalog::new(Arc::new(config::metastore(self.user(), config)?));
+        let user = self.user();
+        let catalog = Catalog::new(Arc::new(config::metastore(user, config)?));
         match self {
             Self::List(output) => {
                 let status = catalog.replication_status().await?;
@@ -178,6 +188,7 @@ impl BookieCommand {
                 decommission(&catalog, bookie, force, config).await?;
                 Ok(print_line(format_args!("bookie {bookie} removed"))?)
             }
+            Self::Rebalance(args) => args.run(&config::connect(user, config).await?).await,
             Self::Accept { bookie, name } => {
                 let bookie = resolve(&catalog, &bookie).await?;
                 catalog.accept_certificate(bookie, &name).await?;

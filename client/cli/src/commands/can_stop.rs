@@ -1,6 +1,6 @@
 //! `inkfast can-stop`: whether daemons may be stopped now.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 use std::path::Path;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use inkfast::Client;
-use inkfast::health::{Bookie, Daemons, Health};
+use inkfast::health::{Bookie, Daemons, Health, Member};
 use serde::Serialize;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
@@ -24,8 +24,12 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(6);
 pub(crate) struct CanStopArgs {
     /// A daemon's advertised address or id. A host without a port, or the name in a bookie's certificate, stands
     /// for all daemons on that host
-    #[arg(value_name = "ADDR", required = true, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(value_name = "ADDR", required_unless_present = "rack", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     daemons: Vec<String>,
+    /// Stands for all daemons with this rack label. A daemon without a label is in the rack of the others on its
+    /// host, or else counts as part of every rack. Repeat it for several racks
+    #[arg(long, value_name = "NAME")]
+    rack: Vec<String>,
     /// Repeats the check until the answer is yes, for at most this long, such as 10m
     #[arg(long, value_name = "DURATION", value_parser = inkfast::config::parse_duration)]
     wait: Option<Duration>,
@@ -98,7 +102,8 @@ impl CanStopArgs {
         let texts = self.daemons.iter().chain(known.iter().copied());
         let resolved = join_all(texts.map(|text| Address::resolve(text))).await;
         let (wanted, resolved) = resolved.split_at(self.daemons.len());
-        let mut found = Daemons::default();
+        let mut found =
+            self.in_racks(health, &known.iter().map(|it| it.as_str()).zip(resolved).collect())?;
         for (text, wanted) in self.daemons.iter().zip(wanted) {
             let addresses = || known.iter().zip(resolved);
             let named = bookies.iter().filter(|it| it.place.certificate.as_ref() == Some(text));
@@ -126,6 +131,57 @@ impl CanStopArgs {
             found.members.extend(members.map(|member| member.id));
         }
         Ok(found)
+    }
+
+    /// Returns the daemons that may be in the given racks.
+    fn in_racks(
+        &self,
+        health: &Health,
+        hosts: &BTreeMap<&str, &Address<'_>>,
+    ) -> Result<Daemons, CommandError> {
+        let of_bookie =
+            |it: &'_ Bookie| (it.place.addresses.first().cloned(), it.place.rack.clone());
+        let of_member = |it: &Member| {
+            (Some(it.address.clone()), it.report.as_ref().ok().and_then(|it| it.rack.clone()))
+        };
+        let all =
+            health.bookies.0.iter().map(of_bookie).chain(health.members.all.iter().map(of_member));
+        let labelled: Vec<_> = all.filter_map(|(address, rack)| address.zip(rack)).collect();
+        let racks: BTreeSet<_> = labelled.iter().map(|(_, rack)| rack.as_str()).collect();
+        if let Some(unknown) = self.rack.iter().find(|rack| !racks.contains(rack.as_str())) {
+            return Err(CommandError::Failed(match racks.is_empty() {
+                true => "no daemon has a rack label: start the daemons with --rack".to_owned(),
+                false => format!(
+                    "no daemon is in rack '{unknown}'; the cluster has {}",
+                    Vec::from_iter(racks).join(", ")
+                ),
+            }));
+        }
+        let is_included = |(address, rack): (Option<String>, Option<String>)| {
+            let host = address.map(|address| hosts[address.as_str()]);
+            let neighbours = labelled
+                .iter()
+                .filter(|(it, _)| host.is_some_and(|own| own.has_host_of(hosts[it.as_str()])));
+            let racks: Vec<_> = rack
+                .as_ref()
+                .map_or_else(|| neighbours.map(|(_, it)| it).collect(), |own| vec![own]);
+            self.rack.iter().any(|wanted| racks.is_empty() || racks.contains(&wanted))
+        };
+        Ok(Daemons {
+            bookies: health
+                .bookies
+                .in_use()
+                .filter(|it| is_included(of_bookie(it)))
+                .map(|it| it.id)
+                .collect(),
+            members: health
+                .members
+                .all
+                .iter()
+                .filter(|it| is_included(of_member(it)))
+                .map(|it| it.id)
+                .collect(),
+        })
     }
 }
 

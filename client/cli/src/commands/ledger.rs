@@ -6,6 +6,7 @@ use std::pin::pin;
 
 use futures::future::ready;
 use futures::{Stream, StreamExt, TryStreamExt};
+use inkfast::health::topology;
 use inkfast::{Client, EntryId, Error, LedgerId, LedgerMetadata, LedgerState, Remains};
 use inkfast_catalog::CatalogError;
 
@@ -107,6 +108,8 @@ pub(crate) enum StateFilter {
     Recovering,
     /// Ledgers with a bookie that is down, unresponsive or missing entries
     UnderReplicated,
+    /// Ledgers that violate their placement rule, or could be spread over more racks
+    Misplaced,
 }
 
 #[derive(clap::Args)]
@@ -249,6 +252,7 @@ impl LedgerArgs {
         let reader = client.open_ledger(self.id).await?;
         let metadata = reader.metadata();
         let mut view = LedgerView::new(&metadata);
+        view.misplaced = Some(topology(client.catalog()).await?.misplacement(&metadata).is_some());
         view.set_addresses(&client.catalog().registrations().await?);
         if metadata.state == LedgerState::Open {
             // If the bookies do not respond, the rest is still worth printing.
@@ -287,6 +291,7 @@ impl ListArgs {
             }
             _ => BTreeMap::new(),
         };
+        let topology = topology(client.catalog()).await?;
         let mut ledgers = Box::pin(ledgers(client, self.namespace.as_deref()));
         let mut stdout = BufWriter::new(io::stdout().lock());
         let json = matches!(self.output.format, Format::Json);
@@ -294,16 +299,19 @@ impl ListArgs {
         stdout.write_all(head.as_bytes())?;
         let mut first = true;
         while let Some(metadata) = ledgers.try_next().await? {
+            let is_misplaced = topology.misplacement(&metadata).is_some();
             let is_listed = match self.state {
                 None => true,
                 Some(StateFilter::Open) => metadata.state == LedgerState::Open,
                 Some(StateFilter::Recovering) => metadata.state == LedgerState::InRecovery,
                 Some(StateFilter::UnderReplicated) => lacking.contains_key(&metadata.ledger),
+                Some(StateFilter::Misplaced) => is_misplaced,
             };
             if !is_listed {
                 continue;
             }
-            let view = LedgerView::new(&metadata);
+            let mut view = LedgerView::new(&metadata);
+            view.misplaced = Some(is_misplaced);
             if json {
                 let comma = if first { "" } else { "," };
                 let object = serde_json::to_string(&view).map_err(io::Error::from)?;

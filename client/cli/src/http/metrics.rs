@@ -108,6 +108,10 @@ fn describe_cluster() {
     describe_gauge!("inkfast_cluster_writable_bookies", "Bookies that accept writes");
     describe_gauge!("inkfast_cluster_ledgers_lacking_copies", "Under-replicated ledgers");
     describe_gauge!(
+        "inkfast_cluster_misplaced_ledgers",
+        "Ledgers with replicas in the wrong racks or group"
+    );
+    describe_gauge!(
         "inkfast_cluster_missing_bytes",
         "Upper bound on the bytes that bookies must fetch to catch up, excluding open ledgers"
     );

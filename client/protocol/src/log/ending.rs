@@ -26,6 +26,7 @@ pub fn end_last_segment(
         owner: last.owner.clone(),
         log: last.log.clone(),
         created_at_ms: time_ms,
+        custom: last.placement().to_custom(),
         ..LedgerMetadata::new(next, last.writer, last.replication, ensemble)
     };
     let log = Some(log.with_next(Some(last), &next, log.epoch));

@@ -2,7 +2,7 @@
 
 use super::{LedgerLabel, SegmentLabel};
 use crate::log::{Link, Segment, check_name};
-use crate::{LedgerId, LedgerMetadata};
+use crate::{LedgerId, LedgerMetadata, Placement};
 
 impl LedgerLabel {
     /// Creates the label of a ledger. A segment of a log has a `link`.
@@ -16,7 +16,16 @@ impl LedgerLabel {
             gap: link.segment.gap,
         });
         let (namespace, owner) = (metadata.namespace.clone(), metadata.owner.clone());
-        Self { namespace, owner, created_at_ms: metadata.created_at_ms, segment }
+        let Placement { strict_racks, survive_rack_loss, group } = metadata.placement();
+        let (created_at_ms, group) = (metadata.created_at_ms, group.map(|it| it.to_string()));
+        Self { namespace, owner, created_at_ms, segment, strict_racks, survive_rack_loss, group }
+    }
+
+    /// Returns the ledger's placement rule.
+    pub fn placement(&self) -> Placement {
+        let Self { strict_racks, survive_rack_loss, .. } = *self;
+        let group = self.group.as_ref().and_then(|name| name.parse().ok());
+        Placement { strict_racks, survive_rack_loss, group }
     }
 
     /// Returns the name of the ledger's log and its place there, or `None` unless it is a valid segment.

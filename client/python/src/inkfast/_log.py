@@ -184,6 +184,8 @@ def _encode_options(options: LogOptions) -> Options:
         "write_quorum": _convert.number("write_quorum", options.write_quorum),
         "ack_quorum": _convert.number("ack_quorum", options.ack_quorum),
         "strict_racks": _convert.flag("strict_racks", options.strict_racks),
+        "survive_rack_loss": _convert.flag("survive_rack_loss", options.survive_rack_loss),
+        **_convert.options(_convert.text, group=options.group),
         "segment_bytes": _convert.number("segment_bytes", options.segment_bytes),
         "segment_age": _convert.milliseconds("segment_age", options.segment_age),
     }
@@ -195,6 +197,8 @@ def _decode_options(result: Result) -> LogOptions:
         write_quorum=result.number("write_quorum"),
         ack_quorum=result.number("ack_quorum"),
         strict_racks=result.flag("strict_racks"),
+        survive_rack_loss=result.flag("survive_rack_loss"),
+        group=result.text("group") or None,
         segment_bytes=result.number("segment_bytes"),
         segment_age=result.number("segment_age") / 1000,
     )

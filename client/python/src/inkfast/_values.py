@@ -62,6 +62,8 @@ class LogOptions:
     write_quorum: int = 3
     ack_quorum: int = 2
     strict_racks: bool = False
+    survive_rack_loss: bool = False
+    group: str | None = None
     segment_bytes: int = 1 << 30
     segment_age: float = 3600.0
 

@@ -31,7 +31,8 @@ fn responses(states: &str) -> Vec<(String, Result<MemberReport, String>)> {
             certificate_ends_at_ms: None,
         };
         let not_ready = "bl".contains(state).then(|| "catching up".to_owned());
-        let report = MemberReport { status, release: None, not_ready, certificate: None };
+        let report =
+            MemberReport { status, release: None, not_ready, certificate: None, rack: None };
         (format!("m:{number}"), if state == 'd' { Err("timed out".to_owned()) } else { Ok(report) })
     };
     states.char_indices().map(response).collect()

@@ -34,8 +34,7 @@ async fn late_answers_of_a_replaced_session_confirm_nothing() {
     let (requests, _requested) = mpsc::channel(1);
     let timers = Timers::new(bookies.clone(), wake, false);
     let confirmations = Confirmations::new(0, |_| Ok(()));
-    let ledger =
-        NewLedger { created, away: Vec::new(), strict_racks: false, confirmations, link: None };
+    let ledger = NewLedger { created, away: Vec::new(), confirmations, link: None };
     let driver = WriterDriver::new(&bookies, ledger, timers, requests);
     let permit = bookies.in_flight_budget().acquire(8).await.unwrap();
     let mut driver = driver.lock();
@@ -76,7 +75,7 @@ async fn a_denial_that_the_metastore_does_not_confirm_ends_no_writer() {
     let (deadlines, budgets) = Default::default();
     let (bookies, catalog) = test_bookie::start(LaggingBookie::default(), deadlines, budgets).await;
     let created = test_ledger::create_ledger(&catalog).await;
-    let writer = LedgerWriter::start(&bookies, catalog, created, Vec::new(), false);
+    let writer = LedgerWriter::start(&bookies, catalog, created, Vec::new());
     writer.append("an entry").await.unwrap().await.unwrap();
 }
 
@@ -108,7 +107,7 @@ async fn a_tail_does_not_wait_for_the_other_writers_of_the_client() {
     bookies.active_writers().store(100_000_000, Ordering::Relaxed);
     let value = test_ledger::open_ledger(LedgerId::new(7).unwrap());
     let created = VersionedLedger { version: MetadataVersion(1), value };
-    let writer = LedgerWriter::start(&bookies, catalog, created, Vec::new(), false);
+    let writer = LedgerWriter::start(&bookies, catalog, created, Vec::new());
     for entry in 0..20 {
         writer.append("an entry").await.unwrap().await.unwrap();
         let confirmed = timeout(Duration::from_secs(30), announced.recv()).await;

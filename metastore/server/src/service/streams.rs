@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use inkfast_metastore::messages::{Request, answer_frame, decode_request, status_frame};
+use inkfast_metastore::messages::{Request, decode_request, into_answer_frame, status_frame};
 use inkfast_metastore::state::{self, Answer, ChangeBatch, PROGRESS_INTERVAL, Watcher};
 use inkfast_metastore::{Error, Version};
 use inkfast_wire::{Error as WireError, Frame, Peer, Role, Service, Stream, denied};
@@ -59,11 +59,11 @@ impl MetastoreService {
                             caller.audit(note).finish(&Ok(()));
                             return self.serve_backup(stream).await;
                         }
-                        Err(error) => answer_frame(&Err(error)),
+                        Err(error) => into_answer_frame(Err(error)),
                     },
                     request => match self.answer(&caller, request).await {
                         Ok(Answer::Status(status)) => status_frame(self.report(status)),
-                        outcome => answer_frame(&outcome),
+                        outcome => into_answer_frame(outcome),
                     },
                 }
             };
@@ -84,8 +84,9 @@ impl MetastoreService {
         let mut answer = started.as_ref().map(|_| Answer::Done).map_err(Error::clone);
         let mut watcher = started.ok();
         loop {
-            stream.sender.send(&answer_frame(&answer)).await?;
-            let (Some(watcher), true) = (&mut watcher, answer.is_ok()) else { return Ok(()) };
+            let is_ok = answer.is_ok();
+            stream.sender.send(&into_answer_frame(answer)).await?;
+            let (Some(watcher), true) = (&mut watcher, is_ok) else { return Ok(()) };
             let Some(frame) = stream.receiver.next().await? else { return Ok(()) };
             answer = match decode_request(&frame) {
                 Ok(Request::More) => tokio::select! {
@@ -129,13 +130,14 @@ impl MetastoreService {
         };
         let mut backup = match started {
             Ok(backup) => backup,
-            Err(error) => return stream.sender.send(&answer_frame(&Err(error))).await,
+            Err(error) => return stream.sender.send(&into_answer_frame(Err(error))).await,
         };
         loop {
             let part = backup.next().await.map_err(Error::from);
             let has_ended = !matches!(&part, Ok(Some(_)));
             let answer = part.map(|part| Answer::Piece(part.unwrap_or_default()));
-            let sent = timeout(BACKUP_DEADLINE, stream.sender.send(&answer_frame(&answer))).await;
+            let sent =
+                timeout(BACKUP_DEADLINE, stream.sender.send(&into_answer_frame(answer))).await;
             sent.map_err(|_| WireError::TimedOut {
                 what: format!("a backup chunk was not read within {BACKUP_DEADLINE:?}"),
             })??;

@@ -152,7 +152,9 @@ impl Step {
             Self::Retain => cluster.retain(Some(1)).await,
             Self::Lift => cluster.retain(None).await,
             Self::Cursor(cursor, position) => cluster.change_cursor(cursor, position).await,
-            Self::RequestRoll => catalog.request_roll(name, &cluster.log().await).await.unwrap(),
+            Self::RequestRoll => {
+                catalog.request_roll(name, &cluster.log().await).await.map(drop).unwrap()
+            }
             Self::RemoveRollRequest => {
                 let (version, _) = catalog.roll_request(cluster.id).await.unwrap().unwrap();
                 catalog.remove_roll_request(cluster.id, version).await.unwrap();

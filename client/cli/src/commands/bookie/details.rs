@@ -21,6 +21,7 @@ pub(super) struct BookieDetails {
     /// Why the bookie is read-only. Null if it is writable or down.
     read_only: Option<String>,
     rack: Option<String>,
+    group: Option<String>,
     capacity_bytes: Option<u64>,
     free_bytes: Option<u64>,
     ledgers: usize,
@@ -57,6 +58,7 @@ impl BookieDetails {
             formatted_at_ms: cookie.formatted_at_ms,
             read_only: registration.and_then(|found| found.read_only.clone()),
             rack: registration.and_then(|found| found.rack.clone()),
+            group: registration.and_then(|found| found.group.clone()),
             capacity_bytes: registration.map(|found| found.capacity_bytes),
             free_bytes: registration.map(|found| found.free_bytes),
             addresses: registration.map(|found| found.addresses.clone()).unwrap_or_default(),
@@ -79,6 +81,9 @@ impl fmt::Display for BookieDetails {
         writeln!(f, "bookie {id}, {state}")?;
         writeln!(f, "name     {name}")?;
         writeln!(f, "rack     {}", rack.as_deref().unwrap_or("-"))?;
+        if let Some(group) = &self.group {
+            writeln!(f, "group    {group}")?;
+        }
         if let (Some(free), Some(capacity)) = (self.free_bytes, self.capacity_bytes) {
             writeln!(f, "free     {} of {} GB", free >> 30, capacity >> 30)?;
         }

@@ -1,14 +1,16 @@
 //! `inkfast bookie drain` and `decommission`: taking a bookie out of service.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal};
 use std::path::Path;
 use std::time::Duration;
 
-use inkfast::health::Bookies;
+use futures::StreamExt;
+use inkfast::health::{Bookies, topology};
+use inkfast::placement::Misplacement;
 use inkfast::repair::Repaired;
 use inkfast::{BookieId, LedgerId, Replication};
-use inkfast_catalog::{Catalog, Registration};
+use inkfast_catalog::{Catalog, CatalogError, Registration};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::config::{self, User};
@@ -26,8 +28,9 @@ const REGISTRATION_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, clap::Args)]
 pub(crate) struct Force {
-    /// Proceeds even if too few writable bookies would remain for new logs. If standard input is
-    /// not a terminal, the command proceeds anyway, with a warning
+    /// Proceeds even if too few writable bookies would remain for new logs, or if a drain would worsen the
+    /// placement of ledgers. If standard input is not a terminal, the command proceeds anyway, with a warning,
+    /// unless a ledger would violate its --survive-rack-loss or --group
     #[arg(long)]
     force: bool,
 }
@@ -80,6 +83,7 @@ pub(super) async fn drain(
 ) -> Result<(), CommandError> {
     check_others(catalog, bookie).await?;
     check_dispensable(catalog, bookie, force, config).await?;
+    check_placement(catalog, bookie, force).await?;
     catalog.set_drained(bookie, true).await?;
     // Clients choose the bookie for new ledgers as long as it is registered as writable.
     wait_for_registration(catalog, bookie, |it| it.is_none_or(|it| it.read_only.is_some())).await?;
@@ -93,6 +97,50 @@ async fn check_others(catalog: &Catalog, bookie: BookieId) -> Result<(), Command
     }
     let why = "no other bookie is writable: start one first";
     Err(CommandError::Failed(why.to_owned()))
+}
+
+/// Reports the ledgers whose placement would be worse without a bookie.
+///
+/// Fails at a terminal, and warns otherwise, unless a rule that no released script knows would be violated.
+async fn check_placement(
+    catalog: &Catalog,
+    bookie: BookieId,
+    Force { force }: Force,
+) -> Result<(), CommandError> {
+    if catalog.drained_bookies().await?.contains(&bookie) {
+        return Ok(());
+    }
+    let (mut topology, mut ledgers) = (topology(catalog).await?, catalog.ledgers(None));
+    let running = catalog.registrations().await?;
+    topology.retain_targets(|id| {
+        running.iter().any(|(other, it)| other == id && it.read_only.is_none())
+    });
+    let (mut harmed, mut is_strict) = (BTreeMap::<_, Vec<_>>::new(), false);
+    while let Some(ledger) = ledgers.next().await {
+        let ledger = match ledger {
+            Err(CatalogError::Corrupt { .. }) => continue,
+            ledger => ledger?,
+        };
+        let (Some(harm), rule) = (topology.without(&ledger, bookie), ledger.placement()) else {
+            continue;
+        };
+        is_strict |=
+            harm == Misplacement::Violation && (rule.survive_rack_loss || rule.group.is_some());
+        harmed.entry(harm).or_default().push(ledger.ledger);
+    }
+    let Some((harm, ledgers)) = harmed.pop_first() else { return Ok(()) };
+    let effect = match harm {
+        Misplacement::Violation => "violate the placement rule",
+        Misplacement::Improvable => "worsen the spread over racks",
+    };
+    let (count, first) = (counted(ledgers.len(), "ledger"), ledgers[0]);
+    let why = format!("draining bookie {bookie} would {effect} of {count}, such as ledger {first}");
+    if !force && (is_strict || io::stdin().is_terminal()) {
+        let advice = "start another bookie with the same rack and group first, or pass --force";
+        return Err(CommandError::Failed(format!("{why}: {advice}")));
+    }
+    note(format_args!("warning: {why}: start another bookie with the same rack and group"));
+    Ok(())
 }
 
 /// Checks that enough writable bookies remain for new logs without this one.
@@ -195,8 +243,8 @@ async fn watch_drain(bookie: BookieId, config: Option<&Path>) -> Result<(), Comm
                 Ok(Repaired::Complete) => continue,
                 Ok(Repaired::AwaitsRecovery) => format!(
                     "ledger {first} is open: waiting for its writer to replace the bookie, or for \
-                     recovery if the writer has crashed; if this persists, restart the writer or \
-                     run `inkfast ledger recover {first}`"
+                     recovery if the writer has crashed; if this persists, start a bookie in the same rack \
+                     and group, restart the writer, or run `inkfast ledger recover {first}`"
                 ),
                 Err(inkfast::Error::NotEnoughBookies(why)) => {
                     format!("{why}; the drain continues when you start another bookie")

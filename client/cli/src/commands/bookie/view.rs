@@ -20,6 +20,7 @@ pub(crate) struct BookieView {
     /// The last known address if the bookie is down.
     address: Option<String>,
     rack: Option<String>,
+    group: Option<String>,
     free_bytes: Option<u64>,
     ledgers: usize,
     /// How many of these replicas are incomplete, and an upper bound on the missing bytes.
@@ -65,6 +66,7 @@ impl BookieView {
             reason,
             address: place.addresses.first().cloned(),
             rack: place.rack.clone(),
+            group: place.group.clone(),
             free_bytes: registration.map(|found| found.free_bytes),
             ledgers: copies.ledgers.len(),
             incomplete_ledgers: copies.incomplete.len(),
@@ -85,6 +87,9 @@ impl fmt::Display for BookiesView {
             let rack = rack.as_deref().unwrap_or("-");
             let address = address.as_deref().unwrap_or("-");
             write!(f, "\n{state:<9}  {ledgers:>8}  {free:>10}  {rack:<12}  {address}  {id}")?;
+            if let Some(group) = &view.group {
+                write!(f, "  (group {group})")?;
+            }
             if let Some(reason) = reason {
                 write!(f, "  ({reason})")?;
             }

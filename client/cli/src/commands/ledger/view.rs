@@ -25,6 +25,12 @@ pub(crate) struct LedgerView<'a> {
     ensemble: usize,
     write_quorum: usize,
     ack_quorum: usize,
+    strict_racks: bool,
+    survive_rack_loss: bool,
+    group: Option<String>,
+    /// Whether replicas are in the wrong racks or group. Only in `list` and `show`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) misplaced: Option<bool>,
     created_at_ms: u64,
     fragments: Vec<FragmentView>,
     /// The last entry of an open ledger that is known to be confirmed. Only in `show`.
@@ -66,6 +72,7 @@ impl<'a> LedgerView<'a> {
             first_entry: fragment.first.get(),
             bookies: fragment.ensemble.iter().map(ToString::to_string).collect(),
         });
+        let placement = metadata.placement();
         Self {
             ledger: metadata.ledger.get(),
             state,
@@ -77,6 +84,10 @@ impl<'a> LedgerView<'a> {
             ensemble: metadata.replication.ensemble(),
             write_quorum: metadata.replication.write_quorum(),
             ack_quorum: metadata.replication.ack_quorum(),
+            strict_racks: placement.strict_racks,
+            survive_rack_loss: placement.survive_rack_loss,
+            group: placement.group.map(|group| group.to_string()),
+            misplaced: None,
             created_at_ms: metadata.created_at_ms,
             fragments: fragments.collect(),
             last_confirmed: None,
@@ -122,8 +133,9 @@ impl<'a> LedgerView<'a> {
         let last = number(self.last_entry);
         let length = number(self.length_bytes);
         let log = log.unwrap_or("-");
+        let note = if self.misplaced == Some(true) { "  (misplaced)" } else { "" };
         format!(
-            "{ledger:>8}  {state:<11}  {last:>10}  {length:>12}  {namespace:<16}  {owner:<16}  {log}"
+            "{ledger:>8}  {state:<11}  {last:>10}  {length:>12}  {namespace:<16}  {owner:<16}  {log}{note}"
         )
     }
 }
@@ -143,6 +155,20 @@ impl fmt::Display for LedgerView<'_> {
         writeln!(f, "ensemble      {}", self.ensemble)?;
         writeln!(f, "write quorum  {}", self.write_quorum)?;
         write!(f, "ack quorum    {}", self.ack_quorum)?;
+        let group = self.group.as_ref().map(|group| format!("group {group}"));
+        let rules = [
+            self.strict_racks.then_some("strict racks"),
+            self.survive_rack_loss.then_some("survive rack loss"),
+            group.as_deref(),
+            (self.misplaced == Some(true)).then_some("MISPLACED"),
+        ];
+        if rules.iter().any(Option::is_some) {
+            write!(
+                f,
+                "\nplacement     {}",
+                rules.into_iter().flatten().collect::<Vec<_>>().join(", ")
+            )?;
+        }
         for FragmentView { first_entry, bookies } in &self.fragments {
             write!(f, "\nfrom entry {first_entry} on bookies")?;
             for bookie in bookies {

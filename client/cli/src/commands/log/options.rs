@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use inkfast::config::parse_duration;
-use inkfast::{Client, LogOptions, Replication};
+use inkfast::{Client, Group, LogOptions, Replication};
 use inkfast_disk::parse_bytes;
 use serde::Serialize;
 
@@ -32,12 +32,25 @@ pub(super) struct OptionChanges {
     /// The number of replicas that must be durable before a record is confirmed [default for a new log: 2]
     #[arg(long, value_name = "QA")]
     ack_quorum: Option<usize>,
-    /// Requires replicas of each record in at least two racks. For a new log, this is best effort
+    /// Requires replicas of each record in at least two racks. For a new log, replicas are spread as widely
+    /// as the racks allow
     #[arg(long)]
     strict_racks: bool,
     /// Makes two racks best effort again
     #[arg(long, conflicts_with = "strict_racks")]
     no_strict_racks: bool,
+    /// Requires that no rack has an ack quorum of any record. The default replication then needs three racks
+    #[arg(long)]
+    survive_rack_loss: bool,
+    /// Makes that best effort again
+    #[arg(long, conflicts_with = "survive_rack_loss")]
+    no_survive_rack_loss: bool,
+    /// Stores new segments on the bookies of this group [default for a new log: those without a group]
+    #[arg(long, value_name = "NAME")]
+    group: Option<Group>,
+    /// Stores new segments on the bookies without a group again
+    #[arg(long, conflicts_with = "group")]
+    no_group: bool,
     /// Starts a new segment when the current one reaches this size [default for a new log: 1 GiB]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     segment_bytes: Option<u64>,
@@ -53,6 +66,8 @@ struct OptionsView {
     write_quorum: usize,
     ack_quorum: usize,
     strict_racks: bool,
+    survive_rack_loss: bool,
+    group: Option<String>,
     segment_bytes: u64,
     segment_age_ms: u128,
 }
@@ -69,6 +84,8 @@ impl OptionsArgs {
             write_quorum: options.replication.write_quorum(),
             ack_quorum: options.replication.ack_quorum(),
             strict_racks: options.strict_racks,
+            survive_rack_loss: options.survive_rack_loss,
+            group: options.group.map(|group| group.to_string()),
             segment_bytes: options.segment_bytes,
             segment_age_ms: options.segment_age.as_millis(),
         })?)
@@ -95,6 +112,10 @@ impl OptionChanges {
         Ok(stored
             .with_replication(replication)
             .with_strict_racks(self.strict_racks || (stored.strict_racks && !self.no_strict_racks))
+            .with_survive_rack_loss(
+                self.survive_rack_loss || (stored.survive_rack_loss && !self.no_survive_rack_loss),
+            )
+            .with_group(self.group.or(stored.group).filter(|_| !self.no_group))
             .with_segment_bytes(self.segment_bytes.unwrap_or(stored.segment_bytes))
             .with_segment_age(self.segment_age.unwrap_or(stored.segment_age)))
     }
@@ -106,6 +127,12 @@ impl fmt::Display for OptionsView {
         writeln!(f, "write quorum   {}", self.write_quorum)?;
         writeln!(f, "ack quorum     {}", self.ack_quorum)?;
         writeln!(f, "strict racks   {}", if self.strict_racks { "yes" } else { "no" })?;
+        writeln!(
+            f,
+            "rack loss      {}",
+            if self.survive_rack_loss { "survived" } else { "best effort" }
+        )?;
+        writeln!(f, "group          {}", self.group.as_deref().unwrap_or("-"))?;
         writeln!(f, "segment bytes  {}", self.segment_bytes)?;
         write!(f, "segment age    {} ms", self.segment_age_ms)
     }

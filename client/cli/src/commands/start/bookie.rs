@@ -62,6 +62,10 @@ pub(crate) struct BookieSettings {
     /// The bookie's rack, for rack-aware placement
     #[arg(long, value_name = "NAME")]
     rack: Option<String>,
+    /// The bookie's group, such as a disk type or a tenant. The bookie then stores only the logs and ledgers that
+    /// have the same --group
+    #[arg(long, value_name = "NAME")]
+    group: Option<String>,
     /// The free disk space below which the bookie rejects writes, until 1.4 times as much is free.
     /// Below a quarter of it, the bookie also rejects recoveries [default: 5 % of the disk, at most
     /// 16 GiB]
@@ -125,6 +129,7 @@ impl BookieSettings {
             certs: self.certs.or_else(|| file.certs.map(|certs| relative_to(path, certs))),
             identity: self.identity.or(file.identity),
             rack: self.rack.or(file.rack),
+            group: self.group.or(file.group),
             min_free: self.min_free.or(file.min_free),
             memory: self.memory.or(file.memory),
             scrub_rate: self.scrub_rate.or(file.scrub_rate),
@@ -138,7 +143,9 @@ impl BookieSettings {
     }
 
     pub(super) async fn run(self) -> Result<(), CommandError> {
-        let options = Options::default().with_checks_place(!self.new_bookie);
+        let group =
+            self.group.as_deref().map(str::parse).transpose().map_err(CommandError::Usage)?;
+        let options = Options::default().with_checks_place(!self.new_bookie).with_group(group);
         let options = self.lease.map_or(options, |lease| options.with_lease(lease));
         let options = match self.max_clients {
             Some(max_clients) => options.with_max_clients(max_clients.get() as usize),

@@ -19,7 +19,7 @@ use uuid::Uuid;
 use super::backups::{self, Schedule};
 use super::bookie::bytes_or_percent;
 use super::{StopSignals, http_config, name_or_names, print_ready, required, serve_http};
-use crate::commands::addresses;
+use crate::commands::{addresses, check_text};
 use crate::config::{load_identity, read};
 use crate::error::CommandError;
 
@@ -47,6 +47,9 @@ pub(crate) struct MetastoreSettings {
     /// The certificate name, if the certificates were created with --name
     #[arg(long, value_name = "NAME")]
     identity: Option<String>,
+    /// The member's rack, for `inkfast can-stop --rack`
+    #[arg(long, value_name = "NAME")]
+    rack: Option<String>,
     /// The maximum round-trip time between two members, up to 300ms. Use the same value on all
     /// members. A higher value slows down leader failover [default: 80ms]
     #[arg(long, value_name = "DURATION", value_parser = round_trip)]
@@ -99,6 +102,7 @@ impl MetastoreSettings {
             join: if self.join.is_empty() { file.join } else { self.join },
             certs: self.certs.or_else(|| file.certs.map(|certs| relative_to(path, certs))),
             identity: self.identity.or(file.identity),
+            rack: self.rack.or(file.rack),
             round_trip: self.round_trip.or(file.round_trip),
             min_free: self.min_free.or(file.min_free),
             max_clients: self.max_clients.or(file.max_clients),
@@ -115,6 +119,8 @@ impl MetastoreSettings {
 
     pub(super) async fn run(self) -> Result<(), CommandError> {
         let options = Options::default().with_guard(&CatalogGuard);
+        check_text("--rack", self.rack.as_ref())?;
+        let options = self.rack.clone().map_or(options, |rack| options.with_rack(rack.leak()));
         let options = self.round_trip.map_or(options, |longest| options.with_round_trip(longest));
         let options = self.min_free.map_or(options, |min_free| options.with_min_free(min_free));
         let options = match self.max_clients {

@@ -20,6 +20,8 @@ pub(crate) struct ClusterView {
     degraded_ledgers: Vec<DegradedLedgers>,
     /// The ledgers with incomplete replicas.
     incomplete_ledgers: IncompleteLedgers,
+    /// How many ledgers have replicas in the wrong racks or group.
+    misplaced_ledgers: usize,
     /// The ids of the bookies that have not registered since the metastore was restored from a backup.
     missing_since_restore: Vec<String>,
     /// How many bookies keep a mirror of the metadata, from which a lost metastore can be restored.
@@ -77,6 +79,7 @@ impl ClusterView {
                 count: health.incomplete.len(),
                 missing_bytes: health.incomplete.values().sum(),
             },
+            misplaced_ledgers: health.misplaced.len(),
             missing_since_restore: health
                 .missing_since_restore
                 .iter()
@@ -112,6 +115,9 @@ impl fmt::Display for ClusterView {
         if count > 0 {
             let (ledgers, bytes) = (counted(count, "ledger"), up_to(missing_bytes));
             write!(f, "\n\nbookies are missing entries of {ledgers}{bytes}")?;
+        }
+        if self.misplaced_ledgers > 0 {
+            write!(f, "\n\n{}", counted(self.misplaced_ledgers, "misplaced ledger"))?;
         }
         for bookie in &self.missing_since_restore {
             write!(f, "\n\nbookie {bookie} has not registered since the metastore was restored")?;

@@ -1,29 +1,36 @@
 package io.inkfast;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
+
 import java.time.Duration;
+import java.util.Objects;
+import java.util.Optional;
 
 /** How a log's writers replicate records and when they start a new segment. Immutable. */
 public final class LogOptions {
-    private static final LogOptions DEFAULTS = new LogOptions(3, 3, 2, false, 1 << 30, Duration.ofHours(1));
+    private static final LogOptions DEFAULTS =
+            new LogOptions(3, 3, 2, new Placement(false, false, Optional.empty()), 1 << 30, Duration.ofHours(1));
 
     private final int ensemble;
     private final int writeQuorum;
     private final int ackQuorum;
-    private final boolean strictRacks;
+    private final Placement placement;
     private final long segmentBytes;
     private final Duration segmentAge;
 
+    private record Placement(boolean strictRacks, boolean surviveRackLoss, Optional<String> group) {}
+
     private LogOptions(
-            int ensemble, int writeQuorum, int ackQuorum, boolean strictRacks, long segmentBytes, Duration segmentAge) {
+            int ensemble, int writeQuorum, int ackQuorum, Placement placement, long segmentBytes, Duration segmentAge) {
         this.ensemble = (int) Arguments.natural(ensemble, "ensemble");
         this.writeQuorum = (int) Arguments.natural(writeQuorum, "writeQuorum");
         this.ackQuorum = (int) Arguments.natural(ackQuorum, "ackQuorum");
-        this.strictRacks = strictRacks;
+        this.placement = placement;
         this.segmentBytes = Arguments.natural(segmentBytes, "segmentBytes");
         this.segmentAge = Arguments.natural(segmentAge, "segmentAge");
     }
 
-    /** Returns a replication of 3, 3 and 2, no strict racks, and segments of 1 GiB or 1 hour. */
+    /** Returns a replication of 3, 3 and 2, no placement rule, and segments of 1 GiB or 1 hour. */
     public static LogOptions defaults() {
         return DEFAULTS;
     }
@@ -33,7 +40,10 @@ public final class LogOptions {
                 (int) result.number("ensemble"),
                 (int) result.number("write_quorum"),
                 (int) result.number("ack_quorum"),
-                result.flag("strict_racks"),
+                new Placement(
+                        result.flag("strict_racks"),
+                        result.flag("survive_rack_loss"),
+                        result.bytes("group").map(name -> new String(name, UTF_8))),
                 // Rust programs can store any unsigned number.
                 saturate(result.number("segment_bytes")),
                 Duration.ofMillis(saturate(result.number("segment_age"))));
@@ -44,10 +54,13 @@ public final class LogOptions {
     }
 
     Options addTo(Options options) {
-        return options.with("ensemble", ensemble)
+        return group().map(name -> options.with("group", name))
+                .orElse(options)
+                .with("ensemble", ensemble)
                 .with("write_quorum", writeQuorum)
                 .with("ack_quorum", ackQuorum)
-                .with("strict_racks", strictRacks)
+                .with("strict_racks", strictRacks())
+                .with("survive_rack_loss", surviveRackLoss())
                 .with("segment_bytes", segmentBytes)
                 .with("segment_age", segmentAge);
     }
@@ -69,7 +82,17 @@ public final class LogOptions {
 
     /** Returns whether it is an error if all replicas of a record would be in one rack. */
     public boolean strictRacks() {
-        return strictRacks;
+        return placement.strictRacks();
+    }
+
+    /** Returns whether it is an error if one rack would have an ack quorum of a record. */
+    public boolean surviveRackLoss() {
+        return placement.surviveRackLoss();
+    }
+
+    /** Returns the group of the bookies that store the log. Without one, these are the bookies that have none. */
+    public Optional<String> group() {
+        return placement.group();
     }
 
     /** Returns the size at which the writer starts a new segment. Trimming deletes whole segments. */
@@ -84,28 +107,48 @@ public final class LogOptions {
 
     /** Sets {@link #ensemble}, {@link #writeQuorum} and {@link #ackQuorum}. */
     public LogOptions withReplication(int ensemble, int writeQuorum, int ackQuorum) {
-        return new LogOptions(ensemble, writeQuorum, ackQuorum, strictRacks, segmentBytes, segmentAge);
+        return new LogOptions(ensemble, writeQuorum, ackQuorum, placement, segmentBytes, segmentAge);
     }
 
     /** Sets {@link #strictRacks}. */
     public LogOptions withStrictRacks(boolean strictRacks) {
-        return new LogOptions(ensemble, writeQuorum, ackQuorum, strictRacks, segmentBytes, segmentAge);
+        return with(new Placement(strictRacks, surviveRackLoss(), group()));
+    }
+
+    /** Sets {@link #surviveRackLoss}. */
+    public LogOptions withSurviveRackLoss(boolean surviveRackLoss) {
+        return with(new Placement(strictRacks(), surviveRackLoss, group()));
+    }
+
+    /** Sets {@link #group}. */
+    public LogOptions withGroup(String group) {
+        return with(new Placement(strictRacks(), surviveRackLoss(), Optional.of(Objects.requireNonNull(group, "group"))));
+    }
+
+    /** Removes the {@link #group}. */
+    public LogOptions withoutGroup() {
+        return with(new Placement(strictRacks(), surviveRackLoss(), Optional.empty()));
+    }
+
+    private LogOptions with(Placement placement) {
+        return new LogOptions(ensemble, writeQuorum, ackQuorum, placement, segmentBytes, segmentAge);
     }
 
     /** Sets {@link #segmentBytes}. */
     public LogOptions withSegmentBytes(long segmentBytes) {
-        return new LogOptions(ensemble, writeQuorum, ackQuorum, strictRacks, segmentBytes, segmentAge);
+        return new LogOptions(ensemble, writeQuorum, ackQuorum, placement, segmentBytes, segmentAge);
     }
 
     /** Sets {@link #segmentAge}. */
     public LogOptions withSegmentAge(Duration segmentAge) {
-        return new LogOptions(ensemble, writeQuorum, ackQuorum, strictRacks, segmentBytes, segmentAge);
+        return new LogOptions(ensemble, writeQuorum, ackQuorum, placement, segmentBytes, segmentAge);
     }
 
     @Override
     public String toString() {
         return "LogOptions[ensemble=" + ensemble + ", writeQuorum=" + writeQuorum + ", ackQuorum=" + ackQuorum
-                + ", strictRacks=" + strictRacks + ", segmentBytes=" + segmentBytes + ", segmentAge=" + segmentAge
+                + ", strictRacks=" + strictRacks() + ", surviveRackLoss=" + surviveRackLoss()
+                + ", group=" + group().orElse("") + ", segmentBytes=" + segmentBytes + ", segmentAge=" + segmentAge
                 + "]";
     }
 }

@@ -66,6 +66,9 @@ final class ClientTest extends ClusterFixture {
         assertEquals(options.toString(), log.options().toString());
         log.setOptions(options.withStrictRacks(true));
         assertTrue(log.options().strictRacks());
+        log.setOptions(options.withReplication(3, 3, 2).withSurviveRackLoss(true).withGroup("ssd"));
+        assertTrue(log.options().surviveRackLoss());
+        assertEquals("ssd", log.options().group().orElseThrow());
         Retention retention = Retention.unlimited().withAge(Duration.ofDays(1)).withIgnoredCursors(true);
         log.setRetention(retention);
         assertEquals(retention.toString(), log.retention().toString());

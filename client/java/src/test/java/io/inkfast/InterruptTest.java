@@ -64,6 +64,18 @@ final class InterruptTest extends ClusterFixture {
     }
 
     @Test
+    void aCloseThatTimesOutAbortsTheWriter() throws Exception {
+        try (Client impatient = Client.connect(config().withDeadline(Config.Deadline.CLOSE, Duration.ofMillis(200)))) {
+            LogWriter writer = impatient.log(log.name()).takeOver().run();
+            stall();
+            writer.append(RECORD);
+            assertThrows(InkfastException.TimedOut.class, writer::close);
+            assertThrows(InkfastException.Closed.class, writer::status);
+            resume();
+        }
+    }
+
+    @Test
     void interruptedWaitsLeaveTheWriterUsable() throws Exception {
         try (Client small = Client.connect(config().withUnconfirmedBytes(1 << 20))) {
             LogWriter writer = small.log(log.name()).takeOver().run();

@@ -1,0 +1,123 @@
+//! Looks up the log or the namespace that a ledger belongs to.
+//!
+//! When a process creates or takes over thousands of logs, their ledgers have adjacent ids. So lookups that wait for
+//! their turn share a scan.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use inkfast_catalog::access::Subject;
+use inkfast_catalog::{Catalog, CatalogError};
+use inkfast_protocol::{LedgerId, Refusal};
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::timeout;
+
+use crate::service::bad_request;
+
+/// How long a client waits for the metastore at its first request for a ledger.
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
+/// How many scans are in flight.
+const SCANS_MAX: usize = 4;
+/// A scan includes the waiting ledgers whose ids differ by at most this much.
+const SCAN_DISTANCE: u64 = 128;
+/// The number of ledgers that are remembered.
+const KNOWN_MAX: usize = 250_000;
+
+type Reply = watch::Sender<Option<Result<Arc<Subject>, CatalogError>>>;
+
+pub(super) struct Subjects {
+    catalog: Catalog,
+    known: Mutex<HashMap<LedgerId, Arc<Subject>>>,
+    /// The lookups that no scan has taken yet. Each has a request that waits for it.
+    waiting: Mutex<BTreeMap<LedgerId, Reply>>,
+    scans: Semaphore,
+}
+
+impl Subjects {
+    pub(super) fn new(catalog: Catalog) -> Self {
+        Self {
+            catalog,
+            known: Mutex::default(),
+            waiting: Mutex::default(),
+            scans: Semaphore::new(SCANS_MAX),
+        }
+    }
+
+    /// Returns what a ledger belongs to.
+    pub(super) async fn of(self: &Arc<Self>, ledger: LedgerId) -> Result<Arc<Subject>, Refusal> {
+        if let Some(subject) = self.known.lock().get(&ledger) {
+            return Ok(Arc::clone(subject));
+        }
+        let (mut receiver, new) = match self.waiting.lock().entry(ledger) {
+            Entry::Occupied(reply) => (reply.get().subscribe(), None),
+            Entry::Vacant(vacant) => {
+                let reply = vacant.insert(Reply::default());
+                (reply.subscribe(), Some(reply.clone()))
+            }
+        };
+        if let Some(reply) = new {
+            // In a task of its own, so that a late response still serves the client's next attempt.
+            tokio::spawn(Arc::clone(self).look_up(ledger, reply));
+        }
+        let found = timeout(LOOKUP_TIMEOUT, receiver.wait_for(Option::is_some)).await;
+        match found.ok().and_then(|found| found.ok()?.clone()) {
+            Some(Ok(subject)) => Ok(subject),
+            Some(Err(CatalogError::LedgerDeleted(_))) => Err(Refusal::Deleted),
+            Some(Err(CatalogError::LedgerNotFound(_))) => {
+                Err(bad_request(format!("ledger {ledger} does not exist")))
+            }
+            Some(Err(error)) => Err(Refusal::Unknown(error.to_string())),
+            None => Err(Refusal::Unknown(
+                "cannot check permissions: the metastore timed out".to_owned(),
+            )),
+        }
+    }
+
+    /// Serves a lookup and its neighbours, unless another scan has taken it, or its requests have ended.
+    async fn look_up(self: Arc<Self>, ledger: LedgerId, reply: Reply) {
+        let is_own = |other: &Reply| other.same_channel(&reply);
+        let _turn = tokio::select! {
+            turn = self.scans.acquire() => turn,
+            () = reply.closed() => {
+                self.waiting.lock().extract_if(ledger..=ledger, |_, other| is_own(other)).for_each(drop);
+                return;
+            }
+        };
+        let taken: BTreeMap<_, _> = {
+            let mut waiting = self.waiting.lock();
+            if !waiting.get(&ledger).is_some_and(is_own) {
+                return;
+            }
+            let [from, to] =
+                [ledger.get().saturating_sub(SCAN_DISTANCE), ledger.get() + SCAN_DISTANCE];
+            let [from, to] = [from, to].map(|id| LedgerId::new(id).unwrap_or(ledger));
+            waiting.extract_if(from..=to, |_, _| true).collect()
+        };
+        let [first, last] =
+            [taken.keys().next(), taken.keys().next_back()].map(|it| *it.unwrap_or(&ledger));
+        let scanned = self.catalog.ledgers_between(first, last).await;
+        for (ledger, reply) in taken {
+            let found = match scanned.as_ref().map(|all| all.get(&ledger)) {
+                Ok(Some(found)) => Ok(Subject::of(found)),
+                // This tells why the ledger is missing.
+                Ok(None) => {
+                    self.catalog.ledger(ledger).await.map(|found| Subject::of(&found.value))
+                }
+                Err(error) => Err(error.clone()),
+            };
+            reply.send_replace(Some(found.map(|subject| self.remember(ledger, subject))));
+        }
+    }
+
+    fn remember(&self, ledger: LedgerId, subject: Subject) -> Arc<Subject> {
+        let (mut known, subject) = (self.known.lock(), Arc::new(subject));
+        if known.len() >= KNOWN_MAX {
+            known.clear();
+        }
+        known.insert(ledger, Arc::clone(&subject));
+        subject
+    }
+}
