@@ -30,7 +30,7 @@ pub struct Site {
 }
 
 /// What the ensembles of a ledger must satisfy.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Rule {
     pub(crate) replication: Replication,
     pub(crate) placement: Placement,

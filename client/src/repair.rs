@@ -89,7 +89,8 @@ impl Repairer {
             let lost = lost.iter().filter(|bookie| registry.registration(**bookie).is_none());
             lost.chain(drained).copied().collect()
         };
-        let result = self.relocate(ledger, |it| plans::replace(registry, it, &leaving())).await?;
+        let result =
+            self.relocate(ledger, lost, |it| plans::replace(registry, it, &leaving())).await?;
         Ok(match result.is_some_and(|metadata| metadata.must_be_recovered(&leaving())) {
             true => Repaired::AwaitsRecovery,
             false => Repaired::Complete,
@@ -105,7 +106,7 @@ impl Repairer {
             has_moved |= !moves.is_empty();
             Ok(moves)
         };
-        self.relocate(ledger, plan).await?;
+        self.relocate(ledger, &BTreeSet::new(), plan).await?;
         Ok(has_moved)
     }
 
@@ -117,7 +118,9 @@ impl Repairer {
         targets: &BTreeMap<BookieId, BookieId>,
     ) -> Result<(), Error> {
         let registry = self.bookies.connections().registry();
-        self.relocate(ledger, |it| plans::transfer(registry, it, targets)).await.map(drop)
+        self.relocate(ledger, &BTreeSet::new(), |it| plans::transfer(registry, it, targets))
+            .await
+            .map(drop)
     }
 
     /// Returns the topology of the running bookies, without a request.
@@ -126,9 +129,11 @@ impl Repairer {
     }
 
     /// Moves replicas until `plan` has no more moves. Returns the final metadata, unless the ledger was deleted.
+    /// Only `lost` bookies are not waited for, even if they have the last replica of a force-closed ledger's entry.
     async fn relocate(
         &self,
         ledger: LedgerId,
+        lost: &BTreeSet<BookieId>,
         mut plan: impl FnMut(&LedgerMetadata) -> Result<Vec<Move>, Error>,
     ) -> Result<Option<LedgerMetadata>, Error> {
         self.bookies.connections().registry().until_loaded().await;
@@ -140,7 +145,7 @@ impl Repairer {
             if moves.is_empty() {
                 return Ok(Some(known.value));
             }
-            let copied = self.copy(&known, &moves).await?;
+            let copied = self.copy(&known, &moves, lost).await?;
             self.publish(&mut known, copied).await?;
         }
         Err(Error::Invalid(format!("the metadata of ledger {ledger} keeps changing; try again")))
@@ -164,7 +169,8 @@ impl Repairer {
             bytes => bytes,
         };
         let _slots = self.take_slots(bytes).await;
-        self.copy_entries(known, entries, &BTreeMap::from([(place, bookie)])).await
+        self.copy_entries(known, entries, &BTreeMap::from([(place, bookie)]), &BTreeSet::new())
+            .await
     }
 
     /// Returns whether a writer of the ledger is connected to a bookie of the last ensemble, or may be
@@ -189,13 +195,14 @@ impl Repairer {
         &self,
         known: &VersionedLedger,
         moves: &'m [Move],
+        lost: &BTreeSet<BookieId>,
     ) -> Result<&'m [Move], Error> {
         let mut moved_bytes = 0;
         for (index, Move { fragment, last, replacements }) in moves.iter().enumerate() {
             let bytes = known.value.payload_bytes(fragment);
             let _slots = self.take_slots(bytes).await;
             if let Some(last) = *last {
-                self.copy_entries(known, fragment.first..=last, replacements).await?;
+                self.copy_entries(known, fragment.first..=last, replacements, lost).await?;
             }
             moved_bytes += bytes;
             if moved_bytes > COMMIT_BYTES {
@@ -219,6 +226,7 @@ impl Repairer {
         known: &VersionedLedger,
         range: RangeInclusive<EntryId>,
         replacements: &BTreeMap<usize, BookieId>,
+        lost: &BTreeSet<BookieId>,
     ) -> Result<(), Error> {
         let ensemble = &known.value.fragment_of(*range.start()).ensemble;
         // A bookie that completes its own copy stays in the metadata.
@@ -241,11 +249,11 @@ impl Repairer {
             tokio::select! {
                 took = copies.written() => self.pace.on_written(took?),
                 entry = entries.next(), if !is_read && copies.has_room() => match entry {
-                    Some(Err(Error::Unreadable { lost, .. }))
-                        if known.value.forced_end.is_some() && self.is_gone(&lost, &replaced) =>
+                    Some(Err(Error::Unreadable { lost: unreadable, .. }))
+                        if known.value.forced_end.is_some() && self.is_gone(&unreadable, &replaced, lost) =>
                     {
-                        is_read = lost.entry >= last;
-                        entries.set(reader.read(lost.entry.next().min(last)..=last));
+                        is_read = unreadable.entry >= last;
+                        entries.set(reader.read(unreadable.entry.next().min(last)..=last));
                     }
                     Some(entry) => {
                         let entry = entry?;
@@ -262,11 +270,16 @@ impl Repairer {
 
     /// Returns whether an unreadable entry has certainly no copy on the bookies that are replaced, so that
     /// the metadata may forget them.
-    fn is_gone(&self, lost: &UnreadableEntry, replaced: &BTreeSet<BookieId>) -> bool {
+    fn is_gone(
+        &self,
+        entry: &UnreadableEntry,
+        replaced: &BTreeSet<BookieId>,
+        lost: &BTreeSet<BookieId>,
+    ) -> bool {
         let registry = self.bookies.connections().registry();
-        lost.refusals.iter().filter(|(bookie, _)| replaced.contains(bookie)).all(
-            |(bookie, refusal)| !refusal.is_temporary() || registry.registration(*bookie).is_none(),
-        )
+        let is_lost = |bookie| lost.contains(bookie) && registry.registration(*bookie).is_none();
+        let mut refusals = entry.refusals.iter().filter(|(bookie, _)| replaced.contains(bookie));
+        refusals.all(|(bookie, refusal)| !refusal.is_temporary() || is_lost(bookie))
     }
 
     /// Names the new bookies in the metadata, except in fragments that have changed meanwhile.

@@ -125,3 +125,27 @@ async fn a_cursor_needs_a_printable_name_and_a_plausible_position() {
     log.cursor("a").set(2, version.into()).await.unwrap();
     cluster.stop().await;
 }
+
+/// Prints the time of single reads. Run it with `--ignored --nocapture`.
+#[tokio::test]
+#[ignore = "a measurement"]
+#[expect(clippy::print_stdout, reason = "it prints figures")]
+async fn measure_readers() {
+    let (cluster, client) = start(3).await;
+    let (log, count) = (client.log("x"), 1000);
+    append(&log.take_over().await.unwrap(), count).await;
+    let ledger = client.open_ledger(log.segments().await.unwrap()[0].ledger).await.unwrap();
+    let reader = log.reader();
+    for _ in 0..5 {
+        let mut times = [std::time::Duration::ZERO; 2];
+        for position in 0..count as u64 - 1 {
+            let (entry, began) = (EntryId::new(position), std::time::Instant::now());
+            reader.read(position..=position).next().await.unwrap().unwrap();
+            let between = began.elapsed();
+            ledger.read(entry..=entry).next().await.unwrap().unwrap();
+            times = [times[0] + between, times[1] + began.elapsed() - between];
+        }
+        println!("LogReader {:?}, LedgerReader {:?}", times[0], times[1]);
+    }
+    cluster.stop().await;
+}

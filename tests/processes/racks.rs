@@ -190,3 +190,17 @@ fn a_rack_is_lost_during_a_rebalance_and_replaced() {
         );
     }
 }
+
+#[test]
+fn the_last_bookie_of_a_lost_rack_is_kept_for_takeovers() {
+    let mut cluster = Cluster::start_in_racks(&["a", "b", "a"].map(Some));
+    let lost = cluster.add_bookie_with(&["--rack", "c", "--lease", "3s"]);
+    cluster.cli.run(&["bookie", "repairs", "--delay", "1"]).expect_success();
+    cluster.cli.run(&["log", "write", "orders", "--survive-rack-loss"]).expect_success();
+    cluster.bookies[lost].kill();
+    wait_until("the ledger is repaired", || misplaced(&cluster) == 1);
+    let address = cluster.bookies[lost].address.to_string();
+    let refused = cluster.cli.run(&["bookie", "decommission", &address]).expect_failure(1);
+    assert!(refused.contains("log orders could not be taken over"), "{refused}");
+    cluster.cli.run(&["log", "write", "orders"]).expect_success();
+}

@@ -144,6 +144,11 @@ impl Scenario {
         })
     }
 
+    /// Returns the writer of a ledger. The oracle does not learn what it appends.
+    pub(crate) fn writer(&self, ledger: LedgerId) -> Arc<LedgerWriter> {
+        Arc::clone(&self.writers[&ledger].1)
+    }
+
     /// Deletes a ledger.
     pub(crate) fn delete(&mut self, client: usize, ledger: LedgerId) {
         let Session { client: connected, oracle, .. } = self.sessions[&client].clone();

@@ -108,6 +108,7 @@ impl Corrections {
             if let Some(log) = ledger.log.as_ref().filter(|_| ledger.entry_count().is_none())
                 && topology.can_improve(&ledger, ledger.last_fragment())
                 && is_own(key_of(log))
+                && topology.can_follow(&ledger)
             {
                 due.rolls.insert(log.clone(), (ledger.ledger, misplacement));
             }

@@ -44,6 +44,8 @@ struct Removal {
     departed: BTreeSet<LedgerId>,
     /// For each store, whether it may have missed departures. A scan also aborts the repairs that are copying to it.
     must_scan: Vec<bool>,
+    /// Whether a ledger has changed just before it was renounced, as when several bookies have lost it at once.
+    has_conflict: bool,
 }
 
 /// Removes moved replicas for as long as the bookie runs. An error only leaves them where they are.
@@ -55,8 +57,15 @@ pub(crate) async fn run(
 ) {
     let mut updates = catalog.subscribe_to_departures(bookie);
     let must_scan = vec![false; directories.stores().count()];
-    let mut removal =
-        Removal { catalog, bookie, directories, writers, departed: BTreeSet::new(), must_scan };
+    let mut removal = Removal {
+        catalog,
+        bookie,
+        directories,
+        writers,
+        departed: BTreeSet::new(),
+        must_scan,
+        has_conflict: false,
+    };
     let mut next_at = Instant::now() + RETRY_INTERVAL;
     loop {
         match timeout_at(next_at, updates.next()).await {
@@ -72,7 +81,8 @@ pub(crate) async fn run(
             Ok(Err(error)) => tracing::debug!(%error, "cannot watch for moved replicas, retrying"),
             Err(_) => {
                 removal.round().await;
-                next_at = Instant::now() + RETRY_INTERVAL;
+                next_at = Instant::now()
+                    + if mem::take(&mut removal.has_conflict) { DELAY } else { RETRY_INTERVAL };
             }
         }
     }
@@ -135,6 +145,7 @@ impl Removal {
         {
             let Some(refusal) = refusal else {
                 self.departed.insert(ledger.ledger);
+                self.has_conflict |= ledger.entry_count().is_some();
                 continue;
             };
             bytes += ledger.fragments.iter().map(|it| ledger.payload_bytes(it)).sum::<u64>();

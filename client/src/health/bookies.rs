@@ -77,8 +77,13 @@ impl Bookies {
             let has_address = |it: &Bookie| it.place.addresses == bookie.place.addresses;
             if !bookie.is_in_use() && !self.in_use().any(has_address) {
                 let name = bookie.name();
+                let is_replaced =
+                    |rack: &&String| self.in_use().any(|it| it.place.rack.as_ref() == Some(*rack));
+                let lost_rack = bookie.place.rack.as_ref().filter(|rack| !is_replaced(rack));
+                let first =
+                    lost_rack.map(|rack| format!("replace rack {rack} and ")).unwrap_or_default();
                 findings.push(Finding::warning(format!(
-                    "bookie {name} is down, and has no ledgers: start it, or run `inkfast bookie \
+                    "bookie {name} is down, and has no ledgers: start it, or {first}run `inkfast bookie \
                      decommission {}`",
                     bookie.id
                 )));
@@ -89,7 +94,7 @@ impl Bookies {
         if !degraded.is_empty() {
             findings.push(Finding::unhealthy(format!(
                 "{} ({}): restart each bookie that is down, with `--rejoin-empty ADDR` if its disk is \
-                 lost, or wait for re-replication, which starts after {repair_delay_s} s",
+                 lost, or wait for re-replication, which starts after {repair_delay_s} s if there is a spare bookie",
                 counted(degraded.len(), "under-replicated ledger"),
                 self.describe_down().unwrap_or_default(),
             )));

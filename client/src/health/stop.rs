@@ -3,11 +3,15 @@
 //! Only evidence counts: a member that has reported that it is ready, and a replica that is complete on a bookie
 //! that has passed its probe.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use futures::stream::StreamExt;
+use inkfast_catalog::away::AwayBookie;
 use inkfast_catalog::{Catalog, CatalogError};
-use inkfast_protocol::{BookieId, Fragment, LedgerId, LedgerMetadata, Places, Replication};
+use inkfast_metastore::Version;
+use inkfast_protocol::{
+    BookieId, Fragment, LedgerId, LedgerMetadata, Placement, Places, Replication,
+};
 use uuid::Uuid;
 
 use super::bookies::{Bookie, Bookies};
@@ -35,6 +39,8 @@ enum Risk {
     Recovery,
     /// The writer would have no ack quorum, even with spare bookies.
     Writer,
+    /// The log could not get another segment that satisfies its placement rule.
+    Failover,
 }
 
 /// The ledgers with one risk.
@@ -51,6 +57,8 @@ struct Remaining<'a> {
     all: BTreeMap<BookieId, &'a Bookie>,
     writable: BTreeSet<BookieId>,
     stopped: &'a BTreeSet<BookieId>,
+    /// For the placement rules seen so far, whether the stop would prevent new segments.
+    blocked_rules: HashMap<Rule, bool>,
 }
 
 /// Returns one message for each reason not to stop the daemons.
@@ -60,7 +68,7 @@ pub(super) async fn objections(
     bookies: &Bookies,
     stopped: &Daemons,
 ) -> Result<Vec<String>, Error> {
-    let remaining = Remaining::new(bookies, &stopped.bookies);
+    let mut remaining = Remaining::new(bookies, &stopped.bookies);
     let mut objections = Vec::from_iter(of_members(members, &stopped.members));
     let mut risks = BTreeMap::<Risk, AtRisk>::new();
     // Unlike single ledgers, the list can be read without permissions.
@@ -106,11 +114,16 @@ fn replicas_needed(replication: Replication) -> usize {
 impl<'a> Remaining<'a> {
     fn new(bookies: &'a Bookies, stopped: &'a BTreeSet<BookieId>) -> Self {
         let all = bookies.0.iter().map(|bookie| (bookie.id, bookie)).collect();
-        Self { all, writable: bookies.writable().map(|bookie| bookie.id).collect(), stopped }
+        Self {
+            all,
+            writable: bookies.writable().map(|bookie| bookie.id).collect(),
+            stopped,
+            blocked_rules: HashMap::new(),
+        }
     }
 
-    fn note_risk(&self, ledger: &LedgerMetadata, risks: &mut BTreeMap<Risk, AtRisk>) {
-        let Some(risk) = self.risk(ledger) else { return };
+    fn note_risk(&mut self, ledger: &LedgerMetadata, risks: &mut BTreeMap<Risk, AtRisk>) {
+        let Some(risk) = self.risk(ledger).or_else(|| self.failover_risk(ledger)) else { return };
         let at_risk = risks.entry(risk).or_default();
         at_risk.count += 1;
         if at_risk.names.len() < NAMED_LEDGERS_MAX {
@@ -142,6 +155,39 @@ impl<'a> Remaining<'a> {
         }
         let was_writable = self.is_writable(ledger, &BTreeSet::new());
         (was_writable && !self.is_writable(ledger, self.stopped)).then_some(Risk::Writer)
+    }
+
+    /// Judges the open segment of a log with a placement rule. [`shortage`](Self::shortage) covers the default.
+    fn failover_risk(&mut self, ledger: &LedgerMetadata) -> Option<Risk> {
+        let rule = Rule::of(ledger);
+        if ledger.log.is_none()
+            || ledger.entry_count().is_some()
+            || rule.placement == Placement::default()
+        {
+            return None;
+        }
+        let known = self.blocked_rules.get(&rule).copied();
+        let is_blocked = known.unwrap_or_else(|| {
+            self.can_create(rule, &BTreeSet::new()) && !self.can_create(rule, self.stopped)
+        });
+        self.blocked_rules.insert(rule, is_blocked);
+        is_blocked.then_some(Risk::Failover)
+    }
+
+    fn can_create(&self, rule: Rule, stopped: &BTreeSet<BookieId>) -> bool {
+        let (mut candidates, mut away) = (Vec::new(), Vec::new());
+        for (&bookie, it) in self.all.iter().filter(|(_, it)| !it.is_withdrawn) {
+            let (site, is_running) =
+                (Site::of(&it.place), !it.is_down() && !stopped.contains(&bookie));
+            match is_running && self.writable.contains(&bookie) {
+                true => candidates.push(Candidate::new(bookie, site, 1)),
+                false => {
+                    away.push((AwayBookie { bookie, is_running, cookie: Version::new(0) }, site))
+                }
+            }
+        }
+        placement::ensemble(&candidates, rule).is_ok()
+            || placement::incomplete_ensemble(&candidates, &away, rule).is_some()
     }
 
     /// Returns the bookie if it had a replica of the ledger at the evaluation.
@@ -179,10 +225,11 @@ impl<'a> Remaining<'a> {
 
     /// Objects if new logs could be created with the default replication now, and not afterwards.
     fn shortage(&self, bookies: &Bookies) -> Option<String> {
-        let (default, left) =
-            (Replication::DEFAULT, self.writable.difference(self.stopped).count());
-        let needed = default.ack_quorum();
-        let is_possible = bookies.0.len() >= default.ensemble() && self.writable.len() >= needed;
+        let (default, needed) = (Replication::DEFAULT, Replication::DEFAULT.ack_quorum());
+        let usable = || bookies.0.iter().filter(|it| it.place.group.is_none()).map(|it| &it.id);
+        let writable = || usable().filter(|id| self.writable.contains(id));
+        let left = writable().filter(|id| !self.stopped.contains(id)).count();
+        let is_possible = usable().count() >= default.ensemble() && writable().count() >= needed;
         (is_possible && left < needed).then(|| {
             format!(
                 "new logs need {needed} writable bookies, and {left} would be left: stop fewer bookies at \
@@ -201,12 +248,14 @@ fn describe(risk: Risk, AtRisk { count, names, lacking }: &AtRisk) -> String {
         Risk::Replicas => "would keep too few complete replicas",
         Risk::Recovery => "could lose new records, and could not be recovered",
         Risk::Writer => "would have no ack quorum for new records",
+        Risk::Failover => "could not be followed by a segment that satisfies the placement rule",
     };
     let advice = match (Vec::from_iter(lacking.iter().map(String::as_str)).join(", "), risk) {
         (lacking, _) if !lacking.is_empty() => {
             format!("wait until {lacking} can serve all entries, see `inkfast status`")
         }
         (_, Risk::Writer) => "stop fewer bookies at once, or add a bookie".to_owned(),
+        (_, Risk::Failover) => "add a bookie in another rack, or in the same group".to_owned(),
         _ => "stop fewer bookies at once, or run `inkfast bookie drain ADDR` first".to_owned(),
     };
     format!("{} {effect}: {advice}", text::ledgers(*count, names))

@@ -8,7 +8,7 @@
 //! The algorithm is greedy, so it may miss a large striped ensemble that needs the few bookies of a rack at exact
 //! places.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use inkfast_protocol::{BookieId, Places};
 
@@ -98,25 +98,27 @@ pub(crate) fn improvement(
     rule: Rule,
     (members, sites): (&[BookieId], &[Option<Site>]),
 ) -> BTreeMap<usize, BookieId> {
-    let sites: Vec<_> = sites.iter().map(Option::as_ref).collect();
+    let (mut new, mut sites) = (members.to_vec(), Vec::from_iter(sites.iter().map(Option::as_ref)));
     let is_spare = |it: &&Candidate| !members.contains(&it.bookie) && it.predecessor.is_none();
-    let spares = shortlist(candidates.iter().filter(is_spare), 1, |_| false);
+    let mut spares = shortlist(candidates.iter().filter(is_spare), members.len(), |_| false);
     let mut places: Vec<_> = (0..members.len()).collect();
     fastrand::shuffle(&mut places);
-    let moves = spares.iter().flat_map(|spare| places.iter().map(move |place| (*place, spare)));
-    let moves = moves.filter_map(|(place, spare)| {
-        Some((
-            (rule.improved(&sites, place, &spare.site)?, spare.failed_lately),
-            place,
-            spare.bookie,
-        ))
-    });
-    if let Some((_, place, bookie)) = moves.min_by_key(|(cost, ..)| *cost) {
-        return BTreeMap::from([(place, bookie)]);
+    loop {
+        let moves =
+            (0..spares.len()).flat_map(|index| places.iter().map(move |place| (*place, index)));
+        let moves = moves.filter_map(|(place, index)| {
+            let Candidate { site, failed_lately, .. } = spares[index];
+            Some(((rule.improved(&sites, place, site)?, failed_lately), place, index))
+        });
+        let Some((_, place, index)) = moves.min_by_key(|(cost, ..)| *cost) else { break };
+        let spare = spares.remove(index);
+        (new[place], sites[place]) = (spare.bookie, Some(&spare.site));
     }
-    // A striped ensemble may need several moves at once, also between its own bookies.
-    let new = (rule.cost(&sites).violations > 0).then(|| ensemble(candidates, rule).ok()).flatten();
-    new.into_iter().flatten().enumerate().filter(|(place, new)| members[*place] != *new).collect()
+    // A striped ensemble may need moves between its own bookies.
+    if new == members && rule.cost(&sites).violations > 0 {
+        new = ensemble(candidates, rule).unwrap_or(new);
+    }
+    new.into_iter().enumerate().filter(|(place, new)| members[*place] != *new).collect()
 }
 
 /// An ensemble that is being filled.
@@ -261,9 +263,22 @@ fn shortage(candidates: &[Candidate], rule: Rule) -> String {
         None if count < candidates.len() => " without a group".to_owned(),
         None => String::new(),
     };
+    if count == 0 && !candidates.is_empty() {
+        let groups: BTreeSet<_> =
+            candidates.iter().map(|it| it.site.group.as_deref().unwrap_or("(none)")).collect();
+        let groups = Vec::from_iter(groups).join(", ");
+        return format!(
+            "no bookie{group} is running and writable; the others have the groups {groups}"
+        );
+    }
     if count < size {
         let least = super::incomplete::live_min(replication);
         let enough = match least < size {
+            true if placement.strict_racks || placement.survive_rack_loss => {
+                format!(
+                    " ({least} are enough if they are in different racks, and the others are only temporarily down)"
+                )
+            }
             true => format!(" ({least} are enough if the others are only temporarily down)"),
             false => String::new(),
         };

@@ -56,14 +56,21 @@ impl Topology {
     /// Returns whether the bookies of a fragment are known, and moving replicas would improve it.
     pub fn can_improve(&self, metadata: &LedgerMetadata, fragment: &Fragment) -> bool {
         let (rule, sites) = (Rule::of(metadata), self.sites_of(fragment));
-        let targets =
-            self.targets.iter().flat_map(|(site, all)| all.iter().map(move |it| (*it, site)));
-        let targets = targets.map(|(bookie, site)| Candidate::new(bookie, site.clone(), 1));
+        let is_striped = rule.replication.ensemble() > rule.replication.write_quorum();
         sites.iter().all(Option::is_some)
             && (self.has_move(rule, fragment)
-                || rule.cost(&sites).violations > 0
-                    && rule.replication.ensemble() > rule.replication.write_quorum()
-                    && ensemble(&targets.collect::<Vec<_>>(), rule).is_ok())
+                || is_striped && rule.cost(&sites).violations > 0 && self.can_follow(metadata))
+    }
+
+    /// Returns whether a new ledger with the same rule could be created.
+    pub fn can_follow(&self, metadata: &LedgerMetadata) -> bool {
+        let rule = Rule::of(metadata);
+        let targets = self.targets.iter().flat_map(|(site, all)| {
+            all.iter()
+                .take(rule.replication.ensemble())
+                .map(|it| Candidate::new(*it, site.clone(), 1))
+        });
+        ensemble(&targets.collect::<Vec<_>>(), rule).is_ok()
     }
 
     /// Returns what moving a ledger's replicas off a bookie would do to its placement, unless that stays as good.

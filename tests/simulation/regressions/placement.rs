@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use futures::future::join_all;
-use inkfast::{BookieId, Client, CreateOptions, Error, LogOptions};
+use inkfast::{BookieId, Client, CreateOptions, Error, LogOptions, Replication};
 use tokio::time::sleep;
 
 use crate::process::simulate;
@@ -185,6 +185,51 @@ fn a_replica_that_moves_back_during_its_removal_is_complete() {
                     assert_eq!(entries.unwrap().len(), 20);
                 }
             }));
+        },
+    );
+}
+
+/// Entries of a force-closed ledger may be lost, but not because their bookie restarts during a move.
+#[test]
+fn a_move_does_not_skip_the_entries_of_a_bookie_that_restarts() {
+    simulate(
+        "regressions::placement::a_move_does_not_skip_the_entries_of_a_bookie_that_restarts",
+        || {
+            let (mut scenario, machine, ids) = start(&[(None, None); 2]);
+            let (ledger, [source]) = scenario.create(machine, Replication::new(1, 1, 1).unwrap());
+            let writer = scenario.writer(ledger);
+            let config = scenario.cluster.configs(machine).admin;
+            let admin = scenario.finish(scenario.begin(machine, async move {
+                for _ in 0..40 {
+                    writer.append(vec![7; 200_000]).await.unwrap().await.unwrap();
+                }
+                Client::connect(config).await.unwrap()
+            }));
+            scenario.cluster.stop(source);
+            let client = admin.clone();
+            let recover = async move { client.recover_ledger(ledger).await.is_ok() };
+            assert!(!scenario.finish(scenario.begin(machine, recover)));
+            scenario.cluster.start(source);
+            scenario.run_for(10);
+            let client = admin.clone();
+            scenario.finish(scenario.begin(machine, async move {
+                let remains = client.examine_remains(ledger).await.unwrap();
+                client.force_end(&remains, "a test".to_owned()).await.unwrap();
+            }));
+            let (repairer, targets) =
+                (admin.repairer(), [(ids[&source], ids[&(3 - source)])].into());
+            repairer.set_rate(100_000);
+            let moving =
+                scenario.begin(machine, async move { repairer.transfer(ledger, &targets).await });
+            scenario.run_for(1);
+            scenario.cluster.stop(source);
+            assert!(scenario.finish(moving).is_err(), "the move has ended without its source");
+            scenario.cluster.start(source);
+            scenario.run_for(10);
+            let read = async move {
+                admin.open_ledger(ledger).await?.read(..).try_collect::<Vec<_>>().await
+            };
+            assert_eq!(scenario.finish(scenario.begin(machine, read)).unwrap().len(), 40);
         },
     );
 }

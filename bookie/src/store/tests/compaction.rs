@@ -281,3 +281,26 @@ async fn removed_entries_free_their_segments_and_are_unknown() {
     assert_eq!(world.read(7, 3).await, Ok(entry(7, 3, &payload)));
     assert!(matches!(world.read(7, 4).await, Err(Refusal::Unknown(_))));
 }
+
+#[tokio::test(start_paused = true)]
+async fn moved_replicas_are_reclaimed_from_segments_that_are_mostly_live() {
+    let (world, payload) = (World::new().await, "x".repeat(1000));
+    for round in 0..20 {
+        world.add_many(&writer(1), 7, round * 10..(round + 1) * 10, &payload).await;
+        world.add_many(&writer(1), 8, round * 30..(round + 1) * 30, &payload).await;
+    }
+    world.store.remove_entries(vec![ledger(7)]).await.unwrap();
+    let (_free, free) = watch::channel(FreeSpace::PLENTY);
+    tokio::spawn(compaction::run(world.store.clone(), free));
+    let bytes_later = async || {
+        sleep(Duration::from_secs(100)).await;
+        world.store.checkpoint().await.unwrap();
+        let (segments, _) = world.store.segments().await.unwrap().unwrap();
+        segments.values().filter(|it| !it.is_dead()).map(|it| it.bytes).sum::<u32>()
+    };
+    let before = bytes_later().await;
+    world.store.note_moved(200_000);
+    let after = bytes_later().await;
+    assert!(after + 150_000 < before, "{before} bytes, then {after}");
+    assert_eq!(world.read(8, 599).await, Ok(entry(8, 599, &payload)));
+}

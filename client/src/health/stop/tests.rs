@@ -53,6 +53,36 @@ fn enough_bookies_for_new_logs_must_remain() {
 }
 
 #[test]
+fn a_log_must_keep_the_bookies_for_its_rule() {
+    let strict = Placement { strict_racks: true, ..Placement::default() };
+    let new = LedgerMetadata::new(
+        ledger(),
+        WriterId(Uuid::nil()),
+        Replication::DEFAULT,
+        (0..3).map(id).collect(),
+    );
+    let segment =
+        LedgerMetadata { log: Some("orders".to_owned()), custom: strict.to_custom(), ..new };
+    let stopped = BTreeSet::from([id(0)]);
+    for (racks, risk) in [("baa", Some(Risk::Failover)), ("aba", None), ("baab", None)] {
+        let mut bookies = bookies(&"wwwW"[..racks.len()]);
+        bookies
+            .0
+            .iter_mut()
+            .zip(racks.chars())
+            .for_each(|(it, rack)| it.place.rack = Some(rack.into()));
+        assert_eq!(Remaining::new(&bookies, &stopped).failover_risk(&segment), risk, "{racks}");
+    }
+}
+
+#[test]
+fn bookies_with_a_group_do_not_count_for_new_logs() {
+    let (mut bookies, stopped) = (bookies("WWWWW"), BTreeSet::from([id(0), id(1)]));
+    bookies.0[3..].iter_mut().for_each(|it| it.place.group = Some("fast".to_owned()));
+    assert!(Remaining::new(&bookies, &stopped).shortage(&bookies).is_some());
+}
+
+#[test]
 fn a_majority_of_ready_voters_must_remain() {
     let objection = |states, count| {
         of_members(&members::members(states), &(0..count).map(members::id).collect())

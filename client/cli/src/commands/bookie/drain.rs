@@ -1,6 +1,6 @@
 //! `inkfast bookie drain` and `decommission`: taking a bookie out of service.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io::{self, IsTerminal};
 use std::path::Path;
 use std::time::Duration;
@@ -111,16 +111,31 @@ async fn check_placement(
         return Ok(());
     }
     let (mut topology, mut ledgers) = (topology(catalog).await?, catalog.ledgers(None));
+    let (known, mut others) = (topology.clone(), topology.clone());
+    others.retain_targets(|id| *id != bookie);
     let running = catalog.registrations().await?;
     topology.retain_targets(|id| {
         running.iter().any(|(other, it)| other == id && it.read_only.is_none())
     });
     let (mut harmed, mut is_strict) = (BTreeMap::<_, Vec<_>>::new(), false);
+    let mut rules = HashSet::new();
     while let Some(ledger) = ledgers.next().await {
         let ledger = match ledger {
             Err(CatalogError::Corrupt { .. }) => continue,
             ledger => ledger?,
         };
+        // A bookie that is down still stands for its rack in new segments.
+        if let Some(log) = ledger.log.as_ref().filter(|_| ledger.placement().survive_rack_loss)
+            && !force
+            && rules.insert((ledger.replication, ledger.placement()))
+            && known.can_follow(&ledger)
+            && !others.can_follow(&ledger)
+        {
+            return Err(CommandError::Failed(format!(
+                "without bookie {bookie}, log {log} could not be taken over, because --survive-rack-loss needs its \
+                 rack: start another bookie with the same rack and group first, or pass --force"
+            )));
+        }
         let (Some(harm), rule) = (topology.without(&ledger, bookie), ledger.placement()) else {
             continue;
         };

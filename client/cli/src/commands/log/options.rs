@@ -9,7 +9,7 @@ use inkfast_disk::parse_bytes;
 use serde::Serialize;
 
 use crate::error::CommandError;
-use crate::output::Output;
+use crate::output::{Output, note};
 
 #[derive(clap::Args)]
 pub(crate) struct OptionsArgs {
@@ -78,6 +78,18 @@ impl OptionsArgs {
         let options = self.changes.apply(log.options().await?)?;
         if !self.changes.is_empty() {
             log.set_options(options).await?;
+            if let Some(group) = self.changes.group.map(|group| group.to_string())
+                && client
+                    .catalog()
+                    .registrations()
+                    .await?
+                    .iter()
+                    .all(|(_, it)| it.group.as_ref() != Some(&group))
+            {
+                note(format_args!(
+                    "warning: no running bookie has the group {group}, so the next takeover would fail"
+                ));
+            }
         }
         Ok(self.output.print(&OptionsView {
             ensemble: options.replication.ensemble(),

@@ -56,7 +56,7 @@ impl RestoreArgs {
         reject_config(config, "metastore restore without --bookies")?;
         let in_force = InForce::of(&read(file).await?.1);
         let warning = "warning: without --bookies, records in segments from after the backup become \
-                       unreadable, and every log gets a gap; once the new member runs, a restore with \
+                       unreadable, as can those of ledgers that have moved to other bookies since, and every log gets a gap; once the new member runs, a restore with \
                        --bookies cannot undo that";
         confirm(warning, self.yes || self.dry_run || !io::stdin().is_terminal())?;
         let Some(dir) = self.dir() else { return print_in_force(&in_force) };
