@@ -1,7 +1,7 @@
 //! Placement: which bookies store a ledger. All decisions are pure functions, apart from their randomness.
 //!
-//! One function, [`Rule::cost`], judges an ensemble. Creation, ensemble changes, recovery and repair
-//! [`choose`] the bookies that keep the cost lowest. The [`Topology`] finds ledgers whose cost can be lowered, and
+//! One function, `Rule::cost`, judges an ensemble. Creation, ensemble changes, recovery and repair
+//! choose the bookies that keep the cost lowest. The [`Topology`] finds ledgers whose cost can be lowered, and
 //! a [`balance`] plan moves replicas only where that does not raise it.
 
 use inkfast_catalog::Registration;

@@ -1,6 +1,6 @@
 //! Moves replicas: copies their entries to other bookies, and then records these in the ledger's metadata.
 //!
-//! Re-replication, drains, the correction of placement and rebalancing differ only in their [`plans`].
+//! Re-replication, drains, the correction of placement and rebalancing differ only in their plans.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
