@@ -27,9 +27,6 @@ use crate::store::Store;
 const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// How often the bookie looks for writers that have connected or left.
 const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(1);
-/// How long a ledger whose writer is connected is not looked at, for each pending ledger. This bounds the load
-/// that idle ledgers cause.
-const REST_PER_LEDGER: Duration = Duration::from_micros(600);
 /// How long a ledger is without its writer before it is checked. A takeover usually closes it before.
 const WRITER_GRACE: Duration = Duration::from_secs(3);
 /// The longest time between two checks of an open ledger whose writer is not connected.
@@ -45,10 +42,8 @@ const SCAN_LEDGERS: usize = 16;
 struct Checks {
     replicas: OwnReplicas,
     pending: BTreeMap<LedgerId, Pending>,
-    /// The pending ledgers that each round looks at.
+    /// The pending ledgers that each round looks at. The others have a connected writer that sends all entries.
     awake: BTreeSet<LedgerId>,
-    /// The others, by the end of their rest.
-    resting: BTreeSet<(Instant, LedgerId)>,
     /// The pending replicas that may have lost entries with a disk. The limbo ends when there are none.
     to_refill: BTreeSet<LedgerId>,
     /// The ledgers that the slow scan has reached.
@@ -63,8 +58,6 @@ struct Pending {
     poll_at: Instant,
     /// The earliest next check.
     retry_at: Instant,
-    /// Until then, the writer is assumed to stay connected.
-    rests_until: Option<Instant>,
     backoff: Backoff,
 }
 
@@ -75,16 +68,9 @@ pub(crate) async fn run(replicas: OwnReplicas, awaiting_end: watch::Sender<BTree
     let rebuilt = join_all(replicas.directories.stores().map(Store::rebuilt));
     let _ = timeout(SCAN_INTERVAL, rebuilt).await;
     let (reached, scanned) = mpsc::channel(SCAN_LEDGERS);
-    let (pending, awake, resting, to_refill) = Default::default();
-    let mut checks = Checks {
-        replicas: replicas.clone(),
-        pending,
-        awake,
-        resting,
-        to_refill,
-        scanned,
-        awaiting_end,
-    };
+    let (pending, awake, to_refill) = Default::default();
+    let mut checks =
+        Checks { replicas: replicas.clone(), pending, awake, to_refill, scanned, awaiting_end };
     tokio::join!(checks.follow_ledgers(), scan(&replicas, reached));
 }
 
@@ -179,31 +165,23 @@ impl Checks {
         }
     }
 
-    /// Returns the ledgers to check now. Those whose connected writer sends all entries rest for a while.
+    /// Returns the ledgers to check now.
     fn due(&mut self) -> Vec<LedgerId> {
-        let (now, mut due) = (Instant::now(), Vec::new());
-        while let Some((until, ledger)) =
-            self.resting.first().copied().filter(|(until, _)| *until <= now)
-        {
-            self.resting.pop_first();
-            if let Some(pending) =
-                self.pending.get_mut(&ledger).filter(|it| it.rests_until == Some(until))
-            {
-                pending.rests_until = None;
+        let (now, mut due, writers) = (Instant::now(), Vec::new(), &self.replicas.writers);
+        for ledger in writers.take_changed() {
+            if let Some(pending) = self.pending.get_mut(&ledger) {
+                pending.poll_at = now + WRITER_GRACE;
                 self.awake.insert(ledger);
             }
         }
-        let rest = REST_PER_LEDGER * u32::try_from(self.pending.len()).unwrap_or(u32::MAX);
-        self.awake.retain(|ledger| {
-            let pending = self.pending.get_mut(ledger).filter(|it| it.rests_until.is_none());
-            let Some(pending) = pending else { return false };
-            due.extend(
-                pending
-                    .is_due(self.replicas.writers.resumes_at(*ledger), now, rest)
-                    .then_some(*ledger),
-            );
-            self.resting.extend(pending.rests_until.map(|until| (until, *ledger)));
-            pending.rests_until.is_none()
+        self.awake.retain(|&ledger| {
+            let Some(pending) = self.pending.get(&ledger) else { return false };
+            if matches!(pending.outcome, Some(Completion::Below(end)) if writers.watch(ledger, end))
+            {
+                return false;
+            }
+            due.extend(pending.is_due(writers.resumes_at(ledger).is_some(), now).then_some(ledger));
+            true
         });
         due
     }
@@ -233,19 +211,14 @@ impl Pending {
     fn new() -> Self {
         let now = Instant::now();
         let backoff = Backoff::from_millis(1000, 30_000);
-        Self { outcome: None, poll_at: now, retry_at: now, rests_until: None, backoff }
+        Self { outcome: None, poll_at: now, retry_at: now, backoff }
     }
 
-    /// `resumes_at` is the entry from which the connected writer sends all entries.
-    fn is_due(&mut self, resumes_at: Option<EntryId>, now: Instant, rest: Duration) -> bool {
-        match (resumes_at, self.outcome) {
-            (Some(entry), Some(Completion::Below(end))) if entry <= end => {
-                (self.poll_at, self.rests_until) = (now + rest + WRITER_GRACE, Some(now + rest));
-                false
-            }
-            (Some(_), Some(Completion::AwaitsEnd)) => true,
-            (Some(_), _) => now >= self.retry_at,
-            (None, _) => now >= self.retry_at.max(self.poll_at),
+    fn is_due(&self, has_writer: bool, now: Instant) -> bool {
+        match (has_writer, self.outcome) {
+            (true, Some(Completion::AwaitsEnd)) => true,
+            (true, _) => now >= self.retry_at,
+            (false, _) => now >= self.retry_at.max(self.poll_at),
         }
     }
 

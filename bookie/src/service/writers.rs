@@ -1,5 +1,7 @@
 //! The writers and repairs that the bookie admits, and those that are connected to it.
 
+use std::collections::BTreeSet;
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,8 +18,34 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A ledger, and the entry at which its writer has resumed.
 type SessionKey = (LedgerId, Option<EntryId>);
+
 /// Counts a writer as connected until it is dropped.
-pub(super) type Session = Connection<SessionKey>;
+pub(super) struct Session {
+    // In this order: the end is reported after it has happened.
+    _connection: Connection<SessionKey>,
+    _report: ReportEnd,
+}
+
+struct ReportEnd(LedgerId, Arc<Mutex<Watches>>);
+
+impl Drop for ReportEnd {
+    fn drop(&mut self) {
+        self.1.lock().on_change(self.0);
+    }
+}
+
+/// The connected ledgers whose next change of sessions is reported, and those that have had it.
+#[derive(Default)]
+struct Watches {
+    watched: BTreeSet<LedgerId>,
+    changed: Vec<LedgerId>,
+}
+
+impl Watches {
+    fn on_change(&mut self, ledger: LedgerId) {
+        self.changed.extend(self.watched.take(&ledger));
+    }
+}
 
 /// Clones share their state. The default admits all writers, as a new bookie does.
 #[derive(Clone, Default)]
@@ -25,6 +53,7 @@ pub(crate) struct Writers {
     catalog: Option<Catalog>,
     admission: Arc<Mutex<Admission>>,
     sessions: Connected<SessionKey>,
+    watches: Arc<Mutex<Watches>>,
     /// The ledgers whose entries are being removed.
     removals: Connected<LedgerId>,
 }
@@ -72,7 +101,22 @@ impl Writers {
 
     /// Notes the add session of a writer that was admitted.
     pub(super) fn connect(&self, ledger: LedgerId, resumes_at: Option<EntryId>) -> Session {
-        self.sessions.insert((ledger, resumes_at))
+        let _connection = self.sessions.insert((ledger, resumes_at));
+        self.watches.lock().on_change(ledger);
+        Session { _connection, _report: ReportEnd(ledger, Arc::clone(&self.watches)) }
+    }
+
+    /// Watches a ledger if its writer is connected and sends all entries from `end` on. Returns whether it is.
+    pub(crate) fn watch(&self, ledger: LedgerId, end: EntryId) -> bool {
+        let mut watches = self.watches.lock();
+        let sends_all = self.resumes_at(ledger).is_some_and(|entry| entry <= end);
+        watches.watched.extend(sends_all.then_some(ledger));
+        sends_all
+    }
+
+    /// Returns the watched ledgers whose writer has connected or left since. They are no longer watched.
+    pub(crate) fn take_changed(&self) -> Vec<LedgerId> {
+        mem::take(&mut self.watches.lock().changed)
     }
 
     pub(super) fn is_connected(&self, ledger: LedgerId) -> bool {

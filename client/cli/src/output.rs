@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io::{self, Write};
+use std::iter::repeat_n;
 use std::pin::pin;
 
 use serde::Serialize;
@@ -60,14 +61,22 @@ pub(crate) fn table<const N: usize>(
             *width = chars(cell).max(*width);
         }
     }
-    let line = |cells: [&str; N]| {
-        let cells = cells.iter().zip(widths).enumerate().map(|(column, (cell, width))| {
-            if column < numbers { format!("{cell:>width$}") } else { format!("{cell:<width$}") }
-        });
-        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
-    };
+    let mut text = String::new();
     let rows = rows.iter().map(|row| row.each_ref().map(String::as_str));
-    [heads].into_iter().chain(rows).map(line).collect::<Vec<_>>().join("\n")
+    for cells in [heads].into_iter().chain(rows) {
+        let start = text.len();
+        for (column, (cell, width)) in cells.into_iter().zip(widths).enumerate() {
+            let padding = width - chars(cell);
+            let before = if column < numbers { padding } else { 0 };
+            text.extend(repeat_n(' ', before));
+            text.push_str(cell);
+            text.extend(repeat_n(' ', padding - before + 2));
+        }
+        text.truncate(start + text[start..].trim_end().len());
+        text.push('\n');
+    }
+    text.pop();
+    text
 }
 
 /// Formats a Unix time in milliseconds as a UTC date and time.

@@ -43,7 +43,10 @@ impl Client {
             let info = log.and_then(|log| summary(&scan, &sizes, &name, &log));
             (name, info)
         };
-        Ok(logs.into_iter().map(summarize).collect())
+        let logs = logs.into_iter().map(summarize).collect();
+        // Freeing the scan takes as long as the summaries did.
+        tokio::spawn(async move { drop(scan) });
+        Ok(logs)
     }
 }
 

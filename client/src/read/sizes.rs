@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use futures::future::join_all;
 use inkfast_protocol::messages::{ENDS_MAX, GetEnds, LedgerEnd};
+use inkfast_protocol::writer::ByPlace;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, Places};
 
 use crate::bookies::Connections;
@@ -17,7 +18,9 @@ pub(crate) async fn idle_sizes<'a>(
     connections: &Connections,
     ledgers: impl Iterator<Item = &'a LedgerMetadata>,
 ) -> Sizes {
-    let open: Vec<_> = ledgers.filter(|ledger| ledger.entry_count().is_none()).collect();
+    let mut open: Vec<_> = ledgers.filter(|ledger| ledger.entry_count().is_none()).collect();
+    // The order of the bookies' indexes, and mostly of their journals.
+    open.sort_by_cached_key(|ledger| ledger.ledger);
     let mut by_bookie = BTreeMap::<_, Vec<_>>::new();
     for ledger in &open {
         for bookie in &ledger.last_fragment().ensemble {
@@ -26,35 +29,34 @@ pub(crate) async fn idle_sizes<'a>(
     }
     let asked: Vec<_> =
         by_bookie.iter().map(|(bookie, ledgers)| ends_on(connections, *bookie, ledgers)).collect();
-    let ends: HashMap<_, _> = by_bookie.keys().zip(join_all(asked).await).collect();
+    let mut responses: Vec<_> = by_bookie.keys().zip(join_all(asked).await).collect();
+    responses.iter_mut().for_each(|(_, ends)| ends.sort_unstable_by_key(|end| end.ledger));
     let size = |ledger: &LedgerMetadata| {
         let (fragment, id) = (ledger.last_fragment(), ledger.ledger.get());
-        let responses = fragment.ensemble.iter().enumerate();
-        let responses =
-            responses.filter_map(|(place, bookie)| Some((place, ends.get(bookie)?.get(&id)?)));
-        let (places, ends): (Vec<usize>, Vec<&LedgerEnd>) = responses.unzip();
-        let longest = ends.iter().max_by_key(|end| (end.stored, end.length))?;
+        let end_on = |bookie: &BookieId| {
+            let (_, ends) = &responses[responses.binary_search_by_key(&bookie, |it| it.0).ok()?];
+            ends.get(ends.binary_search_by_key(&id, |end| end.ledger).ok()?)
+        };
+        let ends: ByPlace<_> = fragment.ensemble.iter().map(end_on).collect();
+        let longest = ends.iter().flatten().max_by_key(|end| (end.stored, end.length))?;
         let is_idle = longest.stored >= fragment.first.get()
-            && ends.iter().any(|end| end.confirmed == longest.stored);
-        let is_covered = ledger.replication.is_fenced_by(places.into_iter().collect::<Places>());
+            && ends.iter().flatten().any(|end| end.confirmed == longest.stored);
+        let places: Places = (0..ends.len()).filter(|place| ends[*place].is_some()).collect();
+        let is_covered = ledger.replication.is_fenced_by(places);
         (is_idle && is_covered).then_some((ledger.ledger, (longest.stored, longest.length?)))
     };
     open.into_iter().filter_map(size).collect()
 }
 
 /// Returns what a bookie knows of some ledgers. A bookie of an earlier release tells nothing.
-async fn ends_on(
-    connections: &Connections,
-    bookie: BookieId,
-    ledgers: &[u64],
-) -> HashMap<u64, LedgerEnd> {
-    let mut ends = HashMap::new();
+async fn ends_on(connections: &Connections, bookie: BookieId, ledgers: &[u64]) -> Vec<LedgerEnd> {
+    let mut ends = Vec::new();
     for ledgers in ledgers.chunks(ENDS_MAX) {
         let Ok(found) = connections.ends(bookie, &GetEnds { ledgers: ledgers.to_vec() }).await
         else {
             break;
         };
-        ends.extend(found.ends.into_iter().map(|end| (end.ledger, end)));
+        ends.extend(found.ends);
     }
     ends
 }

@@ -258,6 +258,8 @@ async fn list(client: &Client, order: LogOrder, output: &Output) -> Result<(), C
         Format::Json => serde_json::to_string_pretty(&views).map_err(std::io::Error::from)?,
         Format::Table => log_table(&views),
     };
+    // The process exits now, and freeing a long list would take a tenth of its time.
+    std::mem::forget(views);
     Ok(print_line(text)?)
 }
 

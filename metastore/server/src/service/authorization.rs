@@ -232,12 +232,12 @@ impl MetastoreService {
         }
     }
 
-    /// Fails if a lease belongs to another process.
-    pub(super) async fn check_lease(&self, caller: &Caller, lease: LeaseId) -> Result<(), Error> {
+    /// Fails if a lease belongs to another process. Returns whether this member knows the lease.
+    pub(super) async fn check_lease(&self, caller: &Caller, lease: LeaseId) -> Result<bool, Error> {
         let name = caller.name.to_string();
         match self.store.read(move |rows| state::may_use_lease(rows, lease, &name)).await? {
             Some(false) if caller.name.role != Role::Admin => Err(caller.refuse(&foreign(lease))),
-            _ => Ok(()),
+            found => Ok(found.is_some()),
         }
     }
 

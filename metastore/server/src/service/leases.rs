@@ -77,12 +77,15 @@ impl MetastoreService {
             true => self.client_keep_alives.acquire().await.ok(),
             false => None,
         };
-        self.check_lease(caller, lease).await?;
+        let is_checked = self.check_lease(caller, lease).await?;
         // Before leadership is confirmed, so that the lease cannot expire here during the round. If
         // another member leads after that, it has given the lease its whole TTL anyway.
         self.leases.lock().keep_alive(lease, Instant::now());
         self.consensus.confirm().await?;
-        self.check_lease(caller, lease).await?;
+        // The owner of a lease never changes.
+        if !is_checked {
+            self.check_lease(caller, lease).await?;
+        }
         // Again, because the lease may have ended meanwhile, or may have been unknown here before:
         // an earlier leader granted it, and the confirmation has waited until that was applied.
         if self.leases.lock().keep_alive(lease, Instant::now()) {
