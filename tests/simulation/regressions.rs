@@ -2,6 +2,7 @@
 //! nothing else notices them.
 
 mod clocks;
+mod contracts;
 mod copied_disks;
 mod incomplete_round;
 mod lost_fence;
