@@ -137,7 +137,7 @@ fn an_index() -> Vec<u8> {
     let ledger = LedgerId::new(7).unwrap();
     let location = |id: u64| {
         let offset = u32::try_from(id).unwrap() * 64 + 4096;
-        (EntryId::new(id), RecordLocation { segment: SEGMENT, offset, payload_bytes: 40 })
+        (EntryId::new(id), RecordLocation { segment: SEGMENT, offset, payload_bytes: 40 }.into())
     };
     let checkpoint = Checkpoint {
         position: JournalPosition { segment: SEGMENT, offset: 1 << 20, sequence: 3 },

@@ -5,7 +5,7 @@
 //! the store keeps the latest changes in memory, and now and then a [`Checkpoint`] brings the index
 //! forward to a [`JournalPosition`](crate::journal::JournalPosition), completely or not at all.
 //!
-//! The index is a redb database. Its locations are grouped in `runs` of many entries to a row. Its
+//! The index is a redb database. Its locations are grouped, many entries to a row. Its
 //! file has a checksum for each page (`pages`), so that any changed bit is an error and never looks
 //! like a missing entry. After [`IndexError::Damaged`] the file has to be removed and rebuilt.
 //!
@@ -23,16 +23,18 @@ use inkfast_protocol::{EntryId, LedgerId};
 use redb::ReadableTable;
 use uuid::Uuid;
 
-use crate::journal::{RecordLocation, ReplayStart, SegmentNumber};
+use crate::journal::{ReplayStart, SegmentNumber};
 
 mod checkpoint;
 mod database;
 mod error;
 mod gap;
 mod live_bytes;
+mod location;
+mod location_rows;
+mod lookups;
 mod pages;
 mod rows;
-mod runs;
 #[cfg(test)]
 mod tests;
 
@@ -41,9 +43,11 @@ use database::IndexDatabase;
 pub(crate) use error::IndexError;
 pub(crate) use gap::IndexGap;
 use live_bytes::LiveBytesDelta;
+pub(crate) use location::{EntryLocation, index_of};
+use location_rows::LOCATIONS;
+pub(crate) use lookups::Lookups;
 use pages::Pages;
 use rows::{LEDGERS, META, SEGMENTS};
-use runs::RUNS;
 
 pub(crate) const FILE: &str = "index.redb";
 /// The name of a new index until it is complete.
@@ -85,11 +89,11 @@ impl Index {
         let file = disk.create(NEW_FILE)?;
         let pages = Pages::create(Arc::clone(&file), journal);
         let database = IndexDatabase::new(file, journal, cache_bytes, pages)?;
-        database.write(|tables| {
+        database.write(false, |tables| {
             tables.open_table(META)?;
             tables.open_table(SEGMENTS)?;
             tables.open_table(LEDGERS)?;
-            tables.open_table(RUNS)?;
+            tables.open_table(LOCATIONS)?;
             Ok(())
         })?;
         disk.rename(NEW_FILE, FILE)?;
@@ -112,7 +116,9 @@ impl Index {
         &self,
         checkpoint: &Checkpoint,
     ) -> Result<BTreeMap<SegmentNumber, SegmentInfo>, IndexError> {
-        self.0.write(|tables| {
+        let mut locations = checkpoint.entries.values().flatten();
+        let has_runs = locations.any(|(_, location)| location.is_packed());
+        self.0.write(has_runs, |tables| {
             let mut meta = tables.open_table(META)?;
             match rows::position(&meta)? {
                 Some(position) if checkpoint.position < position => {
@@ -134,15 +140,15 @@ impl Index {
             }
             let highest = ledgers.last()?.map_or(0, |(id, _)| id.value());
             self.0.ledgers_end.fetch_max(highest.saturating_add(1), Ordering::SeqCst);
-            let mut runs = tables.open_table(RUNS)?;
+            let mut table = tables.open_table(LOCATIONS)?;
             for ledger in &checkpoint.emptied {
-                runs::remove(&mut runs, *ledger, &mut delta)?;
+                location_rows::remove(&mut table, *ledger, &mut delta)?;
             }
             for (ledger, entries) in &checkpoint.entries {
                 let is_ascending = entries.is_sorted_by(|(a, _), (b, _)| a < b);
                 assert!(is_ascending, "entries are checkpointed out of order");
                 if !checkpoint.emptied.contains(ledger) {
-                    runs::insert(&mut runs, *ledger, entries, &mut delta)?;
+                    location_rows::insert(&mut table, *ledger, entries, &mut delta)?;
                 }
             }
             rows::set_segments(&mut tables.open_table(SEGMENTS)?, checkpoint, &delta)
@@ -182,11 +188,15 @@ impl Index {
 
     /// Returns the state of a ledger.
     pub(crate) fn ledger(&self, id: LedgerId) -> Result<Option<StoredLedger>, IndexError> {
-        self.0.read(|tables| {
-            let row = tables.open_table(LEDGERS)?.get(id.get())?;
-            let ledger = row.map(|row| rows::ledger(id.get(), row.value())).transpose()?;
-            Ok(ledger.map(|(_, ledger)| ledger))
-        })
+        self.look_up(|lookups| lookups.ledger(id))
+    }
+
+    /// Runs lookups in one transaction, which costs less than one for each.
+    pub(crate) fn look_up<T>(
+        &self,
+        work: impl FnOnce(&Lookups) -> Result<T, IndexError>,
+    ) -> Result<T, IndexError> {
+        self.0.read(|tables| work(&Lookups::new(tables)?))
     }
 
     /// Returns the states of up to `max` ledgers, in order, that follow `after`.
@@ -212,21 +222,8 @@ impl Index {
         &self,
         ledger: LedgerId,
         entries: &[EntryId],
-    ) -> Result<Vec<Option<RecordLocation>>, IndexError> {
-        assert!(entries.is_sorted(), "entries are requested out of order");
-        self.0.read(|tables| {
-            let runs = tables.open_table(RUNS)?;
-            let mut locations = Vec::with_capacity(entries.len());
-            // One lookup for all entries in the same run.
-            while let Some(&next) = entries.get(locations.len()) {
-                let Some(run) = runs::first_ending_from(&runs, ledger, next)? else { break };
-                let rest = &entries[locations.len()..];
-                let in_run = rest.partition_point(|entry| *entry <= run.last());
-                locations.extend(rest[..in_run].iter().map(|entry| run.find(*entry)));
-            }
-            locations.resize(entries.len(), None);
-            Ok(locations)
-        })
+    ) -> Result<Vec<Option<EntryLocation>>, IndexError> {
+        self.look_up(|lookups| lookups.find(ledger, entries))
     }
 
     /// Returns the locations of up to `max` entries of a ledger, in order, that follow `after`.
@@ -235,17 +232,17 @@ impl Index {
         ledger: LedgerId,
         after: Option<EntryId>,
         max: usize,
-    ) -> Result<Vec<(EntryId, RecordLocation)>, IndexError> {
+    ) -> Result<Vec<(EntryId, EntryLocation)>, IndexError> {
         self.0.read(|tables| {
-            let runs = tables.open_table(RUNS)?;
+            let table = tables.open_table(LOCATIONS)?;
             let mut locations = Vec::new();
             let mut next = EntryId::after(after);
             while locations.len() < max
-                && let Some(run) = runs::first_ending_from(&runs, ledger, next)?
+                && let Some(row) = location_rows::first_ending_from(&table, ledger, next)?
             {
-                let wanted = run.entries.iter().filter(|(entry, _)| *entry >= next);
+                let wanted = row.entries.iter().filter(|(entry, _)| *entry >= next);
                 locations.extend(wanted.take(max - locations.len()));
-                next = run.last().next();
+                next = row.last().next();
             }
             Ok(locations)
         })
@@ -257,7 +254,7 @@ impl Index {
         &self,
         after: Option<LedgerId>,
         max_ledgers: usize,
-        visit: &mut dyn FnMut(LedgerId, EntryId, RecordLocation),
+        visit: &mut dyn FnMut(LedgerId, EntryId, EntryLocation),
     ) -> Result<Option<LedgerId>, IndexError> {
         let ledgers = self.ledgers(after, max_ledgers)?;
         for &(ledger, _) in &ledgers {

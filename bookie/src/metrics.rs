@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use inkfast_disk::Space;
+use inkfast_protocol::Run;
 use inkfast_protocol::messages::Load;
 use metrics::{
     Counter, Gauge, Histogram, Unit, counter, describe_counter, describe_gauge, describe_histogram,
@@ -102,9 +103,10 @@ impl DirectoryMetrics {
         }
     }
 
-    /// Counts entries of clients, by their lengths.
-    pub(crate) fn count_added(&self, entries: impl Iterator<Item = usize>) {
-        let (entries, bytes) = count(&self.added_entries, &self.added_bytes, entries);
+    /// Counts entries of clients, with the size that they have when they are read.
+    pub(crate) fn count_added<'a>(&self, runs: impl Iterator<Item = &'a Run>) {
+        let sizes = runs.map(|run| (run.count(), run.unpacked_bytes()));
+        let (entries, bytes) = count(&self.added_entries, &self.added_bytes, sizes);
         self.load.added_entries.fetch_add(entries, Relaxed);
         self.load.added_bytes.fetch_add(bytes, Relaxed);
     }
@@ -117,7 +119,8 @@ impl DirectoryMetrics {
 
     /// Counts entries that were read for clients, by their lengths.
     pub(crate) fn count_read(&self, entries: impl Iterator<Item = usize>) {
-        let (_, bytes) = count(&self.read_entries, &self.read_bytes, entries);
+        let (_, bytes) =
+            count(&self.read_entries, &self.read_bytes, entries.map(|bytes| (1, bytes)));
         self.load.read_bytes.fetch_add(bytes, Relaxed);
     }
 
@@ -171,9 +174,14 @@ impl UnavailableDirectories {
 }
 
 /// Returns how many entries there are, and how many bytes they have.
-fn count(entries: &Counter, bytes: &Counter, lengths: impl Iterator<Item = usize>) -> (u64, u64) {
-    let (count, sum) =
-        lengths.fold((0, 0), |(count, sum), length| (count + 1, sum + length as u64));
+fn count(
+    entries: &Counter,
+    bytes: &Counter,
+    sizes: impl Iterator<Item = (u16, usize)>,
+) -> (u64, u64) {
+    let (count, sum) = sizes.fold((0, 0), |(count, sum), (entries, bytes)| {
+        (count + u64::from(entries), sum + bytes as u64)
+    });
     entries.increment(count);
     bytes.increment(sum);
     (count, sum)

@@ -2,28 +2,28 @@
 //!
 //! | kind | record | payload, little-endian |
 //! |---|---|---|
-//! | 1 | entry | the entry as its writer encoded it |
+//! | 1 | entries | an entry or a run, as the client encoded it |
 //! | 2 | fence | ledger id (u64) |
 //! | 3 | first writer | ledger id (u64), UUID of the writer (16 bytes), encoded `FragmentDescriptor` |
 //! | 4 | tombstone: the ledger was deleted | ledger id (u64) |
 
 use bytes::{BufMut, Bytes, BytesMut};
 use inkfast_protocol::gate::Record;
-use inkfast_protocol::{Entry, LedgerId, WriterId};
+use inkfast_protocol::{LedgerId, Run, WriterId};
 use smallvec::{SmallVec, smallvec};
 use uuid::Uuid;
 
-/// The kind of an entry.
+/// The kind of an entry, or of a run of entries.
 pub(crate) const ENTRY: u8 = 1;
 const FENCE: u8 = 2;
 const WRITER: u8 = 3;
 const TOMBSTONE: u8 = 4;
 
-/// Encodes a record of a ledger. Returns its kind, and one payload for each entry.
+/// Encodes a record of a ledger. Returns its kind, and one payload for each run.
 pub(crate) fn encode(ledger: LedgerId, record: &Record) -> (u8, SmallVec<[Bytes; 1]>) {
     match record {
-        Record::Entries(run) => {
-            (ENTRY, run.entries().iter().map(|entry| entry.bytes().clone()).collect())
+        Record::Entries(batch) => {
+            (ENTRY, batch.runs().iter().map(|run| run.bytes().clone()).collect())
         }
         Record::Fence => (FENCE, smallvec![Bytes::copy_from_slice(&ledger.get().to_le_bytes())]),
         Record::Tombstone => {
@@ -42,8 +42,8 @@ pub(crate) fn encode(ledger: LedgerId, record: &Record) -> (u8, SmallVec<[Bytes;
 /// Decodes a record. The error is the reason for the user.
 pub(crate) fn decode(kind: u8, payload: &[u8]) -> Result<(LedgerId, Record), String> {
     if kind == ENTRY {
-        let entry = Entry::decode(Bytes::copy_from_slice(payload)).map_err(|e| e.to_string())?;
-        return Ok((entry.header().ledger, Record::Entries(entry.into())));
+        let run = Run::decode(Bytes::copy_from_slice(payload)).map_err(|e| e.to_string())?;
+        return Ok((run.ledger(), Record::Entries(run.into())));
     }
     let (ledger, rest) = payload.split_first_chunk().ok_or("a record is too short")?;
     let ledger = LedgerId::new(u64::from_le_bytes(*ledger)).ok_or("a ledger id is too large")?;
@@ -64,7 +64,7 @@ pub(crate) fn decode(kind: u8, payload: &[u8]) -> Result<(LedgerId, Record), Str
 #[cfg(test)]
 mod tests {
     use super::*;
-    use inkfast_protocol::{EntryHeader, EntryId};
+    use inkfast_protocol::{Entry, EntryHeader, EntryId};
 
     #[test]
     fn records_are_decoded_as_they_were_encoded() {

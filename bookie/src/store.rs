@@ -35,7 +35,7 @@ pub(crate) use holdings::HOLDINGS_MAX;
 pub(crate) use inventory::STEP_ENTRIES;
 pub(crate) use ledgers::LedgerStatus;
 pub(crate) use progress::Progress;
-pub(crate) use read::LocatedEntry;
+pub(crate) use read::{LocatedEntry, next_read};
 
 mod commands;
 mod ends;
@@ -53,6 +53,7 @@ mod supervisor;
 mod task;
 #[cfg(test)]
 mod tests;
+mod unpack;
 
 /// How many commands may wait for the store's task; past it the callers wait.
 const COMMANDS_MAX: usize = 1024;
@@ -196,7 +197,7 @@ impl Store {
         let budget = Arc::clone(&self.budget).acquire_many_owned(bytes).await;
         let budget = Arc::new((budget.map_err(|_| stopped())?, timer));
         let slot = self.commands.reserve().await.map_err(|_| stopped())?;
-        self.metrics.count_added(adds.iter().flat_map(AddRequest::entry_lengths));
+        self.metrics.count_added(adds.iter().flat_map(AddRequest::runs));
         slot.send(Command::Add { adds: mem::take(adds), outcomes: outcomes.clone(), budget });
         Ok(())
     }

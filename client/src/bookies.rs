@@ -27,7 +27,7 @@ use backlog::Backlog;
 pub(crate) use add_stream::{AddEvent, AddSession};
 pub(crate) use connections::{Connections, refusal};
 pub(crate) use denials::{denial, unconfirmed};
-pub(crate) use in_flight::{InFlight, InFlightBudget, InFlightPermit};
+pub(crate) use in_flight::{Charge, InFlight, InFlightBudget, InFlightPermit};
 pub(crate) use registry::Registry;
 pub(crate) use send_queue::SendQueue;
 

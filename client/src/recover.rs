@@ -384,7 +384,7 @@ impl Streams {
             })
         });
         // If the session has ended, its event has been sent.
-        queue.push(entry, [0].into_iter().collect());
+        queue.push_copy(entry.clone());
     }
 }
 

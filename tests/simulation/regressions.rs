@@ -12,6 +12,7 @@ mod overload;
 mod placement;
 mod returned_bookie;
 mod roll;
+mod runs;
 mod stale_bookie;
 mod tail_of_a_log;
 mod watch;

@@ -13,6 +13,7 @@ use inkfast::{Client, Error};
 use inkfast_catalog::CatalogError;
 use inkfast_catalog::incomplete::{Holding, MissingEntries};
 use inkfast_protocol::log::VersionedLedger;
+use inkfast_protocol::messages::READ_ENTRIES_MAX;
 use inkfast_protocol::replica::{Span, is_verified};
 use inkfast_protocol::{BookieId, EntryId, LedgerId, Refusal};
 use tokio::time::{Instant, sleep};
@@ -20,8 +21,11 @@ use uuid::Uuid;
 
 use crate::directories::{LedgerDirectories, LedgerStore};
 use crate::service::writers::Writers;
+use crate::store::next_read;
 use crate::store::{STEP_ENTRIES, Store};
 
+/// About how many bytes are read at once to see whether they are corrupt.
+const CHECKED_BYTES_MAX: usize = 1 << 20;
 /// Missing entries at most this far apart are copied together, with those between them.
 const RUN_GAP_MAX: u64 = 64;
 /// About this many bytes are copied before the mark says that less is missing.
@@ -221,26 +225,38 @@ impl OwnReplicas {
     /// Fetches those of some entries whose local copy is still corrupt.
     async fn replace(&self, ledger: LedgerId, entries: Vec<EntryId>) -> Result<(), Error> {
         let Some(known) = self.metadata(ledger).await? else { return Ok(()) };
-        // An entry of a fragment that may grow may be unconfirmed, and have no other copy.
-        let spans = known.value.replica(self.bookie).spans;
-        for span in spans.into_iter().filter(|span| span.end != EntryId::MAX) {
-            for entry in entries.iter().filter(|entry| (span.first..span.end).contains(entry)) {
-                if self.is_corrupt(ledger, *entry).await {
-                    self.fetch(&known, span.place, *entry, *entry).await?;
+        let status = self.store(ledger).await?.status(ledger).await;
+        let confirmed = status.ok().and_then(|status| status.last_add_confirmed);
+        for span in known.value.replica(self.bookie).spans {
+            // An unconfirmed entry of a fragment that may grow may have no other copy.
+            let end = if span.end == EntryId::MAX { EntryId::after(confirmed) } else { span.end };
+            let mut entries = entries.clone();
+            entries.retain(|entry| (span.first..end).contains(entry));
+            for entries in entries.chunks(READ_ENTRIES_MAX) {
+                // A corrupt run has hundreds of consecutive entries.
+                for range in
+                    self.corrupt(ledger, entries).await.chunk_by(|one, next| one.next() == *next)
+                {
+                    self.fetch(&known, span.place, range[0], range[range.len() - 1]).await?;
                 }
             }
         }
         Ok(())
     }
 
-    async fn is_corrupt(&self, ledger: LedgerId, entry: EntryId) -> bool {
-        let read = async {
-            let store = self.directories.find(ledger).await?;
-            let located = store.locate(ledger, vec![entry]).await?;
-            Ok::<_, Refusal>(store.read(ledger, located).await)
-        };
-        let read = read.await.unwrap_or_default();
-        read.iter().any(|copy| matches!(copy, Err(Refusal::Corrupt(_))))
+    /// Returns those of some entries that are corrupt here.
+    async fn corrupt(&self, ledger: LedgerId, entries: &[EntryId]) -> Vec<EntryId> {
+        let Ok(store) = self.directories.find(ledger).await else { return Vec::new() };
+        let located = store.locate(ledger, entries.to_vec()).await.unwrap_or_default();
+        let (mut located, mut corrupt) = (&located[..], Vec::new());
+        while let Some(next @ [_, ..]) =
+            located.split_off(..next_read(located, CHECKED_BYTES_MAX).0)
+        {
+            let read = store.read(ledger, next.to_vec()).await.into_iter().zip(next);
+            let failed = read.filter(|(copy, _)| matches!(copy, Err(Refusal::Corrupt(_))));
+            corrupt.extend(failed.map(|(_, (entry, _))| *entry));
+        }
+        corrupt
     }
 
     /// Returns the metadata of a ledger; none if the ledger was deleted.

@@ -5,7 +5,7 @@
 //! correctly are added up. The index then has the same sum, unless it locates entries that are not
 //! there. Only for segments where the sums differ, the missing entries are searched for.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::mem;
 
 use inkfast_disk::{Disk, Executor};
@@ -14,7 +14,7 @@ use inkfast_protocol::{EntryId, LedgerId};
 
 use super::offline_directory::OfflineDirectory;
 use super::report::{IndexReport, Problem, Report, SegmentReport};
-use crate::index::{Index, IndexError, SegmentInfo};
+use crate::index::{EntryLocation, Index, IndexError, SegmentInfo};
 use crate::journal::{
     self, JournalDamage, JournalError, JournalPosition, JournalSettings, Reader, RecordLocation,
     ReplayReport, SEGMENT_BYTES_MAX, ScanItem, SegmentNumber,
@@ -144,10 +144,10 @@ impl Examination {
             (location.segment, location.offset) >= (self.indexed.segment, self.indexed.offset);
         self.report.unindexed += u64::from(is_new);
         match record::decode(kind, payload) {
-            Ok((ledger, Record::Entries(run))) => {
-                self.report.entries += 1;
+            Ok((ledger, Record::Entries(batch))) => {
+                self.report.entries += batch.count();
                 if !is_new {
-                    self.lookups.push((ledger, run.first().id(), location));
+                    self.lookups.extend(batch.ids().map(|entry| (ledger, entry, location)));
                 }
                 if self.lookups.len() >= LOOKUPS_MAX {
                     self.look_up();
@@ -182,9 +182,9 @@ impl Examination {
             };
             for ((_, entry, location), found) in of_ledger.iter().zip(found) {
                 match found {
-                    Some(found) if found == *location => {
+                    Some(found) if found.record == *location => {
                         *self.located_bytes.entry(location.segment).or_default() +=
-                            u64::from(location.stored_bytes());
+                            u64::from(found.live_bytes(*entry));
                     }
                     // The entry was moved, and this is its former copy.
                     Some(_) => {}
@@ -251,9 +251,9 @@ impl Examination {
         }
         let Some(index) = self.index.clone() else { return };
         let mut indexed_bytes = BTreeMap::<SegmentNumber, u64>::new();
-        let summed = for_each_location(&index, &mut |_, _, location| {
-            *indexed_bytes.entry(location.segment).or_default() +=
-                u64::from(location.stored_bytes());
+        let summed = for_each_location(&index, &mut |_, entry, location| {
+            *indexed_bytes.entry(location.record.segment).or_default() +=
+                u64::from(location.live_bytes(entry));
         });
         if let Err(error) = summed {
             return self.on_index_failed(&error);
@@ -318,14 +318,14 @@ fn find_lost_entries(
 ) -> Result<Vec<Problem>, IndexError> {
     let reader = Reader::new(directory.disk(), directory.label.journal, Executor::Inline, 0);
     let infos = index.segments()?;
-    let mut stored = BTreeSet::new();
+    let mut stored = BTreeMap::new();
     for number in segments {
         let end = infos.get(number).map_or(0, |info| info.bytes);
         let mut visit = |item: ScanItem<'_>| {
             if let ScanItem::Record(location, kind, payload) = item
-                && let Ok((ledger, Record::Entries(run))) = record::decode(kind, payload)
+                && let Ok((ledger, Record::Entries(batch))) = record::decode(kind, payload)
             {
-                stored.insert((location, ledger, run.first().id()));
+                stored.insert((location, ledger), batch.first()..=batch.last());
             }
         };
         let mut from = Some(0).filter(|_| end > 0);
@@ -336,8 +336,9 @@ fn find_lost_entries(
     }
     let mut problems = BTreeMap::new();
     for_each_location(index, &mut |ledger, entry, location| {
-        let segment = location.segment;
-        if segments.contains(&segment) && !stored.contains(&(location, ledger, entry)) {
+        let segment = location.record.segment;
+        let ids = stored.get(&(location.record, ledger));
+        if segments.contains(&segment) && !ids.is_some_and(|ids| ids.contains(&entry)) {
             let problem = || Problem::of_journal(format!("entries in {segment} are lost"));
             problems.entry(segment).or_insert_with(problem).add(ledger, entry);
         }
@@ -347,7 +348,7 @@ fn find_lost_entries(
 
 fn for_each_location(
     index: &Index,
-    visit: &mut dyn FnMut(LedgerId, EntryId, RecordLocation),
+    visit: &mut dyn FnMut(LedgerId, EntryId, EntryLocation),
 ) -> Result<(), IndexError> {
     let mut after = None;
     loop {

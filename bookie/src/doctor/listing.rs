@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use inkfast_disk::{Disk, Executor};
 use inkfast_protocol::gate::Record;
-use inkfast_protocol::{BookieId, EntryBatch, EntryId, LedgerId};
+use inkfast_protocol::{BookieId, EntryId, LedgerId};
 
 use super::offline_directory::OfflineDirectory;
 use crate::Error;
@@ -17,7 +17,7 @@ use crate::record;
 /// The length of one step of a scan.
 const STEP_BYTES: u32 = 1 << 20;
 
-/// A journal record, or a corrupt range.
+/// A journal record, or a corrupt range. A record with several entries is listed once for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListedRecord {
     /// The segment that contains the record.
@@ -75,11 +75,10 @@ pub fn records(
 ) -> Result<(), Error> {
     let directory = OfflineDirectory::open(dir)?;
     scan(&directory, dir, segment.map(SegmentNumber), &mut |number, item| {
-        let listed = ListedRecord::new(number, &item);
-        match ledger.is_none_or(|ledger| listed.content.ledger() == Some(ledger)) {
-            true => visit(listed),
-            false => ControlFlow::Continue(()),
-        }
+        let listed = ListedRecord::all(number, &item);
+        let is_wanted =
+            |listed: &ListedRecord| ledger.is_none_or(|it| listed.content.ledger() == Some(it));
+        listed.into_iter().filter(is_wanted).try_for_each(&mut *visit)
     })
 }
 
@@ -92,8 +91,10 @@ pub fn entries_on(
     let dir = Path::new("disk");
     let directory = OfflineDirectory::new(disk, dir)?;
     scan(&directory, dir, None, &mut |number, item| {
-        if let RecordContent::Entry(ledger, entry) = ListedRecord::new(number, &item).content {
-            visit(ledger, entry);
+        for listed in ListedRecord::all(number, &item) {
+            if let RecordContent::Entry(ledger, entry) = listed.content {
+                visit(ledger, entry);
+            }
         }
         ControlFlow::Continue(())
     })?;
@@ -107,15 +108,16 @@ pub fn entries_on(
 pub fn dump(dir: &Path, ledger: LedgerId, entry: EntryId) -> Result<Option<Bytes>, Error> {
     let directory = OfflineDirectory::open(dir)?;
     let payload_of = |item: &ScanItem<'_>| {
-        let run = entry_of(item)?;
-        let header = run.first().header();
-        let is_it = (header.ledger, header.entry) == (ledger, entry);
-        is_it.then(|| run.first().payload())
+        let ScanItem::Record(_, kind, payload) = *item else { return None };
+        match record::decode(kind, payload).ok()? {
+            (of, Record::Entries(batch)) if of == ledger => Some(batch.get(entry)?.payload()),
+            _ => None,
+        }
     };
     let mut payload = None;
     let index = directory.index().and_then(Result::ok);
     let location = index.and_then(|index| index.find(ledger, &[entry]).ok()?.pop().flatten());
-    if let Some(location) = location {
+    if let Some(location) = location.map(|location| location.record) {
         let reader = Reader::new(directory.disk(), directory.label.journal, Executor::Inline, 0);
         let range = location.offset..location.offset + location.stored_bytes();
         let mut visit = |item: ScanItem<'_>| payload = payload_of(&item);
@@ -131,34 +133,25 @@ pub fn dump(dir: &Path, ledger: LedgerId, entry: EntryId) -> Result<Option<Bytes
     Ok(payload)
 }
 
-fn entry_of(item: &ScanItem<'_>) -> Option<EntryBatch> {
-    let ScanItem::Record(_, kind, payload) = *item else { return None };
-    match record::decode(kind, payload) {
-        Ok((_, Record::Entries(run))) => Some(run),
-        _ => None,
-    }
-}
-
 impl ListedRecord {
-    fn new(segment: SegmentNumber, item: &ScanItem<'_>) -> Self {
-        match *item {
+    fn all(segment: SegmentNumber, item: &ScanItem<'_>) -> Vec<Self> {
+        let (RecordLocation { offset, payload_bytes: bytes, .. }, kind, payload) = match *item {
+            ScanItem::Record(location, kind, payload) => (location, kind, payload),
             ScanItem::Damage { offset, bytes } => {
-                Self { segment, offset, bytes, content: RecordContent::Damage }
+                return vec![Self { segment, offset, bytes, content: RecordContent::Damage }];
             }
-            ScanItem::Record(RecordLocation { offset, payload_bytes, .. }, kind, payload) => {
-                let content = match record::decode(kind, payload) {
-                    Ok((ledger, Record::Entries(run))) => {
-                        RecordContent::Entry(ledger, run.first().id())
-                    }
-                    Ok((ledger, Record::Fence)) => RecordContent::Fence(ledger),
-                    Ok((ledger, Record::Writer { .. })) => RecordContent::Writer(ledger),
-                    Ok((ledger, Record::Tombstone)) => RecordContent::Tombstone(ledger),
-                    Err(_) if kind == journal::KIND_DROPPED => RecordContent::Dropped,
-                    Err(_) => RecordContent::Unknown(kind),
-                };
-                Self { segment, offset, bytes: payload_bytes, content }
+        };
+        let listed = |content| Self { segment, offset, bytes, content };
+        vec![listed(match record::decode(kind, payload) {
+            Ok((ledger, Record::Entries(batch))) => {
+                return batch.ids().map(|id| listed(RecordContent::Entry(ledger, id))).collect();
             }
-        }
+            Ok((ledger, Record::Fence)) => RecordContent::Fence(ledger),
+            Ok((ledger, Record::Writer { .. })) => RecordContent::Writer(ledger),
+            Ok((ledger, Record::Tombstone)) => RecordContent::Tombstone(ledger),
+            Err(_) if kind == journal::KIND_DROPPED => RecordContent::Dropped,
+            Err(_) => RecordContent::Unknown(kind),
+        })]
     }
 }
 

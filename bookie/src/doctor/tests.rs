@@ -108,7 +108,7 @@ fn locations(disk: &MemoryDisk) -> BTreeMap<(u64, u64), RecordLocation> {
     let mut locations = BTreeMap::new();
     let index = Index::open(&disk.copy(), JOURNAL, 1 << 20).unwrap();
     let last = index.for_each_location(None, 100, &mut |ledger, entry, location| {
-        locations.insert((ledger.get(), entry.get()), location);
+        locations.insert((ledger.get(), entry.get()), location.record);
     });
     last.unwrap();
     locations

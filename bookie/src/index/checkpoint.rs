@@ -6,7 +6,8 @@ use bytes::Bytes;
 use inkfast_protocol::{EntryId, LedgerId, Refusal, WriterId};
 
 use super::gap::IndexGap;
-use crate::journal::{JournalPosition, RecordLocation, SegmentNumber};
+use super::location::EntryLocation;
+use crate::journal::{JournalPosition, SegmentNumber};
 
 /// The changes that bring the index forward to a position in the journal.
 #[derive(Clone, Debug)]
@@ -24,7 +25,7 @@ pub(crate) struct Checkpoint {
     /// The new state of all ledgers whose state has changed.
     pub(crate) ledgers: BTreeMap<LedgerId, StoredLedger>,
     /// The locations of entries that are new or were moved, ascending and without duplicates.
-    pub(crate) entries: BTreeMap<LedgerId, Vec<(EntryId, RecordLocation)>>,
+    pub(crate) entries: BTreeMap<LedgerId, Vec<(EntryId, EntryLocation)>>,
     /// Ledgers that lose all their entries, including new ones in `entries`.
     pub(crate) emptied: BTreeSet<LedgerId>,
 }

@@ -56,15 +56,20 @@ impl IndexDatabase {
         &self,
         work: impl FnOnce(&ReadTransaction) -> Result<T, IndexError>,
     ) -> Result<T, IndexError> {
-        self.run(|redb| work(&redb.begin_read()?))
+        self.run(|open| work(&open.redb.begin_read()?))
     }
 
-    /// Runs a write transaction, and commits it durably if `work` succeeds.
+    /// Runs a write transaction, and commits it durably if `work` succeeds. Once a transaction has
+    /// located runs, releases that do not know them refuse the file.
     pub(super) fn write<T>(
         &self,
+        has_runs: bool,
         work: impl FnOnce(&WriteTransaction) -> Result<T, IndexError>,
     ) -> Result<T, IndexError> {
-        self.run(|redb| {
+        self.run(|OpenDatabase { redb, pages }| {
+            if has_runs {
+                pages.allow_runs();
+            }
             let mut transaction = redb.begin_write()?;
             // Otherwise redb reads the whole file when it is opened after a crash.
             transaction.set_quick_repair(true);
@@ -81,7 +86,7 @@ impl IndexDatabase {
 
     fn run<T>(
         &self,
-        work: impl FnOnce(&Database) -> Result<T, IndexError>,
+        work: impl FnOnce(&OpenDatabase) -> Result<T, IndexError>,
     ) -> Result<T, IndexError> {
         let mut open = self.open.read();
         if open.is_none() {
@@ -89,8 +94,8 @@ impl IndexDatabase {
             self.open_again()?;
             open = self.open.read();
         }
-        let Some(OpenDatabase { redb, pages }) = &*open else { return Err(failed_before()) };
-        let result = work(redb).map_err(|error| pages.damaged_or(error));
+        let Some(database) = &*open else { return Err(failed_before()) };
+        let result = work(database).map_err(|error| database.pages.damaged_or(error));
         if matches!(result, Err(IndexError::Damaged(_))) {
             self.damage.notify_one();
         }

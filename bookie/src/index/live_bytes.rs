@@ -2,9 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use inkfast_protocol::EntryId;
+
 use super::checkpoint::SegmentInfo;
 use super::error::IndexError;
-use crate::journal::{RecordLocation, SegmentNumber};
+use super::location::EntryLocation;
+use crate::journal::SegmentNumber;
 
 /// The changes of [`SegmentInfo::live_bytes`] and [`SegmentInfo::pins`] in one checkpoint.
 #[derive(Default)]
@@ -18,13 +21,13 @@ struct SegmentDelta {
 
 impl LiveBytesDelta {
     /// Adds an entry that the index locates from now on.
-    pub(super) fn add(&mut self, location: RecordLocation) {
-        self.of(location.segment).live_bytes += i64::from(location.stored_bytes());
+    pub(super) fn add(&mut self, entry: EntryId, location: EntryLocation) {
+        self.of(location.record.segment).live_bytes += i64::from(location.live_bytes(entry));
     }
 
     /// Subtracts an entry that was moved or deleted.
-    pub(super) fn subtract(&mut self, location: RecordLocation) {
-        self.of(location.segment).live_bytes -= i64::from(location.stored_bytes());
+    pub(super) fn subtract(&mut self, entry: EntryId, location: EntryLocation) {
+        self.of(location.record.segment).live_bytes -= i64::from(location.live_bytes(entry));
     }
 
     /// Moves the pins of a ledger's state from its former segments to its new ones.

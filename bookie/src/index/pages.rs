@@ -1,6 +1,6 @@
 //! The file of the index: redb's pages, each with a checksum.
 //!
-//! redb does not check the pages that it reads, and one flipped bit in a key would hide a run. So
+//! redb does not check the pages that it reads, and one flipped bit in a key would hide a row. So
 //! this layer checks every page.
 //!
 //! | block | content |
@@ -34,10 +34,12 @@ use uuid::Uuid;
 use super::error::IndexError;
 
 const MAGIC: &[u8; 8] = b"inkf-idx";
-/// The format version of the file and of all tables in it, as this program writes them.
+/// The format version of a new file and of all tables in it.
 const FORMAT: u32 = 1;
-/// The format versions that it reads. Those of released programs stay.
-const FORMATS: RangeInclusive<u32> = 1..=FORMAT;
+/// The format version once the file has located a run of entries.
+const RUNS_FORMAT: u32 = 2;
+/// The format versions that this program reads. Those of released programs stay.
+const FORMATS: RangeInclusive<u32> = FORMAT..=RUNS_FORMAT;
 /// The part of redb's first page that is kept: more than redb uses.
 const FIRST_PAGE_BYTES: usize = 512;
 /// The copies of the header.
@@ -76,6 +78,7 @@ struct Checksums {
 /// | 48 | 512 | the beginning of redb's first page, then zeros |
 #[derive(Clone, PartialEq, Eq)]
 struct FileHeader {
+    format: u32,
     journal: Uuid,
     sequence: u64,
     len: u64,
@@ -88,7 +91,8 @@ impl Pages {
     /// Creates the pages of an empty file.
     pub(super) fn create(file: Arc<dyn DiskFile>, journal: Uuid) -> Self {
         let first_page = [0; FIRST_PAGE_BYTES];
-        let header = FileHeader { journal, sequence: 0, len: 0, first_page, changed: false };
+        let header =
+            FileHeader { format: FORMAT, journal, sequence: 0, len: 0, first_page, changed: false };
         Self::new(file, header, Checksums::default())
     }
 
@@ -136,6 +140,11 @@ impl Pages {
             header: Mutex::new(header),
             damage: OnceLock::new(),
         }
+    }
+
+    /// Raises the format version. The next commit writes it, in the same block as redb's new root.
+    pub(super) fn allow_runs(&self) {
+        self.header.lock().format = RUNS_FORMAT;
     }
 
     /// Returns the damage if any was found so far, or else the error. redb reports damage as an
@@ -223,7 +232,7 @@ impl FileHeader {
         let mut rest = &mut block[..];
         rest.put_slice(MAGIC);
         rest.put_u32_le(0);
-        rest.put_u32_le(FORMAT);
+        rest.put_u32_le(self.format);
         rest.put_slice(self.journal.as_bytes());
         rest.put_u64_le(self.sequence);
         rest.put_u64_le(self.len);
@@ -262,7 +271,7 @@ impl FileHeader {
         let len = rest.get_u64_le();
         let mut first_page = [0; FIRST_PAGE_BYTES];
         rest.copy_to_slice(&mut first_page);
-        Ok(Some(Self { journal, sequence, len, first_page, changed: false }))
+        Ok(Some(Self { format, journal, sequence, len, first_page, changed: false }))
     }
 }
 

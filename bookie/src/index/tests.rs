@@ -7,9 +7,9 @@ use inkfast_disk::{MemoryDisk, Unsynced};
 use inkfast_protocol::WriterId;
 use proptest::prelude::*;
 
-use super::runs::RUN_ENTRIES_MAX;
+use super::location_rows::ROW_ENTRIES_MAX;
 use super::*;
-use crate::journal::JournalPosition;
+use crate::journal::{JournalPosition, RecordLocation};
 
 mod failures;
 mod measure;
@@ -41,12 +41,12 @@ fn locations(
     ids: impl IntoIterator<Item = u64>,
     batch: u32,
     payload_bytes: u32,
-) -> Vec<(EntryId, RecordLocation)> {
+) -> Vec<(EntryId, EntryLocation)> {
     let location = |(number, id): (u32, u64)| {
         let offset = batch % 8 * 4096 + number * (24 + payload_bytes).next_multiple_of(8);
         (
             EntryId::new(id),
-            RecordLocation { segment: position(batch).segment, offset, payload_bytes },
+            RecordLocation { segment: position(batch).segment, offset, payload_bytes }.into(),
         )
     };
     (0..).zip(ids).map(location).collect()
@@ -97,7 +97,7 @@ struct Model {
     segments: BTreeMap<SegmentNumber, u32>,
     verified: BTreeMap<SegmentNumber, u64>,
     ledgers: BTreeMap<LedgerId, StoredLedger>,
-    entries: BTreeMap<LedgerId, BTreeMap<EntryId, RecordLocation>>,
+    entries: BTreeMap<LedgerId, BTreeMap<EntryId, EntryLocation>>,
 }
 
 impl Model {
@@ -120,11 +120,11 @@ impl Model {
     fn infos(&self) -> BTreeMap<SegmentNumber, SegmentInfo> {
         let info = |(number, bytes): (&SegmentNumber, &u32)| {
             let entries = self.entries.values().flat_map(BTreeMap::values);
-            let live = entries.filter(|location| location.segment == *number);
+            let live = entries.filter(|location| location.record.segment == *number);
             let states = self.ledgers.values().filter(|it| it.state_segments.contains(number));
             let info = SegmentInfo {
                 bytes: *bytes,
-                live_bytes: live.map(|location| location.stored_bytes()).sum(),
+                live_bytes: live.map(|location| location.record.stored_bytes()).sum(),
                 pins: u32::try_from(states.count()).unwrap()
                     + self.damaged.get(number).copied().unwrap_or_default(),
                 verified_at_ms: self.verified.get(number).copied(),
@@ -186,7 +186,7 @@ impl Model {
 }
 
 /// Generates entries of one ledger: some ranges of ids, with gaps and overlaps.
-fn any_entries() -> impl Strategy<Value = Vec<(EntryId, RecordLocation)>> {
+fn any_entries() -> impl Strategy<Value = Vec<(EntryId, EntryLocation)>> {
     let range = (0..6000_u64, 1..1500_u64, 1..4_usize);
     (prop::collection::vec(range, 1..4), 0..1000_u32, any::<bool>()).prop_map(
         |(ranges, batch, far)| {
@@ -264,13 +264,15 @@ proptest! {
 
     #[test]
     fn any_location_is_found_again(
-        any in prop::collection::btree_map(0..=u64::MAX - 1, any::<(u32, u32, u32)>(), 1..300),
+        any in prop::collection::btree_map(0..=u64::MAX - 1, (any::<(u32, u32, u32)>(), 1..4_u16), 1..300),
     ) {
-        let location = |(segment, offset, payload_bytes)| {
-            RecordLocation { segment: SegmentNumber(segment), offset, payload_bytes }
-        };
-        let all: Vec<_> =
-            any.into_iter().map(|(id, parts)| (EntryId::new(id), location(parts))).collect();
+        let mut all = BTreeMap::new();
+        for (id, ((segment, offset, payload_bytes), entries)) in any {
+            let record = RecordLocation { segment: SegmentNumber(segment), offset, payload_bytes };
+            let ids = (id..u64::MAX).take(entries.into()).map(EntryId::new);
+            all.extend(ids.map(|id| (id, EntryLocation { record, entries })));
+        }
+        let all: Vec<_> = all.into_iter().collect();
         let index = open(&MemoryDisk::new()).unwrap();
         let entries = [(ledger(1), all.clone())].into();
         index.commit(&Checkpoint { entries, ..checkpoint(1) }).unwrap();
@@ -286,34 +288,34 @@ fn a_ledger_that_grows_slowly_has_few_rows() {
         let entries = [(ledger(3), locations(from..from + 20, batch, 100))].into();
         index.commit(&Checkpoint { entries, ..checkpoint(batch) }).unwrap();
     }
-    let runs = run_lengths(&index, 3);
-    assert_eq!(runs.iter().sum::<usize>(), 2000);
-    assert!(runs.iter().rev().skip(1).all(|entries| *entries >= 128), "{runs:?}");
+    let rows = row_lengths(&index, 3);
+    assert_eq!(rows.iter().sum::<usize>(), 2000);
+    assert!(rows.iter().rev().skip(1).all(|entries| *entries >= 128), "{rows:?}");
 }
 
 #[test]
-fn a_run_that_is_full_is_split() {
+fn a_row_that_is_full_is_split() {
     let index = open(&MemoryDisk::new()).unwrap();
-    let full = locations((0..RUN_ENTRIES_MAX as u64).map(|id| id * 2), 1, 100);
+    let full = locations((0..ROW_ENTRIES_MAX as u64).map(|id| id * 2), 1, 100);
     let entries = [(ledger(3), full)].into();
     index.commit(&Checkpoint { entries, ..checkpoint(1) }).unwrap();
-    assert_eq!(run_lengths(&index, 3), [RUN_ENTRIES_MAX]);
+    assert_eq!(row_lengths(&index, 3), [ROW_ENTRIES_MAX]);
     let entries = [(ledger(3), locations([7], 2, 100))].into();
     index.commit(&Checkpoint { entries, ..checkpoint(2) }).unwrap();
-    assert_eq!(run_lengths(&index, 3), [RUN_ENTRIES_MAX / 2 + 1, RUN_ENTRIES_MAX / 2]);
+    assert_eq!(row_lengths(&index, 3), [ROW_ENTRIES_MAX / 2 + 1, ROW_ENTRIES_MAX / 2]);
 }
 
-/// Returns the number of entries in each run of a ledger.
-fn run_lengths(index: &Index, id: u64) -> Vec<usize> {
+/// Returns the number of entries in each row of a ledger.
+fn row_lengths(index: &Index, id: u64) -> Vec<usize> {
     let mut rows = Vec::new();
     let mut next = EntryId::FIRST;
     index
         .0
         .read(|transaction| {
-            let runs = transaction.open_table(RUNS)?;
-            while let Some(run) = runs::first_ending_from(&runs, ledger(id), next)? {
-                rows.push(run.entries.len());
-                next = run.last().next();
+            let table = transaction.open_table(LOCATIONS)?;
+            while let Some(row) = location_rows::first_ending_from(&table, ledger(id), next)? {
+                rows.push(row.entries.len());
+                next = row.last().next();
             }
             Ok(())
         })

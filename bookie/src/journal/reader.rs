@@ -11,6 +11,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use inkfast_disk::{BLOCK_BYTES, Disk, Executor};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::buffer::{AlignedBuffer, HugeBuffer};
@@ -126,8 +127,13 @@ impl Reader {
     }
 
     /// Notes that a batch of clients was written. Long reads give way to the next ones.
-    pub(crate) fn on_written(&self) {
-        self.throttle.on_written();
+    pub(crate) fn on_written(&self, bytes: usize) {
+        self.throttle.on_written(bytes);
+    }
+
+    /// Waits after a step of a scan, so that the scan is only a little faster than the writers.
+    pub(crate) async fn yield_to_writes(&self, began: Instant, scanned_bytes: u32) {
+        self.throttle.pace_scan(began, scanned_bytes).await;
     }
 
     /// Keeps a durable batch, which ends at `position`, in memory.

@@ -19,7 +19,7 @@ use inkfast_catalog::access::Right;
 use inkfast_protocol::admission::Applicant;
 use inkfast_protocol::gate::AddSource;
 use inkfast_protocol::messages::{OpenSession, SESSIONS_MAX, decode_number, decode_session, kind};
-use inkfast_protocol::{Entry, EntryId, Refusal};
+use inkfast_protocol::{EntryId, Refusal, Run};
 use inkfast_wire::{Frame, FrameReceiver, Stream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout_at};
@@ -81,7 +81,7 @@ pub(super) struct AddStream {
     /// The session that arriving entries belong to.
     current: u32,
     /// Entries of the current session that are in no request yet.
-    entries: Vec<Entry>,
+    entries: Vec<Run>,
     /// The requests to be submitted next, by the number of their store.
     pub(super) requests: BTreeMap<usize, Vec<AddRequest>>,
     /// The frames that have arrived since requests were last submitted, and their bytes.
@@ -176,8 +176,8 @@ impl AddStream {
             kind::ENTRY => {
                 let number = self.current;
                 let Some(session) = self.current_session()? else { return Ok(()) };
-                match session.take_entry(frame.body) {
-                    Ok(entry) => self.entries.push(entry),
+                match session.take_run(frame.body) {
+                    Ok(run) => self.entries.push(run),
                     Err(refusal) => self.refuse(number, refusal)?,
                 }
             }

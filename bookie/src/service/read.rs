@@ -9,7 +9,7 @@ use tokio::sync::{SemaphorePermit, mpsc};
 
 use super::{BookieService, Served, UNSENT_BYTES_MAX, bad_request, refuse, send};
 use crate::directories::LedgerStore;
-use crate::store::{LocatedEntry, Store};
+use crate::store::{LocatedEntry, next_read};
 
 /// About how many bytes of entries are read from the disk at once, and then sent.
 pub(super) const READ_BYTES_MAX: usize = 1 << 20;
@@ -79,16 +79,14 @@ impl BookieService {
                     Err(refusal) => return Ok(Err(refusal)),
                 };
             let store = last_store.insert(store);
-            let mut entries = entries.into_iter().peekable();
-            while entries.peek().is_some() {
+            let mut entries = &entries[..];
+            while !entries.is_empty() {
                 // The sending side ends before this one only with an error, which ends both.
                 let Ok(slot) = ahead.reserve().await else { return Ok(Ok(())) };
-                let next = next_read(&mut entries);
-                let (read, budget) = if is_recovery {
-                    let budget = self.reserve_unsent(&next).await;
-                    (store.read_urgently(ledger, next).await, budget)
-                } else {
-                    self.read_entries(store, ledger, next).await
+                let (next, budget) = self.reserve_read(&mut entries, READ_BYTES_MAX).await;
+                let read = match is_recovery {
+                    true => store.read_urgently(ledger, next).await,
+                    false => store.read(ledger, next).await,
                 };
                 slot.send(Unsent { frames: answer(read), budget });
             }
@@ -109,42 +107,19 @@ impl BookieService {
         Ok(LocatedRead { store, ledger, entries, is_recovery: request.fence })
     }
 
-    /// Reads entries as [`Store::read`] does, once the connection has memory budget for them. Hold
-    /// the permit until they are sent. The caller limits how much it asks for.
-    pub(super) async fn read_entries(
+    /// Takes the entries of the next read, once the connection has memory budget for them. Hold the permit until
+    /// they are sent.
+    pub(super) async fn reserve_read(
         &self,
-        store: &Store,
-        ledger: LedgerId,
-        entries: Vec<LocatedEntry>,
-    ) -> (Vec<Result<BytesMut, Refusal>>, Option<SemaphorePermit<'_>>) {
-        let budget = self.reserve_unsent(&entries).await;
-        (store.read(ledger, entries).await, budget)
-    }
-
-    /// Waits until the connection has memory budget for entries.
-    async fn reserve_unsent(&self, entries: &[LocatedEntry]) -> Option<SemaphorePermit<'_>> {
-        let bytes: usize = entries.iter().map(entry_bytes).sum();
+        entries: &mut &[LocatedEntry],
+        bytes_max: usize,
+    ) -> (Vec<LocatedEntry>, Option<SemaphorePermit<'_>>) {
+        let (count, bytes) = next_read(entries, bytes_max);
+        let next = entries.split_off(..count).unwrap_or_default().to_vec();
         let bytes = u32::try_from(bytes.min(UNSENT_BYTES_MAX)).unwrap_or(u32::MAX);
         // It fails only if the semaphore is closed, which it never is.
-        self.unsent.acquire_many(bytes).await.ok()
+        (next, self.unsent.acquire_many(bytes).await.ok())
     }
-}
-
-/// Takes as many entries as are read at once, at least one.
-fn next_read(entries: &mut impl Iterator<Item = LocatedEntry>) -> Vec<LocatedEntry> {
-    let mut next = Vec::new();
-    let mut bytes = 0;
-    while bytes < READ_BYTES_MAX
-        && let Some(entry) = entries.next()
-    {
-        bytes += entry_bytes(&entry);
-        next.push(entry);
-    }
-    next
-}
-
-fn entry_bytes((_, location): &LocatedEntry) -> usize {
-    location.as_ref().map_or(0, |location| location.payload_bytes as usize)
 }
 
 fn answer(entries: Vec<Result<BytesMut, Refusal>>) -> FrameBatch {

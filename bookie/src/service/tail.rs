@@ -127,14 +127,9 @@ impl BookieService {
             return Ok(Unsent { frames, budget: None });
         }
         let located = store.locate(tail.ledger, due.clone()).await?;
-        let bytes_max = tail.read_bytes();
-        let mut bytes = 0;
-        let first = located.into_iter().take_while(|(_, location)| {
-            let fits = bytes < bytes_max;
-            bytes += location.as_ref().map_or(0, |location| u64::from(location.payload_bytes));
-            fits
-        });
-        let (entries, budget) = self.read_entries(store, tail.ledger, first.collect()).await;
+        let bytes_max = usize::try_from(tail.read_bytes()).unwrap_or(READ_BYTES_MAX);
+        let (next, budget) = self.reserve_read(&mut &located[..], bytes_max).await;
+        let entries = store.read(tail.ledger, next).await;
         for (id, entry) in due.into_iter().zip(entries) {
             if tail.credit() == 0 {
                 break;

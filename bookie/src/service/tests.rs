@@ -81,11 +81,18 @@ async fn unsent_entries_are_bounded_for_each_connection() {
     let store = bookie.directories.find(ledger).await.unwrap();
     let located = store.locate(ledger, (0..20).map(EntryId::new).collect()).await.unwrap();
     let mut entries = located.into_iter().map(|entry| vec![entry]);
+    let read = |bookie, entries: Vec<_>| {
+        let store = &store;
+        async move {
+            let (next, budget) = BookieService::reserve_read(bookie, &mut &entries[..], 1).await;
+            (store.read(ledger, next).await, budget)
+        }
+    };
     let mut unsent = Vec::new();
     let mut bytes = 0;
     let mut waiting = loop {
         let next = entries.next().expect("some entries are not read");
-        let mut read = Box::pin(slow.read_entries(&store, ledger, next));
+        let mut read = Box::pin(read(&slow, next));
         // Everything runs on this task, so a read can only wait for memory budget.
         match timeout(Duration::ZERO, &mut read).await {
             Ok((entries, budget)) => {
@@ -96,7 +103,7 @@ async fn unsent_entries_are_bounded_for_each_connection() {
         }
     };
     assert!(bytes <= UNSENT_BYTES_MAX && bytes > UNSENT_BYTES_MAX / 2, "{bytes}");
-    let read = other.read_entries(&store, ledger, entries.next().unwrap());
+    let read = read(&other, entries.next().unwrap());
     assert!(timeout(Duration::ZERO, read).await.is_ok(), "the other connection has to wait");
     unsent.pop();
     assert!(timeout(Duration::ZERO, &mut waiting).await.is_ok());

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use inkfast_protocol::gate::AddSource;
-use inkfast_protocol::{EntryBatch, EntryId, LedgerId, Refusal};
+use inkfast_protocol::{EntryBatch, EntryId, LedgerId, Refusal, Run};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::ledgers::{End, LedgerStatus};
 use super::maintenance::commands::MaintenanceCommand;
 use super::progress::Progress;
-use crate::index::{Index, IndexGap};
-use crate::journal::RecordLocation;
+use crate::index::{EntryLocation, Index, IndexGap};
 use crate::metrics::DirectoryMetrics;
 
 /// Why requests are refused while a store is being reopened.
@@ -20,9 +19,8 @@ pub(super) const REOPENING: &str = "the index is corrupt: reopening the store wi
 /// Why a store in limbo does not know an entry.
 pub(super) const IN_LIMBO: &str =
     "the data directory was replaced or rolled back, and may have lost entries of the ledger";
-/// The least that an entry takes of the memory budget, so that the number of entries is bounded
-/// too.
-const ENTRY_BUDGET_BYTES_MIN: usize = 1 << 10;
+/// The least that a run takes of the memory budget, so that their number is bounded too.
+const RUN_BUDGET_BYTES_MIN: usize = 1 << 10;
 
 pub(super) enum Command {
     Add {
@@ -109,17 +107,16 @@ pub(crate) struct AddRequest {
 impl AddRequest {
     /// Returns how many bytes the entries have.
     pub(crate) fn entry_bytes(&self) -> usize {
-        self.entry_lengths().sum()
+        self.runs().iter().map(|run| run.bytes().len()).sum()
     }
 
-    /// Returns how much of the memory budget the entries take.
+    /// Returns how much of the memory budget the entries take. They may have to be unpacked.
     pub(super) fn budget_bytes(&self) -> usize {
-        self.entry_lengths().map(|bytes| bytes.max(ENTRY_BUDGET_BYTES_MIN)).sum()
+        self.runs().iter().map(|run| run.unpacked_bytes().max(RUN_BUDGET_BYTES_MIN)).sum()
     }
 
-    /// Returns how many bytes each entry has.
-    pub(crate) fn entry_lengths(&self) -> impl Iterator<Item = usize> {
-        self.entries.iter().flat_map(EntryBatch::entries).map(|entry| entry.bytes().len())
+    pub(crate) fn runs(&self) -> &[Run] {
+        self.entries.as_ref().map_or(&[], EntryBatch::runs)
     }
 }
 
@@ -130,7 +127,7 @@ impl AddRequest {
         let entries = entries.into();
         Self {
             session: 0,
-            ledger: entries.first().header().ledger,
+            ledger: entries.runs()[0].ledger(),
             source: Arc::clone(source),
             entries: Some(entries),
             sequence: 0,
@@ -212,7 +209,7 @@ impl StatusSender {
 /// Where entries are that the index may lack.
 pub(super) struct Located {
     /// None for an entry that is not in memory.
-    pub(super) locations: Vec<Option<RecordLocation>>,
+    pub(super) locations: Vec<Option<EntryLocation>>,
     /// The answer for an entry that is not in the index either.
     pub(super) missing: Refusal,
     /// The index of the same moment. One that was opened later may still be rebuilding.

@@ -1,13 +1,13 @@
 //! Finds the ends of many ledgers together, with one query of the index and few reads of the journal.
 
 use inkfast_protocol::messages::LedgerEnd;
-use inkfast_protocol::{Entry, EntryId, LedgerId, Refusal};
+use inkfast_protocol::{EntryId, LedgerId, Refusal, Run};
 
 use super::Store;
 use super::commands::Command;
 use super::ledgers::{End, LedgerStatus};
-use crate::index::Index;
-use crate::journal::RecordLocation;
+use super::unpack::StoredEntry;
+use crate::index::Lookups;
 
 /// The most bytes of entries that are read at once, unless one entry is larger.
 const READ_BYTES_MAX: u64 = 1 << 20;
@@ -18,7 +18,7 @@ impl Store {
     pub(crate) async fn ends(&self, ledgers: Vec<LedgerId>) -> Result<Vec<LedgerEnd>, Refusal> {
         let asked = ledgers.clone();
         let (in_memory, index) = self.ask(|reply| Command::Ends { ledgers: asked, reply }).await?;
-        let complete = move |index: &Index| {
+        let complete = move |index: &Lookups| {
             let complete = |(ledger, end): (LedgerId, Option<End>)| {
                 let indexed = || index.ledger(ledger).map(|it| End(LedgerStatus::of(it), None));
                 let End(status, mut location) = end.map_or_else(indexed, Ok)?;
@@ -29,14 +29,17 @@ impl Store {
             };
             ledgers.into_iter().zip(in_memory).map(complete).collect()
         };
-        let mut found: Vec<_> = self.query(index, complete).await?;
+        let mut found: Vec<_> = self.query(index, move |index| index.look_up(complete)).await?;
         found.retain(|(_, End(status, _))| !status.deleted);
         found.sort_unstable_by_key(|(_, End(_, location))| *location);
-        let locations: Vec<_> =
-            found.iter().filter_map(|(_, End(_, location))| *location).collect();
-        let mut lengths = self.lengths(&locations).await.into_iter();
+        let last: Vec<_> = found
+            .iter()
+            .filter_map(|(_, End(status, location))| status.last.zip(*location))
+            .collect();
+        let mut lengths = self.lengths(&last).await.into_iter();
         let end = |(ledger, End(status, location)): (LedgerId, End)| {
             let length = location
+                .and(status.last)
                 .and_then(|_| lengths.next()?)
                 .or_else(|| status.last.is_none().then_some(0));
             let [confirmed, stored] =
@@ -47,20 +50,21 @@ impl Store {
     }
 
     /// Returns the length of a ledger up to each of some entries.
-    async fn lengths(&self, mut locations: &[RecordLocation]) -> Vec<Option<u64>> {
-        let mut lengths = Vec::with_capacity(locations.len());
-        while !locations.is_empty() {
+    async fn lengths(&self, mut entries: &[StoredEntry]) -> Vec<Option<u64>> {
+        let mut lengths = Vec::with_capacity(entries.len());
+        while !entries.is_empty() {
             let mut bytes = 0;
-            let fitting = locations.iter().take_while(|location| {
-                bytes += u64::from(location.stored_bytes());
+            let fitting = entries.iter().take_while(|(_, location)| {
+                bytes += u64::from(location.record.stored_bytes());
                 bytes <= READ_BYTES_MAX
             });
-            let (now, later) = locations.split_at(fitting.count().max(1));
-            let entries = self.reader.read_many(now.to_vec(), 0).await.into_iter();
-            lengths.extend(
-                entries.map(|it| Some(Entry::decode(it.ok()?.freeze()).ok()?.header().length)),
-            );
-            locations = later;
+            let (now, later) = entries.split_at(fitting.count().max(1));
+            let records = now.iter().map(|(_, location)| location.record).collect();
+            let records = self.reader.read_many(records, 0).await.into_iter();
+            lengths.extend(records.zip(now).map(|(record, (entry, _))| {
+                Some(Run::decode(record.ok()?.freeze()).ok()?.get(*entry)?.header().length)
+            }));
+            entries = later;
         }
         lengths
     }

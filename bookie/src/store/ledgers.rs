@@ -10,10 +10,10 @@ use indexmap::IndexMap;
 use indexmap::map::RawEntryApiV1;
 use inkfast_protocol::gate::{Gate, GateAction, Record};
 use inkfast_protocol::prefetch::Footprint;
-use inkfast_protocol::{EntryId, LedgerId};
+use inkfast_protocol::{EntryId, LedgerId, Run};
 
 use super::locations::Locations;
-use crate::index::StoredLedger;
+use crate::index::{EntryLocation, StoredLedger};
 use crate::journal::{RecordLocation, SegmentNumber};
 
 /// The ledgers in memory.
@@ -53,7 +53,7 @@ pub(crate) struct LedgerStatus {
 }
 
 /// The status of a ledger, and the location of its last entry if that is known.
-pub(super) struct End(pub(super) LedgerStatus, pub(super) Option<RecordLocation>);
+pub(super) struct End(pub(super) LedgerStatus, pub(super) Option<EntryLocation>);
 
 /// A ledger as its records on disk describe it.
 #[derive(Default)]
@@ -91,7 +91,7 @@ impl DurableLedger {
         Self { stored: stored.unwrap_or_default(), ..Self::default() }
     }
 
-    /// Applies a record that is on disk, with the location of each of its entries. Applying a copy
+    /// Applies a record that is on disk, with the location of each of its runs. Applying a copy
     /// of a record only updates the locations.
     pub(super) fn apply(&mut self, record: &Record, locations: &[RecordLocation]) {
         let Self { stored, recent, changed, emptied } = self;
@@ -115,13 +115,12 @@ impl DurableLedger {
                 stored.state_segments.extend(segments);
             }
             Record::Entries(batch) => {
-                for (entry, location) in batch.entries().iter().zip(locations) {
-                    let confirmed = entry.header().last_add_confirmed;
-                    stored.last_add_confirmed = stored.last_add_confirmed.max(confirmed);
-                    recent.insert(entry.id(), *location);
+                for (run, location) in batch.runs().iter().zip(locations) {
+                    recent.insert_run(run, *location);
                 }
-                let first = batch.first().id();
-                let last = batch.last().id();
+                stored.last_add_confirmed =
+                    stored.last_add_confirmed.max(batch.last_add_confirmed());
+                let (first, last) = (batch.first(), batch.last());
                 stored.first = Some(stored.first.map_or(first, |lowest| lowest.min(first)));
                 stored.last = stored.last.max(Some(last));
             }
@@ -202,7 +201,7 @@ impl Ledger {
     }
 
     /// Returns the location of an entry that the index may lack. A deleted ledger has none.
-    pub(super) fn find(&self, entry: EntryId) -> Option<RecordLocation> {
+    pub(super) fn find(&self, entry: EntryId) -> Option<EntryLocation> {
         if self.durable.stored.deleted {
             return None;
         }
@@ -299,7 +298,7 @@ impl Ledgers {
     pub(super) fn on_entries_copied(
         &mut self,
         id: LedgerId,
-        entries: &[EntryId],
+        runs: &[Run],
         locations: &[RecordLocation],
     ) {
         let changed = self.change(id, |DurableLedger { stored, recent, changed, .. }| {
@@ -307,10 +306,10 @@ impl Ledgers {
                 // The entries may have been removed while they were copied.
                 let is_kept =
                     |entry| !stored.moved || (stored.first..=stored.last).contains(&Some(entry));
-                for (entry, location) in
-                    entries.iter().zip(locations).filter(|(it, _)| is_kept(**it))
-                {
-                    recent.insert(*entry, *location);
+                for (run, record) in runs.iter().zip(locations) {
+                    for entry in run.ids().filter(|entry| is_kept(*entry)) {
+                        recent.insert(entry, EntryLocation::of(run, *record));
+                    }
                 }
                 *changed = true;
             }

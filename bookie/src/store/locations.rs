@@ -3,36 +3,42 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use inkfast_protocol::EntryId;
 use inkfast_protocol::prefetch::Footprint;
+use inkfast_protocol::{EntryId, Run};
 
+use crate::index::{EntryLocation, index_of};
 use crate::journal::RecordLocation;
 
 /// A map from entries to their locations, made for entries that arrive mostly in ascending order.
 #[derive(Default)]
 pub(crate) struct Locations {
-    ascending: Vec<(EntryId, RecordLocation)>,
+    ascending: Vec<(EntryId, EntryLocation)>,
     /// Entries that were inserted after a higher one.
-    out_of_order: BTreeMap<EntryId, RecordLocation>,
+    out_of_order: BTreeMap<EntryId, EntryLocation>,
 }
 
 impl Locations {
-    pub(super) fn get(&self, entry: EntryId) -> Option<RecordLocation> {
-        match self.ascending.binary_search_by_key(&entry, |(id, _)| *id) {
-            Ok(index) => Some(self.ascending[index].1),
-            Err(_) => self.out_of_order.get(&entry).copied(),
+    pub(super) fn get(&self, entry: EntryId) -> Option<EntryLocation> {
+        match index_of(&self.ascending, entry) {
+            Some(index) => Some(self.ascending[index].1),
+            None => self.out_of_order.get(&entry).copied(),
         }
     }
 
     /// Sets the location of an entry, also if it has one already.
-    pub(super) fn insert(&mut self, entry: EntryId, location: RecordLocation) {
+    pub(super) fn insert(&mut self, entry: EntryId, location: EntryLocation) {
         if self.ascending.last().is_none_or(|(last, _)| *last < entry) {
             return self.ascending.push((entry, location));
         }
-        match self.ascending.binary_search_by_key(&entry, |(id, _)| *id) {
-            Ok(index) => self.ascending[index].1 = location,
-            Err(_) => drop(self.out_of_order.insert(entry, location)),
+        match index_of(&self.ascending, entry) {
+            Some(index) => self.ascending[index].1 = location,
+            None => drop(self.out_of_order.insert(entry, location)),
         }
+    }
+
+    /// Sets the location of the entries of a run.
+    pub(super) fn insert_run(&mut self, run: &Run, record: RecordLocation) {
+        run.ids().for_each(|entry| self.insert(entry, EntryLocation::of(run, record)));
     }
 
     pub(super) fn prefetch_end(&self) {
@@ -48,7 +54,7 @@ impl Locations {
     }
 
     /// Returns all entries in ascending order. Call [`sort`](Self::sort) before.
-    pub(super) fn as_slice(&self) -> &[(EntryId, RecordLocation)] {
+    pub(super) fn as_slice(&self) -> &[(EntryId, EntryLocation)] {
         assert!(self.out_of_order.is_empty(), "the locations are not sorted");
         &self.ascending
     }
@@ -73,7 +79,7 @@ mod tests {
             for (entry, offset) in inserts {
                 let entry = EntryId::new(entry.into());
                 let segment = SegmentNumber::FIRST;
-                let location = RecordLocation { segment, offset, payload_bytes: 0 };
+                let location = RecordLocation { segment, offset, payload_bytes: 0 }.into();
                 locations.insert(entry, location);
                 map.insert(entry, location);
             }

@@ -1,7 +1,7 @@
 //! Appends on their way to the journal.
 
 use inkfast_protocol::gate::Record;
-use inkfast_protocol::{EntryId, LedgerId};
+use inkfast_protocol::{LedgerId, Run};
 use tokio::sync::oneshot;
 
 use crate::journal::SegmentNumber;
@@ -12,7 +12,7 @@ pub(crate) enum PendingWrite {
     /// A record that the gate of a ledger asked for.
     Record(LedgerId, Record),
     /// Copies of entries that compaction moves.
-    EntryCopies(LedgerId, Vec<EntryId>),
+    EntryCopies(LedgerId, Vec<Run>),
     /// A copy of a ledger's writer, fence or tombstone.
     StateCopy {
         ledger: LedgerId,
@@ -23,4 +23,15 @@ pub(crate) enum PendingWrite {
     Drop(SegmentNumber),
     /// No record: everything that was appended before is durable.
     Barrier(oneshot::Sender<()>),
+}
+
+impl PendingWrite {
+    /// Returns how many entries the append has.
+    pub(super) fn entries(&self) -> u64 {
+        match self {
+            Self::Record(_, Record::Entries(batch)) => batch.count(),
+            Self::EntryCopies(_, runs) => runs.iter().map(|run| u64::from(run.count())).sum(),
+            _ => 0,
+        }
+    }
 }

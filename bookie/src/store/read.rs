@@ -1,7 +1,5 @@
 //! Finds and reads entries, mostly without the store's task.
 
-use std::collections::VecDeque;
-
 use bytes::BytesMut;
 use inkfast_protocol::gate::Stored;
 use inkfast_protocol::{Entry, EntryId, LedgerId, Refusal};
@@ -9,12 +7,13 @@ use inkfast_wire::FRAME_HEADER_BYTES;
 
 use super::Store;
 use super::commands::{Command, Located};
-use crate::index::Index;
+use super::unpack::{self, StoredEntry, shares_record, unpack};
+use crate::index::{EntryLocation, Index};
 use crate::journal::{ReadError, Reader, RecordLocation};
 use crate::metrics::Timer;
 
 /// An entry with its location, or with the reason why it has none.
-pub(crate) type LocatedEntry = (EntryId, Result<RecordLocation, Refusal>);
+pub(crate) type LocatedEntry = (EntryId, Result<EntryLocation, Refusal>);
 
 impl Store {
     /// Returns the location of each entry, or why there is none, in the order of the ids.
@@ -47,7 +46,7 @@ impl Store {
             (found, by_state) = self.query(index, find).await?;
             missing = by_state.unwrap_or(missing);
         }
-        let location = |(entry, in_memory): (EntryId, Option<RecordLocation>)| {
+        let location = |(entry, in_memory): (EntryId, Option<EntryLocation>)| {
             let indexed = || found.binary_search_by_key(&entry, |(entry, _)| *entry).ok();
             let location = in_memory.or_else(|| found[indexed()?].1);
             (entry, location.ok_or_else(|| missing.clone()))
@@ -66,8 +65,9 @@ impl Store {
         entries: Vec<LocatedEntry>,
     ) -> Vec<Result<BytesMut, Refusal>> {
         let _timer = Timer::start(&self.metrics.read_seconds);
-        let read = self.reader.read_many(locations(&entries), FRAME_HEADER_BYTES).await;
-        self.assemble(ledger, entries, read).await
+        let stored = stored(&entries);
+        let read = self.reader.read_many(records(&stored), FRAME_HEADER_BYTES).await;
+        self.assemble(ledger, entries, &stored, read).await
     }
 
     /// Reads entries as [`read`](Self::read) does, for a recovery: the next writer waits for them.
@@ -77,36 +77,62 @@ impl Store {
         entries: Vec<LocatedEntry>,
     ) -> Vec<Result<BytesMut, Refusal>> {
         let _timer = Timer::start(&self.metrics.read_seconds);
-        let locations = locations(&entries);
-        let read = self.reader.read_urgently(&locations, FRAME_HEADER_BYTES, |_, read| read).await;
-        self.assemble(ledger, entries, read).await
+        let stored = stored(&entries);
+        let records = records(&stored);
+        let read = self.reader.read_urgently(&records, FRAME_HEADER_BYTES, |_, read| read).await;
+        self.assemble(ledger, entries, &stored, read).await
     }
 
-    /// Returns a result for each entry, given what was read at the locations.
+    /// Returns a result for each entry, given the records that were read for the stored ones.
     async fn assemble(
         &self,
         ledger: LedgerId,
         entries: Vec<LocatedEntry>,
-        read: Vec<Result<BytesMut, ReadError>>,
+        stored: &[StoredEntry],
+        records: Vec<Result<BytesMut, ReadError>>,
     ) -> Vec<Result<BytesMut, Refusal>> {
-        let mut read: VecDeque<_> = read.into();
         let mut results = Vec::with_capacity(entries.len());
-        for (entry, location) in entries {
-            results.push(match location.map(|location| (location, read.pop_front())) {
-                Ok((_, Some(Ok(bytes)))) => Ok(bytes),
-                Ok((location, Some(Err(error)))) => {
-                    let read = self.read_moved(ledger, entry, location, error).await;
-                    if matches!(read, Err(Refusal::Corrupt(_))) {
-                        self.damage.add(location.segment, (ledger, entry));
-                    }
-                    read
-                }
-                Ok((_, None)) => Err(Refusal::Unknown("the entry was not read".to_owned())),
-                Err(refusal) => Err(refusal),
-            });
+        for (wanted, record) in stored.chunk_by(shares_record).zip(records) {
+            let emit = |entry| results.push(Ok(entry));
+            let Err(error) = record.and_then(|it| unpack(it, wanted, FRAME_HEADER_BYTES, emit))
+            else {
+                continue;
+            };
+            let mut corrupt = None;
+            for &entry in wanted {
+                let read = self.read_moved(ledger, entry, &error).await;
+                corrupt =
+                    corrupt.or_else(|| matches!(read, Err(Refusal::Corrupt(_))).then_some(entry));
+                results.push(read);
+            }
+            if let Some(entry) = corrupt {
+                self.note_damage(ledger, entry).await;
+            }
         }
         self.metrics.count_read(results.iter().flatten().map(BytesMut::len));
-        results
+        if results.len() == entries.len() {
+            return results;
+        }
+        let mut results = results.into_iter();
+        let unread = || Err(Refusal::Unknown("the entry was not read".to_owned()));
+        let result = |(_, location): LocatedEntry| {
+            location.and_then(|_| results.next().unwrap_or_else(unread))
+        };
+        entries.into_iter().map(result).collect()
+    }
+
+    /// Notes that an entry is corrupt, and so are the others of its run.
+    async fn note_damage(&self, ledger: LedgerId, (entry, location): StoredEntry) {
+        if !location.is_packed() {
+            return self.damage.add(location.record.segment, (ledger, entry));
+        }
+        let reach = u64::from(location.entries) - 1;
+        let around = (entry.get().saturating_sub(reach)..=entry.get() + reach).map(EntryId::new);
+        for (other, found) in self.locate(ledger, around.collect()).await.unwrap_or_default() {
+            if found == Ok(location) {
+                self.damage.add(location.record.segment, (ledger, other));
+            }
+        }
     }
 
     /// Reads an entry again that was not at its location: compaction may have moved it since it was
@@ -114,42 +140,80 @@ impl Store {
     async fn read_moved(
         &self,
         ledger: LedgerId,
-        entry: EntryId,
-        location: RecordLocation,
-        error: ReadError,
+        (entry, location): StoredEntry,
+        error: &ReadError,
     ) -> Result<BytesMut, Refusal> {
         if matches!(error, ReadError::Log(_)) {
             return Err(unreadable(error));
         }
+        let mut moved = None;
         match self.locate(ledger, vec![entry]).await?.pop() {
             Some((_, Ok(now))) if now != location => {
-                let read = self.reader.read_many(vec![now], FRAME_HEADER_BYTES).await.pop();
-                read.unwrap_or(Err(error)).map_err(unreadable)
+                for record in self.reader.read_many(vec![now.record], FRAME_HEADER_BYTES).await {
+                    let emit = |entry| moved = Some(entry);
+                    let read =
+                        record.and_then(|it| unpack(it, &[(entry, now)], FRAME_HEADER_BYTES, emit));
+                    read.map_err(|error| unreadable(&error))?;
+                }
             }
-            Some((_, Err(refusal))) => Err(refusal),
-            Some((_, Ok(_))) | None => Err(unreadable(error)),
+            Some((_, Err(refusal))) => return Err(refusal),
+            Some((_, Ok(_))) | None => {}
         }
+        moved.ok_or_else(|| unreadable(error))
     }
 }
 
-fn locations(entries: &[LocatedEntry]) -> Vec<RecordLocation> {
-    entries.iter().filter_map(|(_, location)| location.as_ref().ok().copied()).collect()
+/// Returns how many entries, at least one, are read at once with about `bytes_max` of memory, and that memory.
+pub(crate) fn next_read(entries: &[LocatedEntry], bytes_max: usize) -> (usize, usize) {
+    let (mut count, mut bytes, mut previous) = (0, 0, None);
+    while let Some((entry, location)) =
+        entries.get(count).filter(|_| count == 0 || bytes < bytes_max)
+    {
+        if let Ok(location) = location {
+            bytes += unpack::read_bytes(previous.as_ref(), &(*entry, *location));
+            previous = Some((*entry, *location));
+        }
+        count += 1;
+    }
+    (count, bytes)
+}
+
+fn stored(entries: &[LocatedEntry]) -> Vec<StoredEntry> {
+    entries
+        .iter()
+        .filter_map(|(entry, location)| Some((*entry, *location.as_ref().ok()?)))
+        .collect()
+}
+
+fn records(stored: &[StoredEntry]) -> Vec<RecordLocation> {
+    stored.chunk_by(shares_record).map(|wanted| wanted[0].1.record).collect()
 }
 
 /// Compares entries with their copies on disk, and returns a result for each, in order.
-pub(super) async fn compare(reader: &Reader, copies: &[(&Entry, RecordLocation)]) -> Vec<Stored> {
-    let compare = |index: usize, read: Result<BytesMut, ReadError>| match read {
-        Ok(bytes) if bytes == *copies[index].0.bytes() => Stored::Same,
-        Ok(_) => Stored::Other,
-        Err(error) => Stored::Unreadable(unreadable(error)),
+pub(super) async fn compare(reader: &Reader, copies: &[(&Entry, EntryLocation)]) -> Vec<Stored> {
+    let stored: Vec<_> = copies.iter().map(|(entry, location)| (entry.id(), *location)).collect();
+    let mut rest = copies;
+    let by_record = stored.chunk_by(shares_record);
+    let by_record: Vec<_> = by_record
+        .map(|wanted| (wanted, rest.split_off(..wanted.len()).unwrap_or_default()))
+        .collect();
+    let compare = |index: usize, record: Result<BytesMut, ReadError>| {
+        let ((wanted, copies), mut results) = (by_record[index], Vec::new());
+        let emit = |bytes| {
+            let is_same = bytes == *copies[results.len()].0.bytes();
+            results.push(if is_same { Stored::Same } else { Stored::Other });
+        };
+        match record.and_then(|record| unpack(record, wanted, 0, emit)) {
+            Ok(()) => results,
+            Err(error) => vec![Stored::Unreadable(unreadable(&error)); wanted.len()],
+        }
     };
-    let locations: Vec<_> = copies.iter().map(|(_, location)| *location).collect();
-    reader.read_urgently(&locations, 0, compare).await
+    reader.read_urgently(&records(&stored), 0, compare).await.into_iter().flatten().collect()
 }
 
 /// Returns the refusal for a copy that cannot be read. It is never "absent": the entry was stored.
 /// After an I/O error the copy may still be sound, so it is not called corrupt either.
-fn unreadable(error: ReadError) -> Refusal {
+fn unreadable(error: &ReadError) -> Refusal {
     match error {
         ReadError::Corrupt { .. } | ReadError::Missing { .. } => {
             Refusal::Corrupt(error.to_string())

@@ -8,7 +8,7 @@ use inkfast_disk::Executor;
 use inkfast_protocol::gate::{Answer, Gate, RequestId};
 use inkfast_protocol::prefetch::LOOKAHEAD;
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Duration, Instant};
 
 use super::commands::{Command, IN_LIMBO, Located, Presence, REOPENING, StatusSender};
@@ -22,7 +22,7 @@ use super::pending_write::PendingWrite;
 use super::progress::Followers;
 use super::replay::OpenedStore;
 use crate::index::{IndexError, IndexGap};
-use crate::journal::{Appender, Completions, DurableAppend, DurableBatch, Reader};
+use crate::journal::{Append, Appender, Completions, DurableAppend, DurableBatch, Reader};
 
 use comparisons::{Comparisons, Queued};
 
@@ -282,7 +282,7 @@ impl StoreTask {
         // Before followers are notified, so that they find new entries in memory. Batches that only
         // have copies of old entries would push new ones out.
         if appends.iter().any(|append| matches!(append.token, PendingWrite::Record(..))) {
-            self.reader.on_written();
+            self.reader.on_written(bytes.len());
             if bytes.len() <= ALWAYS_CACHED_BYTES || self.has_readers() {
                 self.reader.cache_batch(position, &bytes);
             }
@@ -290,6 +290,7 @@ impl StoreTask {
         // The journal uses this memory again.
         drop(bytes);
         let mut advanced = BTreeSet::new();
+        let entries = appends.iter().map(|append| append.token.entries()).sum();
         let mut appends = appends.into_iter();
         while let Some(DurableAppend { token, locations }) = appends.next() {
             self.prefetch_ledgers(appends.as_slice());
@@ -318,7 +319,9 @@ impl StoreTask {
             }
         }
         advanced.into_iter().for_each(|id| self.followers.notify(id, &self.ledgers));
-        self.index.on_durable(position);
+        if self.index.on_durable(position, entries) {
+            self.journal.push(Append::end_segment(PendingWrite::Barrier(oneshot::channel().0)));
+        }
         self.status.durable_batch.store(position.sequence, Ordering::Relaxed);
         self.checkpoint_if_due();
     }

@@ -21,6 +21,7 @@ use crate::store::maintenance::checkpoint::RECENT_ENTRIES_MAX;
 mod compaction;
 mod damage;
 mod read;
+mod runs;
 mod scrub;
 mod simulation;
 
@@ -154,7 +155,7 @@ impl World {
     /// Returns the location of an entry that is stored.
     async fn location(&self, ledger: u64, id: u64) -> RecordLocation {
         let ids = vec![EntryId::new(id)];
-        self.store.locate(self::ledger(ledger), ids).await.unwrap().remove(0).1.unwrap()
+        self.store.locate(self::ledger(ledger), ids).await.unwrap().remove(0).1.unwrap().record
     }
 
     /// Returns the names of the segment files.

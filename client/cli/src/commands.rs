@@ -226,6 +226,12 @@ impl ReplicationArgs {
         let options = options.with_strict_racks(self.strict_racks).with_group(self.group);
         Ok(options.with_survive_rack_loss(self.survive_rack_loss))
     }
+
+    pub(crate) fn log_options(&self) -> Result<inkfast::LogOptions, CommandError> {
+        let options = inkfast::LogOptions::default().with_replication(self.replication()?);
+        let options = options.with_strict_racks(self.strict_racks).with_group(self.group);
+        Ok(options.with_survive_rack_loss(self.survive_rack_loss))
+    }
 }
 
 #[cfg(test)]

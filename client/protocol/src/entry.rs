@@ -1,7 +1,7 @@
 //! The binary format of an entry.
 //!
-//! The writer encodes an entry once. Bookies store these bytes unchanged, and every reader verifies
-//! them.
+//! The writer encodes an entry, and every reader verifies these bytes. On their way to the bookies and on disk,
+//! small entries share one header in a [`Run`].
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
@@ -27,8 +27,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::{EntryId, LedgerId};
 
 pub use batch::EntryBatch;
+pub use run::{Run, RunBuilder, RunPart};
 
 mod batch;
+mod run;
 
 /// The maximum payload size of an entry, in bytes.
 pub const PAYLOAD_BYTES_MAX: usize = 16 << 20;
@@ -36,10 +38,8 @@ pub const PAYLOAD_BYTES_MAX: usize = 16 << 20;
 /// The size of the entry header that this version writes, in bytes.
 pub const ENTRY_HEADER_BYTES: usize = 52;
 
-/// The version that this program writes.
+/// The format version of a single entry. Released versions must stay readable.
 const VERSION: u8 = 1;
-/// The versions that this program reads. Released versions must stay readable.
-const VERSIONS: RangeInclusive<u8> = 1..=VERSION;
 const CRC_BYTES: usize = 4;
 /// The maximum header size of future versions.
 const HEADER_BYTES_MAX: usize = 1024;
@@ -101,6 +101,77 @@ pub enum EntryError {
     TooNew(String),
 }
 
+impl EntryHeader {
+    /// Appends the encoded entry with this header to a buffer.
+    fn write_entry(&self, payload: &[u8], buffer: &mut BytesMut) {
+        let start = buffer.len();
+        buffer.extend_from_slice(&self.encode(VERSION, payload.len()));
+        buffer.extend_from_slice(payload);
+        set_checksum(&mut buffer[start..]);
+    }
+
+    /// Encodes the header, except for its checksum.
+    fn encode(&self, version: u8, payload_bytes: usize) -> [u8; ENTRY_HEADER_BYTES] {
+        let mut encoded = [0; ENTRY_HEADER_BYTES];
+        let mut fields = &mut encoded[CRC_BYTES..];
+        fields.put_u8(version);
+        fields.put_u8(0);
+        fields.put_u16_le(u16::try_from(ENTRY_HEADER_BYTES).unwrap_or(u16::MAX));
+        fields.put_u64_le(self.ledger.get());
+        fields.put_u64_le(self.entry.get());
+        fields.put_u64_le(self.last_add_confirmed.map_or(0, |lac| lac.get() + 1));
+        fields.put_u64_le(self.length);
+        fields.put_u64_le(self.written_at_ms);
+        fields.put_u32_le(u32::try_from(payload_bytes).unwrap_or(u32::MAX));
+        encoded
+    }
+
+    /// Verifies the checksum and the fields of an entry or a run. Returns the header and its size.
+    fn verify(bytes: &[u8], versions: RangeInclusive<u8>) -> Result<(Self, usize), EntryError> {
+        if bytes.len() < ENTRY_HEADER_BYTES || bytes.len() > ENTRY_BYTES_MAX {
+            return Err(EntryError::Corrupt("invalid size"));
+        }
+        if crc32c::crc32c(&bytes[CRC_BYTES..]) != u32_at(bytes, 0) {
+            return Err(EntryError::Corrupt("checksum mismatch"));
+        }
+        if !versions.contains(&bytes[4]) || bytes[5] != 0 {
+            return Err(EntryError::TooNew(format!("version {}, flags {}", bytes[4], bytes[5])));
+        }
+        Self::parse(bytes)
+    }
+
+    fn parse(bytes: &[u8]) -> Result<(Self, usize), EntryError> {
+        let header_bytes = usize::from(u16::from_le_bytes([bytes[6], bytes[7]]));
+        let payload_bytes = u32_at(bytes, 48) as usize;
+        if !(ENTRY_HEADER_BYTES..=HEADER_BYTES_MAX).contains(&header_bytes)
+            || header_bytes + payload_bytes != bytes.len()
+            || payload_bytes > PAYLOAD_BYTES_MAX
+        {
+            return Err(EntryError::Corrupt(
+                "the header and payload lengths do not match the size",
+            ));
+        }
+        let entry = EntryId::new(u64_at(bytes, 16));
+        let header = Self {
+            ledger: LedgerId::new(u64_at(bytes, 8))
+                .ok_or(EntryError::Corrupt("ledger id out of range"))?,
+            entry,
+            last_add_confirmed: u64_at(bytes, 24).checked_sub(1).map(EntryId::new),
+            length: u64_at(bytes, 32),
+            written_at_ms: u64_at(bytes, 40),
+        };
+        if header.last_add_confirmed >= Some(entry) || entry > EntryId::MAX {
+            return Err(EntryError::Corrupt("last add confirmed or entry id out of range"));
+        }
+        Ok((header, header_bytes))
+    }
+}
+
+fn set_checksum(encoded: &mut [u8]) {
+    let crc = crc32c::crc32c(&encoded[CRC_BYTES..]);
+    encoded[..CRC_BYTES].copy_from_slice(&crc.to_le_bytes());
+}
+
 impl Entry {
     /// Encodes an entry.
     ///
@@ -113,63 +184,19 @@ impl Entry {
     }
 
     /// Encodes an entry into an empty buffer. The buffer keeps its spare capacity for the next one.
-    pub(crate) fn encode_in(bytes: &mut BytesMut, header: EntryHeader, payload: &[u8]) -> Self {
+    fn encode_in(bytes: &mut BytesMut, header: EntryHeader, payload: &[u8]) -> Self {
         assert!(payload.len() <= PAYLOAD_BYTES_MAX, "the payload is longer than PAYLOAD_BYTES_MAX");
         assert!(
             header.last_add_confirmed < Some(header.entry),
             "the last add confirmed is not below the entry"
         );
-        let mut encoded = [0; ENTRY_HEADER_BYTES];
-        let mut fields = &mut encoded[CRC_BYTES..];
-        fields.put_u8(VERSION);
-        fields.put_u8(0);
-        fields.put_u16_le(u16::try_from(ENTRY_HEADER_BYTES).unwrap_or(u16::MAX));
-        fields.put_u64_le(header.ledger.get());
-        fields.put_u64_le(header.entry.get());
-        fields.put_u64_le(header.last_add_confirmed.map_or(0, |lac| lac.get() + 1));
-        fields.put_u64_le(header.length);
-        fields.put_u64_le(header.written_at_ms);
-        fields.put_u32_le(u32::try_from(payload.len()).unwrap_or(u32::MAX));
-        bytes.extend_from_slice(&encoded);
-        bytes.extend_from_slice(payload);
-        let crc = crc32c::crc32c(&bytes[CRC_BYTES..]);
-        bytes[..CRC_BYTES].copy_from_slice(&crc.to_le_bytes());
+        header.write_entry(payload, bytes);
         Self { header, header_bytes: ENTRY_HEADER_BYTES, bytes: bytes.split().freeze() }
     }
 
     /// Decodes an entry and verifies its checksum and its fields.
     pub fn decode(bytes: Bytes) -> Result<Self, EntryError> {
-        if bytes.len() < ENTRY_HEADER_BYTES || bytes.len() > ENTRY_BYTES_MAX {
-            return Err(EntryError::Corrupt("invalid size"));
-        }
-        if crc32c::crc32c(&bytes[CRC_BYTES..]) != u32_at(&bytes, 0) {
-            return Err(EntryError::Corrupt("checksum mismatch"));
-        }
-        if !VERSIONS.contains(&bytes[4]) || bytes[5] != 0 {
-            return Err(EntryError::TooNew(format!("version {}, flags {}", bytes[4], bytes[5])));
-        }
-        let header_bytes = usize::from(u16::from_le_bytes([bytes[6], bytes[7]]));
-        let payload_bytes = u32_at(&bytes, 48) as usize;
-        if !(ENTRY_HEADER_BYTES..=HEADER_BYTES_MAX).contains(&header_bytes)
-            || header_bytes + payload_bytes != bytes.len()
-            || payload_bytes > PAYLOAD_BYTES_MAX
-        {
-            return Err(EntryError::Corrupt(
-                "the header and payload lengths do not match the size",
-            ));
-        }
-        let entry = EntryId::new(u64_at(&bytes, 16));
-        let header = EntryHeader {
-            ledger: LedgerId::new(u64_at(&bytes, 8))
-                .ok_or(EntryError::Corrupt("ledger id out of range"))?,
-            entry,
-            last_add_confirmed: u64_at(&bytes, 24).checked_sub(1).map(EntryId::new),
-            length: u64_at(&bytes, 32),
-            written_at_ms: u64_at(&bytes, 40),
-        };
-        if header.last_add_confirmed >= Some(entry) || entry > EntryId::MAX {
-            return Err(EntryError::Corrupt("last add confirmed or entry id out of range"));
-        }
+        let (header, header_bytes) = EntryHeader::verify(&bytes, VERSION..=VERSION)?;
         Ok(Self { header, header_bytes, bytes })
     }
 

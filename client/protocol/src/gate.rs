@@ -180,7 +180,7 @@ impl Gate {
             }
         }
         // A client that lost its connection may repeat adds that are still in flight.
-        let batch = if Some(batch.first().id()) <= self.in_flight_max {
+        let batch = if Some(batch.first()) <= self.in_flight_max {
             match self.without_in_flight(request, batch) {
                 Some(batch) => batch,
                 None => return,
@@ -261,7 +261,7 @@ impl Gate {
             Record::Writer { .. } => {}
             Record::Entries(batch) => {
                 if let Some(in_flight) = self.in_flight.pop_front() {
-                    assert_eq!(in_flight.batch.first().id(), batch.first().id(), "out of order");
+                    assert_eq!(in_flight.batch.first(), batch.first(), "out of order");
                     let requests = [in_flight.request].into_iter().chain(in_flight.waiting);
                     let answers =
                         requests.map(|request| GateAction::Answer(request, Answer::Added));
@@ -300,9 +300,7 @@ impl Gate {
                 return;
             }
             Record::Entries(batch) => {
-                let reported =
-                    batch.entries().iter().map(|entry| entry.header().last_add_confirmed);
-                self.last_add_confirmed = self.last_add_confirmed.max(reported.max().flatten());
+                self.last_add_confirmed = self.last_add_confirmed.max(batch.last_add_confirmed());
                 return;
             }
             Record::Fence => &mut self.fence,
@@ -377,10 +375,10 @@ impl Gate {
                     return None;
                 }
                 Some((index, _)) => last = last.max(Some(index)),
-                None => new.push(entry.clone()),
+                None => new.push(entry),
             }
         }
-        let new = EntryBatch::new(new);
+        let new = if last.is_none() { Some(batch) } else { EntryBatch::new(new) };
         if let (None, Some(last)) = (&new, last.and_then(|last| self.in_flight.get_mut(last))) {
             last.waiting.push(request);
         }
@@ -396,9 +394,8 @@ impl Gate {
         }
         // The last add confirmed is valid even if this add never reaches the disk: it is about
         // entries that an ack quorum already has.
-        let confirmed = batch.entries().iter().map(|entry| entry.header().last_add_confirmed).max();
-        self.last_add_confirmed = self.last_add_confirmed.max(confirmed.flatten());
-        self.in_flight_max = self.in_flight_max.max(Some(batch.last().id()));
+        self.last_add_confirmed = self.last_add_confirmed.max(batch.last_add_confirmed());
+        self.in_flight_max = self.in_flight_max.max(Some(batch.last()));
         self.in_flight.push_back(InFlight { batch: batch.clone(), request, waiting: Vec::new() });
         self.actions.push_back(GateAction::Write(Record::Entries(batch)));
     }

@@ -18,6 +18,7 @@
 //! | write quorum (Qw) | the number of replicas of each entry; the *write set* of entry e is the places (e + i) mod E, for i in 0..Qw |
 //! | ack quorum (Qa) | an entry is *confirmed* once it is durable on Qa bookies of its write set and all earlier entries are confirmed |
 //! | fragment | consecutive entries with the same ensemble; a ledger is a list of fragments |
+//! | run | consecutive entries that are sent and stored with one header; the protocol's rules know only entries |
 //! | last add confirmed (LAC) | the highest confirmed entry, if any |
 //! | tenure | a counter that increases whenever a bookie is assigned to a place; an acknowledgement counts only in the tenure in which the add was sent |
 //! | fence | a durable flag that makes a bookie refuse the ledger's writer |
@@ -135,7 +136,7 @@
 
 pub use entry::{
     ENTRY_BYTES_MAX, ENTRY_HEADER_BYTES, Entry, EntryBatch, EntryError, EntryHeader,
-    PAYLOAD_BYTES_MAX,
+    PAYLOAD_BYTES_MAX, Run, RunBuilder, RunPart,
 };
 pub use ids::{BookieId, EntryId, LedgerId, MetadataVersion, Tenure, Versioned, WriterId};
 pub use metadata::{ForcedEnd, Fragment, LedgerMetadata, LedgerState, MetadataError};

@@ -8,7 +8,7 @@
 //! |---|---|---|---|
 //! | 1 | open session | client | [`OpenSession`]; opens an add session on this stream |
 //! | 2 | session | client | fixed: session number u32; the following entries belong to this session |
-//! | 3 | entry | both | an encoded [`Entry`](crate::Entry) |
+//! | 3 | entry | both | an encoded [`Entry`](crate::Entry); on an add stream, from protocol version 3 on, also a [`Run`](crate::Run) |
 //! | 4 | added | bookie | fixed, [`Added`]: session number u32, first entry u64, last entry u64; optionally flags u8: 1 if a tail follows the ledger |
 //! | 5 | refused | bookie | [`Refused`]; on an add stream or a push stream it is the last frame |
 //! | 6 | read | client | [`Read`]; the bookie responds to each entry id in order, with 3 or 5 |

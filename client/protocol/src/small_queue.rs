@@ -66,6 +66,14 @@ impl<T> SmallQueue<T> {
         self.iter().nth(index)
     }
 
+    /// Returns the number of elements at the front that satisfy a predicate, which no later one must.
+    pub fn partition_point(&self, mut is_before: impl FnMut(&T) -> bool) -> usize {
+        match self.first.as_ref().is_some_and(&mut is_before) {
+            true => 1 + self.rest.partition_point(is_before),
+            false => 0,
+        }
+    }
+
     /// Returns the oldest element.
     pub const fn front(&self) -> Option<&T> {
         self.first.as_ref()

@@ -3,16 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::BytesMut;
 use smallvec::SmallVec;
 
 use crate::{
-    BookieId, ENTRY_HEADER_BYTES, Entry, EntryHeader, EntryId, LedgerMetadata, LedgerState,
-    MetadataVersion, PAYLOAD_BYTES_MAX, Places, Refusal, SmallQueue, Tenure,
+    BookieId, EntryHeader, EntryId, LedgerMetadata, LedgerState, MetadataVersion,
+    PAYLOAD_BYTES_MAX, Refusal, RunBuilder, SmallQueue, Tenure,
 };
 
 use ensemble_change::Change;
 use metastore::MetastoreRequest;
+use pending::PendingRun;
 
 pub(crate) use actions::list;
 pub use actions::{CasOutcome, WriteError, WriterAction};
@@ -22,9 +22,7 @@ mod ensemble_change;
 mod incomplete;
 mod metastore;
 mod next_ledger;
-
-/// The most bytes of a buffer that small entries share.
-const BUFFER_BYTES: usize = 32 << 10;
+mod pending;
 
 /// One value per place of an ensemble. Up to three are stored without a heap allocation.
 pub type ByPlace<T> = SmallVec<[T; 3]>;
@@ -41,10 +39,12 @@ pub struct Writer {
     metadata: LedgerMetadata,
     /// The bookies of the last ensemble, by place.
     places: ByPlace<PlaceState>,
-    /// The entries above the last add confirmed, without a gap.
-    pending: SmallQueue<PendingEntry>,
-    /// Spare memory for the next entries. It is released when the writer is idle.
-    buffer: BytesMut,
+    /// The entries above the last add confirmed that were sent, without a gap.
+    pending: SmallQueue<PendingRun>,
+    /// The entries behind these. Its memory is released when the writer is idle.
+    staged: RunBuilder,
+    /// The id of the next entry, and the ledger's length before it.
+    end: (EntryId, u64),
     last_add_confirmed: Option<EntryId>,
     /// The ledger's length in payload bytes up to the last add confirmed.
     confirmed_length: u64,
@@ -82,13 +82,6 @@ struct PlaceState {
     failure: Option<Refusal>,
     /// The last entry that the bookie has acknowledged, or that was confirmed before its tenure.
     acknowledged: Option<EntryId>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct PendingEntry {
-    entry: Entry,
-    /// All places that have acknowledged the entry, also beyond Qa: an ensemble change drops some.
-    acknowledged: Places,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -150,7 +143,8 @@ impl Writer {
             written_at_ms: metadata.created_at_ms,
             metadata,
             pending: SmallQueue::new(),
-            buffer: BytesMut::new(),
+            staged: RunBuilder::default(),
+            end: (EntryId::FIRST, 0),
             last_add_confirmed: None,
             confirmed_length: 0,
             sent_confirmed: None,
@@ -174,6 +168,12 @@ impl Writer {
     /// time in milliseconds. It becomes the entry's timestamp, unless the ledger or the previous entry has a
     /// later one: searching by time requires timestamps that never decrease.
     pub fn append(&mut self, payload: &[u8], now_ms: u64) -> Result<EntryId, WriteError> {
+        self.stage(payload, now_ms).inspect(|_| self.flush())
+    }
+
+    /// Appends an entry like [`append`](Self::append), but may hold it back until the next [`flush`](Self::flush), so
+    /// that it shares a [run](crate::Run) with the entries that follow.
+    pub fn stage(&mut self, payload: &[u8], now_ms: u64) -> Result<EntryId, WriteError> {
         match &self.phase {
             Phase::Writing | Phase::Detached => {}
             Phase::Failed(error) => return Err(error.clone()),
@@ -183,19 +183,38 @@ impl Writer {
             return Err(WriteError::TooLarge(payload.len()));
         }
         self.written_at_ms = self.written_at_ms.max(now_ms);
-        let newest = self.pending.back().map(|pending| pending.entry.header());
+        let (entry, length) = (self.end.0, self.end.1 + payload.len() as u64);
+        self.end = (entry.next(), length);
+        let Self { last_add_confirmed, written_at_ms, .. } = *self;
         let header = EntryHeader {
             ledger: self.metadata.ledger,
-            entry: EntryId::after(newest.map_or(self.last_add_confirmed, |h| Some(h.entry))),
-            last_add_confirmed: self.last_add_confirmed,
-            length: newest.map_or(self.confirmed_length, |h| h.length) + payload.len() as u64,
-            written_at_ms: self.written_at_ms,
+            entry,
+            last_add_confirmed,
+            length,
+            written_at_ms,
         };
-        let entry = self.encode(header, payload);
-        self.send(&entry, Places::default());
-        self.sent_confirmed = self.sent_confirmed.max(self.last_add_confirmed);
-        self.pending.push_back(PendingEntry { entry, acknowledged: Places::default() });
-        Ok(header.entry)
+        let mut finished = SmallVec::<[_; 2]>::new();
+        self.staged.push(header, payload, |run| finished.push(run));
+        if !finished.is_empty() {
+            finished.into_iter().for_each(|run| self.send_first_time(run));
+        }
+        // The entries of a run must have the same write set.
+        if self.metadata.replication.write_quorum() < self.metadata.replication.ensemble() {
+            self.flush();
+        }
+        Ok(entry)
+    }
+
+    /// Returns whether entries wait for a [`flush`](Self::flush).
+    pub const fn has_staged(&self) -> bool {
+        !self.staged.is_empty()
+    }
+
+    /// Sends the staged entries.
+    pub fn flush(&mut self) {
+        if let Some(run) = self.staged.finish() {
+            self.send_first_time(run);
+        }
     }
 
     /// Handles a bookie's acknowledgement of all entries from `first` to `last`, inclusive, that were sent to
@@ -206,15 +225,7 @@ impl Writer {
             return;
         }
         self.places[place].acknowledged = self.places[place].acknowledged.max(Some(last));
-        let lowest = EntryId::after(self.last_add_confirmed);
-        let skip = usize::try_from(first.get().saturating_sub(lowest.get())).unwrap_or(usize::MAX);
-        for PendingEntry { entry, acknowledged } in
-            self.pending.iter_mut().skip(skip).take_while(|pending| pending.entry.id() <= last)
-        {
-            if self.metadata.replication.write_set(entry.id().get()).any(|p| p == place) {
-                acknowledged.insert(place);
-            }
-        }
+        self.acknowledge(place, first, last);
         self.confirm();
     }
 
@@ -239,7 +250,8 @@ impl Writer {
     /// Signals that the writer is idle. Sends the last add confirmed explicitly, because there is no entry to
     /// piggyback it on.
     pub fn on_idle(&mut self) {
-        self.buffer = BytesMut::new();
+        self.flush();
+        self.staged = RunBuilder::default();
         let confirmed = self.last_add_confirmed.filter(|_| self.has_unsent_confirmed());
         let Some(confirmed) = confirmed else { return };
         let places = (0..self.places.len()).filter(|&place| self.tenure(place).is_some()).collect();
@@ -288,6 +300,11 @@ impl Writer {
         }
     }
 
+    /// Returns whether there is a next action.
+    pub const fn has_action(&self) -> bool {
+        !self.actions.is_empty()
+    }
+
     /// Returns the next action, if there is one.
     #[inline]
     pub fn next_action(&mut self) -> Option<WriterAction> {
@@ -332,53 +349,6 @@ impl Writer {
         self.version
     }
 
-    /// Encodes an entry. Large entries get their own allocation, and small ones share the buffer.
-    fn encode(&mut self, header: EntryHeader, payload: &[u8]) -> Entry {
-        let bytes = ENTRY_HEADER_BYTES + payload.len();
-        if bytes > BUFFER_BYTES / 4 {
-            return Entry::encode(header, payload);
-        }
-        if !self.buffer.try_reclaim(bytes) {
-            // Each entry keeps its whole buffer alive, so few entries in flight get a small one.
-            let capacity = bytes.saturating_mul(self.pending.len() + 1);
-            self.buffer = BytesMut::with_capacity(capacity.min(BUFFER_BYTES));
-        }
-        Entry::encode_in(&mut self.buffer, header, payload)
-    }
-
-    /// Sends an entry to its write set, except to some places and to bookies that have failed.
-    fn send(&mut self, entry: &Entry, except: Places) {
-        let write_set = self.metadata.replication.write_set(entry.id().get());
-        let gets_it = |place: &usize| !except.contains(*place) && self.tenure(*place).is_some();
-        let places: Places = write_set.filter(gets_it).collect();
-        if places != Places::default() {
-            self.actions.push_back(WriterAction::Send { entry: entry.clone(), places });
-        }
-    }
-
-    /// Confirms pending entries in order, as long as they are written.
-    fn confirm(&mut self) {
-        let before = self.last_add_confirmed;
-        while let Some(lowest) = self.pending.front() {
-            let PendingEntry { entry, acknowledged } = lowest;
-            if !self.metadata.replication.is_written(entry.id().get(), *acknowledged) {
-                break;
-            }
-            assert!(
-                entry.id() == EntryId::after(self.last_add_confirmed),
-                "confirmed out of order"
-            );
-            self.last_add_confirmed = Some(entry.id());
-            self.confirmed_length = entry.header().length;
-            self.pending.pop_front();
-        }
-        let newly_confirmed = self.last_add_confirmed.filter(|_| self.last_add_confirmed > before);
-        if let Some(confirmed) = newly_confirmed {
-            self.overdue = false;
-            self.actions.push_back(WriterAction::Confirm(confirmed));
-        }
-    }
-
     /// Gives up on the ledger because too few bookies were writable for too long. Pending appends fail or, in a
     /// log, wait for the next ledger.
     pub fn give_up(&mut self) {
@@ -410,7 +380,7 @@ impl Writer {
 
     fn end_appends(&mut self, error: WriteError) {
         self.pending = SmallQueue::new();
-        self.buffer = BytesMut::new();
+        self.staged = RunBuilder::default();
         self.phase = Phase::Failed(error.clone());
         self.actions.push_back(WriterAction::Fail(error));
     }

@@ -29,9 +29,12 @@ use crate::metrics::BookieMetrics;
 use sessions::{ActiveSession, Sessions};
 
 mod sessions;
+mod unacknowledged;
 
 /// Bookies that speak this version of the protocol accept entries of any size.
 const ANY_SIZE_VERSION: u32 = 2;
+/// Bookies that speak this version accept runs.
+const RUNS_VERSION: u32 = 3;
 /// More than the bytes of an entry that every bookie takes.
 const SMALL_ENTRY_BYTES_MAX: usize = (1 << 20) + (64 << 10);
 
@@ -91,8 +94,8 @@ struct State {
     sessions: Sessions,
     /// Why the stream has ended.
     ended: Option<Refusal>,
-    /// Whether the bookie may be of the first release, which takes only small entries.
-    is_older: bool,
+    /// The protocol version of the connection, once it is open.
+    version: Option<u32>,
     has_sent_large: bool,
     /// The stream was dropped, so there will be no other session.
     is_dropped: bool,
@@ -184,7 +187,7 @@ impl Shared {
     async fn open_and_serve(&self) -> Refusal {
         let opening = async {
             let connection = self.connections.connection(self.bookie, Traffic::Adds).await?;
-            self.state.lock().is_older = connection.peer().version < ANY_SIZE_VERSION;
+            self.state.lock().version = Some(connection.peer().version);
             connection.open_stream().await.map_err(unreachable)
         };
         let ended = match self.connections.within(self.deadline(), opening).await {
@@ -213,8 +216,9 @@ impl Shared {
     }
 
     async fn send(&self, sender: &mut FrameSender) -> Result<(), Refusal> {
+        let accepts_runs = self.state.lock().version >= Some(RUNS_VERSION);
         loop {
-            let mut frames = self.state.lock().sessions.next_frames(&self.ready);
+            let mut frames = self.state.lock().sessions.next_frames(&self.ready, accepts_runs);
             if !frames.is_empty() {
                 if frames.iter().any(|chunk| chunk.len() > SMALL_ENTRY_BYTES_MAX) {
                     self.state.lock().has_sent_large = true;
@@ -301,7 +305,7 @@ impl Shared {
     fn explain(&self, refusal: Refusal) -> Refusal {
         let is_probable = {
             let state = self.state.lock();
-            state.is_older && state.has_sent_large
+            state.version.is_some_and(|it| it < ANY_SIZE_VERSION) && state.has_sent_large
         };
         let explained = |why| {
             format!(

@@ -33,12 +33,25 @@ pub(crate) struct InFlightPermit {
 }
 
 /// The entries of one writer that are in flight, and their part of the budget.
-#[derive(Default)]
 pub(crate) struct InFlight {
+    budget: InFlightBudget,
     /// The bytes that each entry takes of the budget, and when it was appended, the oldest first.
-    entries: SmallQueue<(usize, Instant)>,
-    /// The permits of all entries, merged into one: so it is cheap to free many entries at once.
-    permit: Option<InFlightPermit>,
+    entries: SmallQueue<(u32, Instant)>,
+    bytes: usize,
+}
+
+/// Bytes of the budget that are taken for an entry. Unlike a permit they cost no reference count, so they must
+/// be passed to [`InFlight`] at once.
+#[must_use]
+pub(crate) struct Charge(u32);
+
+impl From<InFlightPermit> for Charge {
+    fn from(InFlightPermit { ledger, client }: InFlightPermit) -> Self {
+        let bytes = u32::try_from(ledger.num_permits()).unwrap_or(u32::MAX);
+        ledger.forget();
+        client.forget();
+        Self(bytes)
+    }
 }
 
 impl InFlightBudget {
@@ -66,13 +79,30 @@ impl InFlightBudget {
 
     /// Takes a part of the budget if it has room for an entry now.
     pub(crate) fn try_acquire(&self, payload_bytes: usize) -> Option<InFlightPermit> {
-        let bytes = self.entry_bytes(payload_bytes);
-        if self.ledger.available_permits() < self.required_room(bytes) {
-            return None;
-        }
+        let bytes = self.admit(payload_bytes)?;
         let ledger = Arc::clone(&self.ledger).try_acquire_many_owned(bytes).ok()?;
         let client = Arc::clone(&self.client).try_acquire_many_owned(bytes).ok()?;
         Some(InFlightPermit { ledger, client })
+    }
+
+    /// Like [`try_acquire`](Self::try_acquire), for an entry that is appended now.
+    pub(crate) fn try_charge(&self, payload_bytes: usize) -> Option<Charge> {
+        let bytes = self.admit(payload_bytes)?;
+        let ledger = self.ledger.try_acquire_many(bytes).ok()?;
+        self.client.try_acquire_many(bytes).ok()?.forget();
+        ledger.forget();
+        Some(Charge(bytes))
+    }
+
+    /// Returns what an entry takes of the budget, if the ledger may have that much more.
+    fn admit(&self, payload_bytes: usize) -> Option<u32> {
+        let bytes = self.entry_bytes(payload_bytes);
+        (self.ledger.available_permits() >= self.required_room(bytes)).then_some(bytes)
+    }
+
+    fn release(&self, bytes: usize) {
+        self.ledger.add_permits(bytes);
+        self.client.add_permits(bytes);
     }
 
     /// Returns how much of the ledger's part must be free for another entry. A ledger takes no more than it leaves
@@ -100,14 +130,21 @@ impl InFlightBudget {
 }
 
 impl InFlight {
+    pub(crate) const fn new(budget: InFlightBudget) -> Self {
+        Self { budget, entries: SmallQueue::new(), bytes: 0 }
+    }
+
+    pub(crate) const fn budget(&self) -> &InFlightBudget {
+        &self.budget
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
     /// Returns how many entries there are, and how many bytes they take of the budget.
     pub(crate) fn size(&self) -> (usize, usize) {
-        let bytes = self.permit.as_ref().map_or(0, |permit| permit.ledger.num_permits());
-        (self.entries.len(), bytes)
+        (self.entries.len(), self.bytes)
     }
 
     /// Returns when the oldest entry was appended.
@@ -116,15 +153,14 @@ impl InFlight {
     }
 
     /// Adds the next entry.
-    pub(crate) fn push(&mut self, entry: InFlightPermit, appended_at: Instant) {
-        self.entries.push_back((entry.ledger.num_permits(), appended_at));
-        match &mut self.permit {
-            Some(permit) => {
-                permit.ledger.merge(entry.ledger);
-                permit.client.merge(entry.client);
-            }
-            none => *none = Some(entry),
-        }
+    pub(crate) fn push(&mut self, Charge(bytes): Charge, appended_at: Instant) {
+        self.entries.push_back((bytes, appended_at));
+        self.bytes += bytes as usize;
+    }
+
+    /// Frees the charge of an entry that was not appended.
+    pub(crate) fn refund(&self, Charge(bytes): Charge) {
+        self.budget.release(bytes as usize);
     }
 
     /// Removes the oldest entries until `count` are left. Returns when the last of them was appended.
@@ -134,17 +170,22 @@ impl InFlight {
         let removed = iter::from_fn(|| self.entries.pop_front()).take(confirmed);
         let removed = removed.map(|(bytes, appended_at)| {
             last = Some(appended_at);
-            bytes
+            bytes as usize
         });
-        let bytes = removed.sum();
-        if let Some(permit) = &mut self.permit {
-            drop((permit.ledger.split(bytes), permit.client.split(bytes)));
-        }
+        let bytes: usize = removed.sum();
+        self.bytes -= bytes;
+        self.budget.release(bytes);
         last
     }
 
     pub(crate) fn clear(&mut self) {
-        *self = Self::default();
+        *self = Self::new(self.budget.clone());
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        self.budget.release(self.bytes);
     }
 }
 
@@ -158,9 +199,9 @@ mod tests {
 
     /// Adds small entries until the budget refuses one.
     fn fill(budget: &InFlightBudget) -> InFlight {
-        let mut in_flight = InFlight::default();
-        while let Some(permit) = budget.try_acquire(1) {
-            in_flight.push(permit, Instant::now());
+        let mut in_flight = InFlight::new(budget.clone());
+        while let Some(charge) = budget.try_charge(1) {
+            in_flight.push(charge, Instant::now());
         }
         in_flight
     }

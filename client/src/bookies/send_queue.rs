@@ -1,28 +1,23 @@
 //! The entries of one writer that wait to be sent to its bookies.
 //!
-//! Entries that wait together are encoded as frames once, in chunks. All replicas share the chunks,
-//! and each bookie takes them at its own pace.
+//! All replicas share the writer's [runs](Run), and each bookie takes them at its own pace. The entries that a
+//! recovery or a repair copies are packed here, until their bookie wants them.
 
-use std::mem;
-use std::slice;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use inkfast_protocol::messages::{encode_number, kind};
 use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::writer::ByPlace;
-use inkfast_protocol::{Entry, EntryId, Places, SmallQueue};
+use inkfast_protocol::{Entry, EntryId, Places, Run, RunBuilder, SmallQueue};
 use inkfast_wire::{FRAME_HEADER_BYTES, FrameBatch};
 use parking_lot::Mutex;
 
 use super::backlog::Backlog;
 use super::ready_list::ReadyFlag;
 
-/// The most bytes of entries in a chunk, unless it has only one entry.
-const CHUNK_BYTES_MAX: usize = 64 << 10;
-/// A replica gets no more chunks in one batch once it has this many bytes of entries.
+/// A replica gets no more runs in one batch once it has this many bytes of entries.
 const BATCH_BYTES: usize = 256 << 10;
-/// A [`FrameBatch`] copies no chunk with more bytes.
+/// A [`FrameBatch`] copies no run with more bytes.
 const COPIED_BYTES_MAX: usize = 16 << 10;
 
 /// The writer's end of the queue. Dropping it [closes](Self::close) the queue.
@@ -38,56 +33,27 @@ pub(super) struct ReplicaQueue {
 /// The next entries that a replica's add session sends.
 #[derive(Default)]
 pub(super) struct SendBatch {
-    chunks: SmallQueue<Chunk>,
+    runs: SmallQueue<Run>,
     /// The last add confirmed, which is sent behind the entries.
     confirmed: Option<EntryId>,
 }
 
 struct Shared {
-    /// The newest entries. They are in no replica's queue yet.
-    newest: OpenChunk,
+    /// The newest copies, which are not in the queue of place 0 yet.
+    copies: RunBuilder,
     /// By place. A place without an add session has none.
     replicas: ByPlace<Option<Replica>>,
     /// How many replicas there were so far.
     replica_count: u32,
 }
 
-/// A chunk to which entries are added while no replica wants it.
-#[derive(Default)]
-struct OpenChunk {
-    /// The places that the entries go to; none while there is no entry.
-    places: Places,
-    /// The entry, as long as there is only one.
-    single: Option<(EntryId, Bytes)>,
-    encoded: EncodedChunk,
-    frames: FrameBatch,
-    /// The size of the frames of the last chunk, which the next probably gets too.
-    expected_bytes: usize,
-}
-
-/// Consecutive entries that go to the same places.
-#[derive(Clone)]
-enum Chunk {
-    /// A single entry becomes a frame where it is sent. That costs less than to share the frame.
-    Single(EntryId, Bytes),
-    Encoded(Arc<EncodedChunk>),
-}
-
-#[derive(Default)]
-struct EncodedChunk {
-    entries: Vec<EntryId>,
-    entry_bytes: usize,
-    /// The entries as frames, once the chunk is complete.
-    frames: Vec<Bytes>,
-}
-
 /// The entries that wait for one replica.
 struct Replica {
     /// Tells it from earlier replicas of its place.
     number: u32,
-    chunks: SmallQueue<Chunk>,
-    /// How many of the first chunks are confirmed, and so counted in the backlog.
-    confirmed_chunks: usize,
+    runs: SmallQueue<Run>,
+    /// How many of the first runs are confirmed, and so counted in the backlog.
+    confirmed_runs: usize,
     backlog: Arc<Backlog>,
     /// The last add confirmed, if it must be sent to the bookie without an entry.
     confirmed: Option<EntryId>,
@@ -100,22 +66,27 @@ impl SendQueue {
     pub(crate) fn new(places: usize) -> Self {
         let replicas = (0..places).map(|_| None).collect();
         Self(Arc::new(Mutex::new(Shared {
-            newest: OpenChunk::default(),
+            copies: RunBuilder::default(),
             replicas,
             replica_count: 0,
         })))
     }
 
-    /// Adds an entry for some places. A place without an add session does not get it.
-    pub(crate) fn push(&self, entry: &Entry, places: Places) {
-        let mut shared = self.0.lock();
-        if !shared.newest.accepts(entry, places) {
-            shared.finish_newest();
-            shared.newest.places = places;
-            // Once for the whole chunk: a replica that takes it finishes it.
-            shared.replicas_at(places).for_each(|replica| replica.ready.set());
+    /// Adds entries for some places. A place without an add session does not get them.
+    pub(crate) fn push(&self, run: &Run, places: Places) {
+        for replica in self.0.lock().replicas_at(places) {
+            replica.runs.push_back(run.clone());
+            replica.ready.set();
         }
-        shared.newest.push(entry);
+    }
+
+    /// Adds an entry that was read from a bookie to a queue with a single place.
+    pub(crate) fn push_copy(&self, entry: Entry) {
+        let Shared { copies, replicas, .. } = &mut *self.0.lock();
+        if let Some(replica) = &mut replicas[0] {
+            copies.push_entry(entry, |run| replica.runs.push_back(run));
+            replica.ready.set();
+        }
     }
 
     /// Notes that all entries up to one are confirmed. Where they still wait, they are now the
@@ -140,7 +111,7 @@ impl SendQueue {
     /// Ends the add sessions once everything that waits is sent.
     pub(crate) fn close(&self) {
         let mut shared = self.0.lock();
-        shared.finish_newest();
+        shared.finish_copies();
         for replica in shared.replicas.iter_mut().flatten() {
             replica.is_closed = true;
             replica.ready.set();
@@ -160,15 +131,15 @@ impl SendQueue {
         shared.replica_count = number.wrapping_add(1);
         let replica = Replica {
             number,
-            chunks: SmallQueue::new(),
-            confirmed_chunks: 0,
+            runs: SmallQueue::new(),
+            confirmed_runs: 0,
             backlog,
             confirmed: None,
             is_closed: false,
             ready,
         };
         // It belongs to the earlier session.
-        shared.finish_newest();
+        shared.finish_copies();
         let earlier = shared.replicas[place].replace(replica);
         drop(shared);
         if let Some(mut earlier) = earlier {
@@ -190,9 +161,7 @@ impl ReplicaQueue {
     /// once the queue is closed and empty.
     pub(super) fn take(&self) -> Option<SendBatch> {
         let mut shared = self.shared.lock();
-        if shared.newest.places.contains(self.place) {
-            shared.finish_newest();
-        }
+        shared.finish_copies();
         self.replica(&mut shared)?.take()
     }
 
@@ -211,7 +180,7 @@ impl Drop for ReplicaQueue {
     fn drop(&mut self) {
         let mut shared = self.shared.lock();
         if self.replica(&mut shared).is_some() {
-            shared.finish_newest();
+            shared.finish_copies();
             let unsent = shared.replicas[self.place].take();
             // The writer need not wait until a long queue is freed.
             drop(shared);
@@ -221,34 +190,32 @@ impl Drop for ReplicaQueue {
 }
 
 impl SendBatch {
-    /// Returns the entries in the order in which they are sent.
-    pub(super) fn entries(&self) -> impl Iterator<Item = EntryId> {
-        self.chunks.iter().flat_map(Chunk::entries).copied()
+    /// Returns the runs in the order in which they are sent.
+    pub(super) fn runs(&self) -> impl Iterator<Item = &Run> {
+        self.runs.iter()
     }
 
     pub(super) const fn is_empty(&self) -> bool {
-        self.chunks.is_empty() && self.confirmed.is_none()
+        self.runs.is_empty() && self.confirmed.is_none()
     }
 
-    /// Returns how many bytes the entries have.
-    pub(super) fn entry_bytes(&self) -> usize {
-        self.chunks.iter().map(Chunk::entry_bytes).sum()
+    /// Returns how many bytes the runs have.
+    pub(super) fn bytes(&self) -> usize {
+        self.runs().map(run_bytes).sum()
     }
 
-    /// Returns how many bytes of entries and their headers [`write_to`](Self::write_to) may copy.
+    /// Returns about how many bytes [`write_to`](Self::write_to) copies.
     pub(super) fn copied_bytes(&self) -> usize {
-        let small = self.chunks.iter().filter(|chunk| chunk.entry_bytes() <= COPIED_BYTES_MAX);
-        small.map(|chunk| chunk.entry_bytes() + chunk.entries().len() * FRAME_HEADER_BYTES).sum()
+        let small = self.runs().map(run_bytes).filter(|bytes| *bytes <= COPIED_BYTES_MAX);
+        small.map(|bytes| FRAME_HEADER_BYTES + bytes).sum()
     }
 
-    /// Adds the batch to frames that are about to be sent.
-    pub(super) fn write_to(&self, frames: &mut FrameBatch) {
-        for chunk in self.chunks.iter() {
-            match chunk {
-                Chunk::Single(_, entry) => frames.push(kind::ENTRY, entry),
-                Chunk::Encoded(chunk) => {
-                    chunk.frames.iter().for_each(|encoded| frames.push_encoded(encoded));
-                }
+    /// Adds the batch to frames that are about to be sent. A bookie that does not accept runs gets single entries.
+    pub(super) fn write_to(&self, frames: &mut FrameBatch, accepts_runs: bool) {
+        for run in self.runs() {
+            match accepts_runs {
+                true => frames.push(kind::ENTRY, run.bytes()),
+                false => run.entries().for_each(|entry| frames.push(kind::ENTRY, entry.bytes())),
             }
         }
         if let Some(confirmed) = self.confirmed {
@@ -257,17 +224,16 @@ impl SendBatch {
     }
 
     pub(super) fn prefetch(&self) {
-        if let Some(Chunk::Single(_, entry)) = self.chunks.front() {
-            Footprint::of(&entry[..]).prefetch();
+        if let Some(run) = self.runs.front().filter(|run| run.count() == 1) {
+            Footprint::of(&run.bytes()[..]).prefetch();
         }
     }
 }
 
 impl Shared {
-    /// Moves the newest chunk into the queues of its replicas.
-    fn finish_newest(&mut self) {
-        if let Some((places, chunk)) = self.newest.finish() {
-            self.replicas_at(places).for_each(|replica| replica.chunks.push_back(chunk.clone()));
+    fn finish_copies(&mut self) {
+        if let Some(replica) = &mut self.replicas[0] {
+            replica.runs.extend(self.copies.finish());
         }
     }
 
@@ -277,63 +243,8 @@ impl Shared {
     }
 }
 
-impl OpenChunk {
-    /// Returns whether an entry may be added that goes to these places.
-    fn accepts(&self, entry: &Entry, places: Places) -> bool {
-        let bytes = self.encoded.entry_bytes + entry.bytes().len();
-        self.places == places && bytes <= CHUNK_BYTES_MAX
-    }
-
-    fn push(&mut self, entry: &Entry) {
-        if self.encoded.entry_bytes == 0 {
-            self.single = Some((entry.id(), entry.bytes().clone()));
-        } else {
-            if let Some((id, first)) = self.single.take() {
-                self.frames = FrameBatch::with_capacity(self.expected_bytes);
-                self.encode(id, &first);
-            }
-            self.encode(entry.id(), entry.bytes());
-        }
-        self.encoded.entry_bytes += entry.bytes().len();
-    }
-
-    fn encode(&mut self, id: EntryId, entry: &Bytes) {
-        self.frames.push(kind::ENTRY, entry);
-        self.encoded.entries.push(id);
-    }
-
-    /// Takes the chunk and its places, and begins an empty one; none if there is no entry.
-    fn finish(&mut self) -> Option<(Places, Chunk)> {
-        let encoded = mem::take(&mut self.encoded);
-        if encoded.entry_bytes == 0 {
-            return None;
-        }
-        let chunk = self.single.take().map_or_else(
-            || {
-                let frames = self.frames.take();
-                self.expected_bytes = frames[0].len();
-                Chunk::Encoded(Arc::new(EncodedChunk { frames, ..encoded }))
-            },
-            |(id, entry)| Chunk::Single(id, entry),
-        );
-        Some((mem::take(&mut self.places), chunk))
-    }
-}
-
-impl Chunk {
-    fn entries(&self) -> &[EntryId] {
-        match self {
-            Self::Single(id, _) => slice::from_ref(id),
-            Self::Encoded(chunk) => &chunk.entries,
-        }
-    }
-
-    fn entry_bytes(&self) -> usize {
-        match self {
-            Self::Single(_, entry) => entry.len(),
-            Self::Encoded(chunk) => chunk.entry_bytes,
-        }
-    }
+fn run_bytes(run: &Run) -> usize {
+    run.bytes().len()
 }
 
 impl Replica {
@@ -343,45 +254,45 @@ impl Replica {
         let mut batch = SendBatch::default();
         let mut bytes = 0;
         while bytes < BATCH_BYTES
-            && let Some(chunk) = self.pop()
+            && let Some(run) = self.pop()
         {
-            bytes += chunk.entry_bytes();
-            batch.chunks.push_back(chunk);
+            bytes += run_bytes(&run);
+            batch.runs.push_back(run);
         }
-        if self.chunks.is_empty() {
+        if self.runs.is_empty() {
             batch.confirmed = self.confirmed.take();
         }
         let has_ended = self.is_closed && batch.is_empty();
         // The session needs another turn for the rest, and to learn that the queue has ended.
-        if !self.chunks.is_empty() || (self.is_closed && !has_ended) {
+        if !self.runs.is_empty() || (self.is_closed && !has_ended) {
             self.ready.set();
         }
         (!has_ended).then_some(batch)
     }
 
     fn confirm(&mut self, up_to: EntryId) {
-        while let Some(chunk) = self.chunks.get(self.confirmed_chunks)
-            && chunk.entries().last() <= Some(&up_to)
+        while let Some(run) = self.runs.get(self.confirmed_runs)
+            && run.last() <= up_to
         {
-            self.backlog.add(chunk.entry_bytes());
-            self.confirmed_chunks += 1;
+            self.backlog.add(run_bytes(run));
+            self.confirmed_runs += 1;
         }
     }
 
-    fn pop(&mut self) -> Option<Chunk> {
-        let chunk = self.chunks.pop_front()?;
-        if self.confirmed_chunks > 0 {
-            self.backlog.remove(chunk.entry_bytes());
-            self.confirmed_chunks -= 1;
+    fn pop(&mut self) -> Option<Run> {
+        let run = self.runs.pop_front()?;
+        if self.confirmed_runs > 0 {
+            self.backlog.remove(run_bytes(&run));
+            self.confirmed_runs -= 1;
         }
-        Some(chunk)
+        Some(run)
     }
 }
 
 impl Drop for Replica {
     fn drop(&mut self) {
-        let confirmed = self.chunks.iter().take(self.confirmed_chunks);
-        self.backlog.remove(confirmed.map(Chunk::entry_bytes).sum());
+        let confirmed = self.runs.iter().take(self.confirmed_runs);
+        self.backlog.remove(confirmed.map(run_bytes).sum());
     }
 }
 

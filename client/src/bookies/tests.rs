@@ -65,7 +65,7 @@ async fn a_bookie_is_given_up_when_the_backlog_exceeds_the_budget() {
     let backlog_bytes = || bookies.0.backlog_bytes.load(Ordering::Relaxed);
 
     for id in 0..20 {
-        queue.push(&entry(id, 64 << 10), [0].into_iter().collect());
+        queue.push(&entry(id, 64 << 10).into(), [0].into_iter().collect());
         // The other replicas have it.
         queue.confirm(EntryId::new(id));
         bookies.bound_backlog();
@@ -82,7 +82,7 @@ async fn a_bookie_is_given_up_when_it_acknowledges_nothing_in_time() {
     let (bookies, _) = test_bookie::start(bookie, deadlines, Budgets::default()).await;
     let queue = SendQueue::new(1);
     let events = open_session(&bookies, &queue);
-    queue.push(&entry(0, 10), [0].into_iter().collect());
+    queue.push_copy(entry(0, 10));
     end_of(events).await;
 }
 
@@ -98,7 +98,7 @@ async fn a_large_entry_that_an_older_bookie_refuses_tells_to_upgrade_it() {
         let (bookies, _) = test_bookie::start_version(version, bookie, deadlines, budgets).await;
         let queue = SendQueue::new(1);
         let events = open_session(&bookies, &queue);
-        queue.push(&entry(0, payload_bytes), [0].into_iter().collect());
+        queue.push_copy(entry(0, payload_bytes));
         let refusal = end_of(events).await.to_string();
         assert_eq!(refusal.contains("upgrade it"), says_so, "{refusal}");
     }
@@ -112,7 +112,43 @@ async fn a_refused_stream_decides_nothing_about_its_ledgers() {
     let (bookies, _) = test_bookie::start(StuckBookie { answer }, deadlines, budgets).await;
     let queue = SendQueue::new(1);
     let events = open_session(&bookies, &queue);
-    queue.push(&entry(0, 10), [0].into_iter().collect());
+    queue.push_copy(entry(0, 10));
     let refusal = end_of(events).await;
     assert!(matches!(refusal, Refusal::Unknown(_)), "{refusal}");
+}
+
+/// Passes on the bodies of the entry frames that it gets.
+#[derive(Clone)]
+struct Recorder(mpsc::UnboundedSender<bytes::Bytes>);
+
+impl Service for Recorder {
+    async fn serve(&self, _: Arc<Peer>, mut stream: Stream) {
+        while let Ok(Some(frame)) = stream.receiver.next().await {
+            if frame.kind == kind::ENTRY {
+                self.0.send(frame.body).unwrap();
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn only_a_bookie_that_accepts_runs_gets_them() {
+    for (version, expected) in [(1, 1), (2, 1), (3, 5)] {
+        let ((deadlines, budgets), (sender, mut bodies)) =
+            (Default::default(), mpsc::unbounded_channel());
+        let (bookies, _) =
+            test_bookie::start_version(version, Recorder(sender), deadlines, budgets).await;
+        let queue = SendQueue::new(1);
+        let _events = open_session(&bookies, &queue);
+        for id in 0..5 {
+            let header = EntryHeader { last_add_confirmed: None, ..*entry(id, 0).header() };
+            queue.push_copy(Entry::encode(header, b""));
+        }
+        let body = timeout(PATIENCE, bodies.recv()).await.unwrap().unwrap();
+        assert_eq!(
+            inkfast_protocol::Run::decode(body).unwrap().count(),
+            expected,
+            "version {version}"
+        );
+    }
 }

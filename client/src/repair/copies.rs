@@ -53,7 +53,7 @@ impl<'a> Copies<'a> {
             let bytes = entry.bytes().len();
             self.unwritten.insert((*place, entry.id()), (bytes, Instant::now()));
             self.unwritten_bytes += bytes;
-            queue.push(entry, [0].into_iter().collect());
+            queue.push_copy(entry.clone());
             is_due = true;
         }
         is_due

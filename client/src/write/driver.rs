@@ -18,15 +18,13 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
-use tracing::Span;
 
 use self::next_ledger::failed_places;
 use self::status::Counts;
-use super::confirmations::{Confirmations, PendingAppend};
+use super::confirmations::Confirmations;
 use super::timers::{Overdue, Timers, Waiting};
 use crate::Error;
-use crate::bookies::{Bookies, InFlight, InFlightBudget, InFlightPermit, SendQueue};
-use crate::clock::unix_time_ms;
+use crate::bookies::{Bookies, InFlight, InFlightBudget, SendQueue};
 use crate::metrics::WriterMetrics;
 use crate::placement::{self, Purpose, Rule, Vacancies};
 
@@ -44,7 +42,6 @@ pub(crate) struct WriterDriver {
     refused_by: BTreeMap<BookieId, String>,
     in_flight: InFlight,
     counts: Counts,
-    budget: InFlightBudget,
     confirmations: Confirmations,
     timers: Timers,
     metadata_requests: mpsc::Sender<MetadataRequest>,
@@ -135,9 +132,8 @@ impl WriterDriver {
                 sessions: ByPlace::from_elem(None, places),
                 followed: Places::default(),
                 refused_by: BTreeMap::new(),
-                in_flight: InFlight::default(),
+                in_flight: InFlight::new(bookies.in_flight_budget()),
                 counts: Counts::default(),
-                budget: bookies.in_flight_budget(),
                 timers,
                 metadata_requests,
                 must_choose: false,
@@ -155,27 +151,6 @@ impl WriterDriver {
     pub(super) fn start(&mut self) {
         self.run_actions();
         self.open_all_sessions();
-    }
-
-    /// Numbers an entry and sends it to its write set.
-    pub(super) fn append(
-        &mut self,
-        payload: &[u8],
-        permit: InFlightPermit,
-        span: Span,
-    ) -> Result<PendingAppend, Error> {
-        if self.in_flight.is_empty() {
-            self.prefetch_parts();
-        }
-        let entry = self.writer.append(payload, unix_time_ms());
-        let entry = entry.map_err(|error| self.failure().unwrap_or_else(|| self.error(error)))?;
-        self.next = self.confirmations.position(entry) + 1;
-        self.metrics().on_append(payload.len());
-        let appended_at = self.timers.on_append(self.in_flight.is_empty());
-        self.in_flight.push(permit, appended_at);
-        let append = self.confirmations.append(entry, self.ledger(), span);
-        self.run_actions();
-        Ok(append)
     }
 
     /// Begins to close the ledger. [`closed`](Self::closed) returns the outcome once there is one.
@@ -248,7 +223,7 @@ impl WriterDriver {
     }
 
     pub(super) fn budget(&self) -> InFlightBudget {
-        self.budget.clone()
+        self.in_flight.budget().clone()
     }
 
     /// Gives an event to the protocol's writer, and carries out the actions that follow.
@@ -263,6 +238,7 @@ impl WriterDriver {
     pub(super) fn on_timer(&mut self, registry_changed: bool) -> NextRun {
         let now = Instant::now();
         self.timers.begin_run(now);
+        self.writer.flush();
         let must_choose = mem::take(&mut self.must_choose) || registry_changed;
         if must_choose && self.writer.is_choosing() {
             self.choose_bookies();
@@ -289,9 +265,9 @@ impl WriterDriver {
         while let Some(action) = self.writer.next_action() {
             tracing::trace!(ledger = %self.ledger(), ?action);
             match action {
-                WriterAction::Send { entry, places } => {
+                WriterAction::Send { run, places } => {
                     self.open_sessions(places.iter());
-                    self.send_queue.push(&entry, places);
+                    self.send_queue.push(&run, places);
                 }
                 WriterAction::SendConfirmed { confirmed, places } => {
                     self.open_sessions(places.iter());
@@ -354,7 +330,7 @@ impl WriterDriver {
         self.failure = Some(error);
         self.changed.notify_waiters();
         self.failed.notify_waiters();
-        self.budget.close();
+        self.in_flight.budget().close();
     }
 
     fn end(&mut self, outcome: Result<Option<EntryId>, Error>) {
@@ -415,7 +391,7 @@ impl WriterDriver {
 
     /// Prefetches the parts that the driver shares with callers and streams.
     fn prefetch_parts(&self) {
-        self.budget.prefetch();
+        self.in_flight.budget().prefetch();
         self.send_queue.prefetch();
         self.confirmations.prefetch();
         Footprint::of(&*self.changed).prefetch();
@@ -447,6 +423,10 @@ impl WriterDriver {
 
 impl Drop for WriterDriver {
     fn drop(&mut self) {
+        self.writer.flush();
+        while let Some(WriterAction::Send { run, places }) = self.writer.next_action() {
+            self.send_queue.push(&run, places);
+        }
         // Otherwise readers would not know of the last entry before a recovery.
         let confirmed = self.last_add_confirmed().filter(|_| self.writer.has_unsent_confirmed());
         if let Some(confirmed) = confirmed {
@@ -459,6 +439,7 @@ impl Drop for WriterDriver {
     }
 }
 
+mod append;
 mod denials;
 mod next_ledger;
 mod sessions;

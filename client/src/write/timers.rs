@@ -81,12 +81,16 @@ impl Timers {
         }
     }
 
-    /// Notes an append, and returns its time. `is_first` means that every earlier entry is confirmed.
-    pub(super) fn on_append(&mut self, is_first: bool) -> Instant {
+    /// Notes an append. `is_first` means that every earlier entry is confirmed.
+    pub(super) fn on_append(&mut self, is_first: bool) {
         self.appended_at = Instant::now();
         if is_first {
             self.begin_wait(self.appended_at);
         }
+    }
+
+    /// Returns the time of the last append that was noted.
+    pub(super) const fn appended_at(&self) -> Instant {
         self.appended_at
     }
 

@@ -16,14 +16,17 @@ use inkfast_protocol::writer::WriteError;
 use inkfast_protocol::{EntryId, LedgerId, PAYLOAD_BYTES_MAX};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::task::consume_budget;
+use tokio::task::coop::{consume_budget, has_budget_remaining};
 
 use super::WriterStatus;
 use super::confirmations::{Confirmations, PendingAppend};
 use super::driver::{NewLedger, WriterDriver};
 use super::{spans, tasks};
 use crate::Error;
-use crate::bookies::{Bookies, Connections, InFlightBudget, InFlightPermit};
+use crate::bookies::{Bookies, Charge, Connections, InFlightBudget, InFlightPermit};
+
+/// How many bytes of appends take one unit of a task's cooperative budget.
+const BUDGET_UNIT_BYTES: usize = 1 << 10;
 
 /// The only writer of an open ledger.
 ///
@@ -41,6 +44,8 @@ pub struct LedgerWriter {
     append_turn: tokio::sync::Mutex<()>,
     /// How many appends wait for the budget. No other append overtakes them.
     waiting: AtomicUsize,
+    /// The bytes that were appended since a task's cooperative budget was last consumed.
+    spent: AtomicUsize,
 }
 
 /// Counts an append that waits for the budget, until it is dropped.
@@ -103,6 +108,7 @@ impl LedgerWriter {
             failed,
             append_turn,
             waiting: AtomicUsize::new(0),
+            spent: AtomicUsize::new(0),
         }
     }
 
@@ -155,24 +161,41 @@ impl LedgerWriter {
         check_size(&payload)?;
         Footprint::of(&*self.driver).prefetch();
         let span = spans::begin(payload.len());
-        self.with_permit(payload.len(), |permit| self.driver.lock().append(&payload, permit, span))
-            .await
+        // Once one call of a task yields, its later ones must yield too, or they would overtake it.
+        if !has_budget_remaining() || self.has_spent_budget(payload.len()) {
+            consume_budget().await;
+        }
+        if let Some(charge) = self.try_charge(payload.len()) {
+            return self.driver.lock().append(&payload, charge, span);
+        }
+        let append =
+            |permit: InFlightPermit| self.driver.lock().append(&payload, permit.into(), span);
+        self.with_permit(payload.len(), append).await
+    }
+
+    /// Returns whether the appends since the last time amount to one unit of the task's cooperative budget. If each
+    /// took one, a burst of small records would yield, and so end its run, too often.
+    fn has_spent_budget(&self, bytes: usize) -> bool {
+        // Concurrent appends may lose an update, which does no harm.
+        let spent = self.spent.load(Ordering::Relaxed) + bytes.max(BUDGET_UNIT_BYTES / 8);
+        self.spent.store(if spent < BUDGET_UNIT_BYTES { spent } else { 0 }, Ordering::Relaxed);
+        spent >= BUDGET_UNIT_BYTES
     }
 
     /// Appends an entry if the budget has room for it, and no other append waits for that.
     pub(crate) fn try_send(&self, payload: &Bytes) -> Result<PendingAppend, Error> {
         check_size(payload)?;
-        let permit = self.try_acquire(payload.len());
+        let charge = self.try_charge(payload.len());
         let mut driver = self.driver.lock();
-        match (permit, driver.failure()) {
-            (_, Some(failure)) => Err(failure),
-            (Some(permit), None) => driver.append(payload, permit, spans::begin(payload.len())),
-            (None, None) => Err(Error::BudgetFull),
+        match charge {
+            Some(charge) => driver.append(payload, charge, spans::begin(payload.len())),
+            None => Err(driver.failure().unwrap_or(Error::BudgetFull)),
         }
     }
 
     /// Waits until the budget has room for an entry of this size.
     pub(crate) async fn reserve(&self, bytes: usize) -> Result<InFlightPermit, Error> {
+        consume_budget().await;
         self.with_permit(bytes, Ok).await
     }
 
@@ -183,11 +206,16 @@ impl LedgerWriter {
         permit: InFlightPermit,
     ) -> Result<PendingAppend, Error> {
         check_size(payload)?;
-        self.driver.lock().append(payload, permit, spans::begin(payload.len()))
+        self.driver.lock().append(payload, permit.into(), spans::begin(payload.len()))
     }
 
-    fn try_acquire(&self, bytes: usize) -> Option<InFlightPermit> {
-        (self.waiting.load(Ordering::SeqCst) == 0).then(|| self.budget.try_acquire(bytes))?
+    fn try_charge(&self, bytes: usize) -> Option<Charge> {
+        self.is_next().then(|| self.budget.try_charge(bytes))?
+    }
+
+    /// Returns whether no other append waits for the budget.
+    fn is_next(&self) -> bool {
+        self.waiting.load(Ordering::SeqCst) == 0
     }
 
     /// Waits until the budget has room for an entry, and uses it before any later call does.
@@ -196,8 +224,7 @@ impl LedgerWriter {
         bytes: usize,
         with: impl FnOnce(InFlightPermit) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        consume_budget().await;
-        if let Some(permit) = self.try_acquire(bytes) {
+        if let Some(permit) = self.is_next().then(|| self.budget.try_acquire(bytes)).flatten() {
             return with(permit);
         }
         self.waiting.fetch_add(1, Ordering::SeqCst);

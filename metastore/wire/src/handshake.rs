@@ -17,7 +17,7 @@ use crate::{
 
 /// The protocol versions that this release supports. A connection uses the highest version that
 /// both sides support: [`Peer::version`]. Released versions remain supported.
-pub const PROTOCOL_VERSIONS: RangeInclusive<u32> = 1..=2;
+pub const PROTOCOL_VERSIONS: RangeInclusive<u32> = 1..=3;
 
 /// How long TLS and the handshake may take together, on either side.
 pub(crate) const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);

@@ -28,7 +28,11 @@ impl World {
         let disk = store.number();
         drop(store);
         let disks = self.crash().await;
-        disks[disk].flip_bit(&location.segment.to_string(), location.offset as usize + 40, 3);
+        disks[disk].flip_bit(
+            &location.record.segment.to_string(),
+            location.record.offset as usize + 40,
+            3,
+        );
         Index::remove(&disks[disk]).unwrap();
         let world = Self::open(disks).await;
         world.wait_until_rebuilt().await;

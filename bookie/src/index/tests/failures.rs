@@ -200,7 +200,7 @@ fn a_truncated_or_foreign_file_is_damaged() {
 fn the_mark_of_the_first_release_for_a_damaged_journal_is_a_gap() {
     let disk = MemoryDisk::new();
     let index = open(&disk).unwrap();
-    let mark = index.0.write(|tables| {
+    let mark = index.0.write(false, |tables| {
         tables.open_table(META)?.insert("damaged", [].as_slice())?;
         Ok(())
     });
@@ -216,7 +216,7 @@ fn a_newer_format_is_refused() {
     let file = disk.open(FILE).unwrap();
     let mut block = [0; BLOCK_BYTES];
     file.read_at(0, &mut block).unwrap();
-    block[12] += 1;
+    block[12] = 3;
     let checksum = crc32c::crc32c(&block[12..]);
     block[8..12].copy_from_slice(&checksum.to_le_bytes());
     for copy in 0..2 {

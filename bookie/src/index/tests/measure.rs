@@ -39,7 +39,7 @@ fn an_entry_takes_few_bytes() {
         for number in 0..per_round {
             for id in 0..ledgers {
                 let segment = SegmentNumber(1 + round);
-                let location = RecordLocation { segment, offset, payload_bytes: 1080 };
+                let location = RecordLocation { segment, offset, payload_bytes: 1080 }.into();
                 offset = (offset + 1104) % (256 << 20);
                 let entry = EntryId::new(u64::from(round) * per_round + number);
                 checkpoint.entries.entry(ledger(id)).or_default().push((entry, location));

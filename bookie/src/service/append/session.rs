@@ -7,7 +7,7 @@ use bytes::Bytes;
 use inkfast_protocol::gate::AddSource;
 use inkfast_protocol::messages::{FragmentDescriptor, OpenSession};
 use inkfast_protocol::prefetch::Footprint;
-use inkfast_protocol::{ENSEMBLE_MAX, Entry, EntryBatch, EntryId, LedgerId, Refusal};
+use inkfast_protocol::{ENSEMBLE_MAX, EntryBatch, EntryId, LedgerId, Refusal, Run};
 use prost::Message;
 
 use crate::directories::LedgerStore;
@@ -123,36 +123,36 @@ impl AddSession {
     /// Returns the disk space that a request needs. A recovery writes back a whole window of unconfirmed entries,
     /// which the store has already. If these counted, the ledger that has filled a disk could not be recovered.
     pub(super) fn new_bytes(&self, request: &AddRequest) -> usize {
-        let ids = request.entries.iter().flat_map(EntryBatch::entries).map(Entry::id);
-        let new = ids.zip(request.entry_lengths()).filter(|(id, _)| !self.unconfirmed.contains(id));
-        new.map(|(_, bytes)| bytes).sum()
+        let is_new =
+            |run: &&Run| ![run.first(), run.last()].iter().all(|id| self.unconfirmed.contains(id));
+        request.runs().iter().filter(is_new).map(Run::unpacked_bytes).sum()
     }
 
-    /// Decodes and verifies an entry.
-    pub(super) fn take_entry(&mut self, bytes: Bytes) -> Result<Entry, Refusal> {
+    /// Decodes and verifies an entry, or a run of them.
+    pub(super) fn take_run(&mut self, bytes: Bytes) -> Result<Run, Refusal> {
         // For the request that follows.
         Footprint::of_arc(&self.source).prefetch();
-        let entry = Entry::decode(bytes)
+        let run = Run::decode(bytes)
             .map_err(|error| Refusal::Corrupt(format!("invalid entry received: {error}")))?;
-        if entry.header().ledger != self.ledger {
+        if run.ledger() != self.ledger {
             return Err(bad_request("the entry belongs to another ledger than its add session"));
         }
         // Acknowledgements cover all entries of the session between two ids.
-        if Some(entry.id()) <= self.last {
+        if Some(run.first()) <= self.last {
             return Err(bad_request("entries must be sent in ascending order"));
         }
-        self.last = Some(entry.id());
-        Ok(entry)
+        self.last = Some(run.last());
+        Ok(run)
     }
 
     /// Makes a request of some entries and of the last add confirmed, if there is any.
-    pub(super) fn request(&mut self, number: u32, entries: &mut Vec<Entry>) -> Option<AddRequest> {
+    pub(super) fn request(&mut self, number: u32, entries: &mut Vec<Run>) -> Option<AddRequest> {
         let confirmed = self.confirmed.take();
         if entries.is_empty() && confirmed.is_none() {
             return None;
         }
         let sequence = self.sequence;
-        self.sequence += entries.len() as u64;
+        self.sequence += entries.iter().map(|run| u64::from(run.count())).sum::<u64>();
         Some(AddRequest {
             session: number,
             ledger: self.ledger,

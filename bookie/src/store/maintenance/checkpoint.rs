@@ -12,8 +12,8 @@ use inkfast_protocol::{EntryId, LedgerId};
 use inkfast_wire::Backoff;
 use tokio::task::JoinSet;
 
-use crate::index::{Checkpoint, Index, IndexError, IndexGap, SegmentInfo};
-use crate::journal::{JournalPosition, RecordLocation, SegmentNumber};
+use crate::index::{Checkpoint, EntryLocation, Index, IndexError, IndexGap, SegmentInfo};
+use crate::journal::{JournalPosition, SegmentNumber};
 use crate::store::ledgers::{DurableLedger, LedgerUpdate, Ledgers};
 
 /// This many checkpoints are due for each full segment of the journal.
@@ -27,6 +27,9 @@ pub(crate) const CHECKPOINT_ENTRIES: usize = if cfg!(test) { 40 } else { 500_000
 const CHECKPOINT_LEDGERS: usize = 100_000;
 /// With this many entries that no checkpoint has taken yet, the store takes no more commands.
 pub(crate) const RECENT_ENTRIES_MAX: usize = 4 * CHECKPOINT_ENTRIES;
+/// A segment ends after about this many entries. Without an index, the locations of a whole segment are replayed
+/// into memory.
+const SEGMENT_ENTRIES_MAX: u64 = if cfg!(test) { 5000 } else { 3_000_000 };
 
 /// The journal as far as it is durable.
 pub(crate) struct DurableJournal {
@@ -80,6 +83,8 @@ pub(crate) struct StoreIndex {
     segment_bytes: u64,
     /// How many bytes the journal has grown since the last checkpoint began.
     journal_bytes: u64,
+    /// How many entries this process has written to the last segment.
+    segment_entries: u64,
     /// The running checkpoint, if there is one. Dropping the store's task ends it.
     running: JoinSet<Result<Checkpointed, IndexError>>,
     /// When segments were verified, in Unix milliseconds; for the next checkpoint.
@@ -99,6 +104,7 @@ impl StoreIndex {
             journal,
             segment_bytes: segment_bytes_max.into(),
             journal_bytes: 0,
+            segment_entries: 0,
             running: JoinSet::new(),
             verified: BTreeMap::new(),
         }
@@ -137,7 +143,7 @@ impl StoreIndex {
         &self,
         ledger: LedgerId,
         entries: Vec<EntryId>,
-    ) -> Result<Vec<Option<RecordLocation>>, IndexError> {
+    ) -> Result<Vec<Option<EntryLocation>>, IndexError> {
         let index = self.index.clone();
         self.executor.run(move || index.find(ledger, &entries)).await
     }
@@ -162,9 +168,13 @@ impl StoreIndex {
         self.journal.damaged.insert(segment);
     }
 
-    /// Notes the position after a durable batch.
-    pub(crate) fn on_durable(&mut self, position: JournalPosition) {
+    /// Notes the position after a durable batch with this many entries. Returns whether the segment is to end now.
+    pub(crate) fn on_durable(&mut self, position: JournalPosition, entries: u64) -> bool {
+        let before =
+            if position.segment > self.journal.position.segment { 0 } else { self.segment_entries };
+        self.segment_entries = before + entries;
         self.journal_bytes += self.journal.advance(position);
+        (before + 1..=self.segment_entries).contains(&SEGMENT_ENTRIES_MAX)
     }
 
     /// Notes that a segment was dropped.

@@ -8,9 +8,8 @@
 use std::collections::BTreeSet;
 use std::mem;
 
-use bytes::Bytes;
 use inkfast_protocol::gate::Record;
-use inkfast_protocol::{EntryId, LedgerId};
+use inkfast_protocol::{LedgerId, Run};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
@@ -21,8 +20,8 @@ use crate::record;
 use crate::store::ledgers::{Ledger, Ledgers};
 use crate::store::pending_write::PendingWrite;
 
-/// Entries of one ledger, in ascending order, that are to be copied within the journal.
-pub(crate) type EntryCopies = (LedgerId, Vec<(EntryId, Bytes)>);
+/// Entries of one ledger that are to be copied within the journal.
+pub(crate) type EntryCopies = (LedgerId, Vec<Run>);
 
 pub(crate) enum MaintenanceCommand {
     CopyEntries {
@@ -147,7 +146,7 @@ fn copy_entries(
     ledgers: &mut Ledgers,
     journal: &Appender<PendingWrite>,
 ) {
-    let (entries, payloads): (_, SmallVec<_>) = entries.into_iter().unzip();
+    let payloads = entries.iter().map(|run| run.bytes().clone()).collect();
     ledgers.on_copying(id);
     let token = PendingWrite::EntryCopies(id, entries);
     journal.push(Append { kind: record::ENTRY, payloads, token });

@@ -1,19 +1,18 @@
 //! Compaction: frees journal segments with few live records, by copying these to the end of the journal.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use inkfast_protocol::gate::Record;
-use inkfast_protocol::{EntryId, LedgerId, Refusal};
+use inkfast_protocol::Refusal;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::sleep;
 
-use crate::index::{Index, IndexError, SegmentInfo};
-use crate::journal::{self, ReadError, RecordLocation, ScanItem, SegmentNumber};
-use crate::record;
+use crate::index::SegmentInfo;
+use crate::journal::SegmentNumber;
 use crate::store::Store;
+
+mod copy;
 
 /// How often compaction looks for segments to free.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -21,17 +20,6 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVALS: u32 = 360;
 /// A smaller segment is not ended early to free it.
 const END_EARLY_BYTES_MIN: u32 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
-/// How fast entries are copied.
-const BYTES_PER_SECOND: u64 = 32 << 20;
-/// How much of a segment is scanned in one turn of the executor.
-const SCAN_BYTES: u32 = 4 << 20;
-/// The most entries that are sorted at once.
-const SORTED_MAX: usize = if cfg!(test) { 50 } else { 500_000 };
-/// How many bytes of entries are copied by one command. The journal pads each batch to whole blocks,
-/// which is little beside a large batch.
-const COPY_BYTES: u64 = 1 << 20;
-/// The most entries, or ledgers, that are copied by one command.
-const COPIES_MAX: usize = 1024;
 /// The assumed size of a ledger's writer, fence and tombstone in the journal.
 const STATE_BYTES: u64 = 128;
 
@@ -122,19 +110,18 @@ pub(crate) async fn free_segment(
     let worth = ended.filter(|(number, info)| is_worth(info, free) && !stuck.contains(number));
     let least_live = worth.min_by_key(|(_, info)| info.live_bytes);
     let Some((segment, info)) = least_live else { return Ok(false) };
-    copy_live_records(store, segment, info, stuck).await.map(|()| true)
+    copy_live_records(store, segment, info, free, stuck).await.map(|()| true)
 }
 
 async fn copy_live_records(
     store: &Store,
     segment: SegmentNumber,
     info: SegmentInfo,
+    free: FreeSpace,
     stuck: &mut BTreeSet<SegmentNumber>,
 ) -> Result<(), Refusal> {
     tracing::debug!(%segment, ?info, "compacting a journal segment");
-    let compaction =
-        Compaction { store, segment, end: info.bytes, began: Instant::now(), copied_bytes: 0 };
-    let copied = compaction.run().await;
+    let copied = copy::run(store, segment, info, free.is_low).await;
     // Entries were read in the order of ledgers, which goes through the page cache.
     let reader = store.reader.clone();
     store.executor.run(move || reader.drop_from_page_cache(segment, info.bytes)).await;
@@ -187,7 +174,7 @@ impl Reclaim {
         if let Some(info) =
             info.filter(|info| is_live_below(info, 95, free) && !stuck.contains(&segment))
         {
-            copy_live_records(store, segment, info, stuck).await?;
+            copy_live_records(store, segment, info, free, stuck).await?;
         }
         Ok(true)
     }
@@ -206,135 +193,4 @@ fn is_worth(info: &SegmentInfo, free: FreeSpace) -> bool {
 fn is_live_below(info: &SegmentInfo, percent: u64, free: FreeSpace) -> bool {
     let live = u64::from(info.live_bytes) + u64::from(info.pins) * STATE_BYTES;
     live * 100 < u64::from(info.bytes) * percent && !info.is_dead() && live <= free.bytes / 5 * 4
-}
-
-/// The compaction of one segment.
-struct Compaction<'a> {
-    store: &'a Store,
-    segment: SegmentNumber,
-    end: u32,
-    began: Instant,
-    copied_bytes: u64,
-}
-
-type LiveEntry = (LedgerId, EntryId, RecordLocation);
-
-/// The live records in a part of a segment.
-#[derive(Default)]
-struct LiveRecords {
-    entries: Vec<LiveEntry>,
-    /// The ledgers whose writer, fence or tombstone is there.
-    states: BTreeSet<LedgerId>,
-    /// Why a record cannot be decoded.
-    undecodable: Option<String>,
-}
-
-impl Compaction<'_> {
-    async fn run(mut self) -> Result<(), Refusal> {
-        let mut from = Some(0);
-        while from.is_some() {
-            let mut entries = Vec::new();
-            let mut states = BTreeSet::new();
-            while let Some(offset) = from
-                && entries.len() < SORTED_MAX
-            {
-                let live;
-                (live, from) = self.scan_part(offset).await?;
-                entries.extend(live.entries);
-                states.extend(live.states);
-            }
-            // So that the entries of a ledger are neighbours from now on.
-            entries.sort_unstable_by_key(|(ledger, entry, _)| (*ledger, *entry));
-            let mut rest = &entries[..];
-            while !rest.is_empty() {
-                rest = self.copy_some(rest).await?;
-            }
-            let states: Vec<_> = states.into_iter().collect();
-            for ledgers in states.chunks(COPIES_MAX) {
-                self.store.copy_state(ledgers.to_vec(), self.segment).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns the live records in a part of the segment, and where the next part begins.
-    async fn scan_part(&self, from: u32) -> Result<(LiveRecords, Option<u32>), Refusal> {
-        let reader = self.store.reader.clone();
-        let segment = self.segment;
-        let end = self.end;
-        let scan = move |index: &Index| {
-            let mut live = LiveRecords::default();
-            let next = reader.scan(segment, from..end, SCAN_BYTES, &mut |item| live.add(item));
-            live.remove_dead_entries(index)?;
-            Ok((live, next))
-        };
-        let (live, next) = self.store.query(self.store.index()?, scan).await?;
-        match live.undecodable {
-            Some(why) => Err(Refusal::Unknown(why)),
-            None => Ok((live, next.map_err(|error| Refusal::Unknown(error.to_string()))?)),
-        }
-    }
-
-    /// Copies the first of some entries by one command, and returns the rest.
-    async fn copy_some<'e>(
-        &mut self,
-        entries: &'e [LiveEntry],
-    ) -> Result<&'e [LiveEntry], Refusal> {
-        let mut bytes = 0;
-        let first = entries.iter().take(COPIES_MAX).take_while(|(.., location)| {
-            let fits = bytes == 0 || bytes + u64::from(location.stored_bytes()) <= COPY_BYTES;
-            bytes += u64::from(location.stored_bytes());
-            fits
-        });
-        let (first, rest) = entries.split_at(first.count());
-        let locations = first.iter().map(|(.., location)| *location).collect();
-        let read = self.store.reader.read_many(locations, 0).await;
-        let mut copies = BTreeMap::<LedgerId, Vec<(EntryId, Bytes)>>::new();
-        for ((ledger, entry, _), read) in first.iter().zip(read) {
-            if let Some(bytes) = readable(read) {
-                copies.entry(*ledger).or_default().push((*entry, bytes));
-            }
-        }
-        self.store.copy_entries(copies.into_iter().collect()).await?;
-        self.copied_bytes += bytes;
-        let due = Duration::from_millis(self.copied_bytes * 1000 / BYTES_PER_SECOND);
-        sleep_until(self.began + due).await;
-        Ok(rest)
-    }
-}
-
-/// Returns the bytes of an entry that could be read. One that could not stays in its segment, which
-/// is kept for it: the entry must not become absent.
-fn readable(read: Result<BytesMut, ReadError>) -> Option<Bytes> {
-    let read = read.map(BytesMut::freeze);
-    read.inspect_err(|error| tracing::error!(%error, "compaction skipped an unreadable entry")).ok()
-}
-
-impl LiveRecords {
-    fn add(&mut self, item: ScanItem<'_>) {
-        let ScanItem::Record(location, kind, payload) = item else { return };
-        match record::decode(kind, payload) {
-            Ok((ledger, Record::Entries(batch))) => {
-                self.entries.push((ledger, batch.first().id(), location));
-            }
-            Ok((ledger, _)) => drop(self.states.insert(ledger)),
-            Err(_) if kind == journal::KIND_DROPPED => {}
-            Err(why) => self.undecodable = Some(why),
-        }
-    }
-
-    /// Removes the entries that the index does not find at their location.
-    fn remove_dead_entries(&mut self, index: &Index) -> Result<(), IndexError> {
-        self.entries.sort_unstable();
-        let mut live = Vec::with_capacity(self.entries.len());
-        for of_ledger in self.entries.chunk_by(|one, next| one.0 == next.0) {
-            let ids: Vec<EntryId> = of_ledger.iter().map(|(_, entry, _)| *entry).collect();
-            let found = index.find(of_ledger[0].0, &ids)?;
-            let found = of_ledger.iter().zip(found);
-            let found = found.filter(|((.., location), found)| *found == Some(*location));
-            live.extend(found.map(|(entry, _)| *entry));
-        }
-        self.entries = live;
-        Ok(())
-    }
 }

@@ -62,7 +62,7 @@ impl DamagedRanges {
 /// Entries whose replica on this bookie is corrupt.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DamagedEntries {
-    /// At most a hundred thousand.
+    /// At most a hundred thousand. Those of one segment are sorted.
     pub(crate) entries: Vec<(LedgerId, EntryId)>,
     /// How many there are beside them.
     pub(crate) unnamed: u64,
@@ -71,10 +71,10 @@ pub(crate) struct DamagedEntries {
 impl DamagedEntries {
     /// Adds an entry: by name if there are fewer than `entries_max`, else to the count.
     pub(super) fn add(&mut self, entry: (LedgerId, EntryId), entries_max: usize) {
-        if self.entries.len() < entries_max {
-            self.entries.push(entry);
-        } else {
-            self.unnamed += 1;
+        match self.entries.binary_search(&entry) {
+            Ok(_) => {}
+            Err(index) if self.entries.len() < entries_max => self.entries.insert(index, entry),
+            Err(_) => self.unnamed += 1,
         }
     }
 }

@@ -11,7 +11,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::damage::{DamagedEntries, DamagedRanges};
-use crate::index::{Index, SegmentInfo};
+use crate::index::{EntryLocation, Index, SegmentInfo};
 use crate::journal::{JournalError, ReadError, Reader, ScanItem, SegmentNumber};
 use crate::store::Store;
 
@@ -19,6 +19,9 @@ use crate::store::Store;
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The time between two verifications of a segment.
 const ROUND: Duration = Duration::from_secs(7 * 24 * 3600);
+/// The time until corrupt segments are verified again, if they have more corrupt entries than can be named. The named
+/// ones are repaired meanwhile.
+const OVERFLOW_ROUND: Duration = Duration::from_secs(300);
 /// How much is read in one turn of the executor.
 const STEP_BYTES: u32 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
 /// The most damaged entries that are remembered by name. More are only counted.
@@ -59,9 +62,14 @@ impl DamagedSegments {
         let entries_max = self.entries_left(segment);
         let mut segments = self.lock();
         let damaged = segments.entry(segment).or_default();
-        if !damaged.entries.contains(&entry) {
-            damaged.add(entry, entries_max);
-        }
+        damaged.add(entry, entries_max);
+    }
+
+    /// Returns all corrupt segments if some entry has no name, and otherwise none.
+    fn overflowed(&self) -> Vec<SegmentNumber> {
+        let segments = self.lock();
+        let has_unnamed = segments.values().any(|damaged| damaged.unnamed > 0);
+        segments.keys().copied().filter(|_| has_unnamed).collect()
     }
 
     /// Returns how many entries of a segment may be remembered by name.
@@ -151,7 +159,11 @@ impl Scrub {
         }
         let ended = segments.range(..growing).filter(|(_, info)| !info.is_dead());
         let due = ended.map(|(number, info)| (self.last_read(*number, info), *number, info.bytes));
-        let Some((_, segment, end)) = due.filter(|(at, ..)| self.is_due(*at)).min() else {
+        let overflowed = self.store.damage.overflowed();
+        let round = |segment| if overflowed.contains(&segment) { OVERFLOW_ROUND } else { ROUND };
+        let Some((_, segment, end)) =
+            due.filter(|(at, segment, _)| self.is_due(*at, round(*segment))).min()
+        else {
             return Ok(false);
         };
         self.read_at_ms.insert(segment, self.now_ms());
@@ -224,8 +236,8 @@ impl Scrub {
         loop {
             let damage = damage.clone();
             let find = move |index: &Index| {
-                let mut visit = |ledger: LedgerId, entry: EntryId, location| {
-                    if damage.contains(segment, location) {
+                let mut visit = |ledger: LedgerId, entry: EntryId, location: EntryLocation| {
+                    if damage.contains(segment, location.record) {
                         damaged.add((ledger, entry), entries_max);
                     }
                 };
@@ -252,8 +264,8 @@ impl Scrub {
         verified.max(self.read_at_ms.get(&segment).copied())
     }
 
-    fn is_due(&self, last_read: Option<u64>) -> bool {
-        last_read.is_none_or(|at| self.now_ms().saturating_sub(at) >= millis(ROUND))
+    fn is_due(&self, last_read: Option<u64>, round: Duration) -> bool {
+        last_read.is_none_or(|at| self.now_ms().saturating_sub(at) >= millis(round))
     }
 
     fn now_ms(&self) -> u64 {

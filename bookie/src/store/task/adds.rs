@@ -44,7 +44,7 @@ impl StoreTask {
                     Some(queue) => queue.push_back(pending(add)),
                     // The usual case: a writer appends, so the index need not be read.
                     None if self.ledgers.get(ledger).and_then(Ledger::last)
-                        < Some(entries.first().id()) =>
+                        < Some(entries.first()) =>
                     {
                         self.on_add(add, Ok(Vec::new()), outcomes, budget);
                     }
@@ -106,9 +106,9 @@ impl StoreTask {
         if let Some(entries) = entries {
             let is_followed = self.followers.contains(ledger);
             let mut reply = |batch: &EntryBatch| {
-                let sequences = sequence..sequence + batch.entries().len() as u64;
+                let sequences = sequence..sequence + batch.count();
                 sequence = sequences.end;
-                let (first, last) = (batch.first().id(), batch.last().id());
+                let (first, last) = (batch.first(), batch.last());
                 let written = Written { first, last, sequences, is_followed };
                 let budget = Arc::clone(budget);
                 Reply::Add { session, written, outcomes: outcomes.clone(), budget }
@@ -123,8 +123,8 @@ impl StoreTask {
                 }
                 // Some entries are on disk already, so the gate decides on each one separately.
                 Ok(stored) => {
-                    for (entry, stored) in entries.entries().iter().zip(stored) {
-                        let entry = EntryBatch::from(entry.clone());
+                    for (entry, stored) in entries.entries().zip(stored) {
+                        let entry = EntryBatch::from(entry);
                         let reply = reply(&entry);
                         self.ask_gate(ledger, reply, |gate, request| {
                             gate.on_add(request, &source, entry, stored);

@@ -11,13 +11,14 @@ use inkfast_protocol::gate::Stored;
 use inkfast_protocol::{Entry, EntryBatch, EntryId, LedgerId};
 use tokio::task::JoinSet;
 
-use crate::journal::{Reader, RecordLocation};
+use crate::index::EntryLocation;
+use crate::journal::Reader;
 use crate::store::commands::{AddRequest, BudgetPermit, Outcomes};
 use crate::store::gate_actions::Reply;
 use crate::store::read::compare;
 
 /// The locations of the entries that are on disk.
-pub(super) type Found = BTreeMap<EntryId, RecordLocation>;
+pub(super) type Found = BTreeMap<EntryId, EntryLocation>;
 
 /// The requests of one ledger, in the order of their arrival. Adds are bounded by the memory budget
 /// that they hold, and fences by the streams that wait for them.
@@ -34,8 +35,10 @@ pub(super) struct PendingAdd {
     pub(super) request: AddRequest,
     pub(super) outcomes: Outcomes,
     pub(super) budget: BudgetPermit,
+    /// The entries of the request, unpacked.
+    entries: Vec<Entry>,
     /// For each entry the copy that it was compared with, and the result. Empty before a comparison.
-    compared: Vec<Option<(RecordLocation, Stored)>>,
+    compared: Vec<Option<(EntryLocation, Stored)>>,
 }
 
 /// The running comparisons of a store. Dropping this ends them.
@@ -81,15 +84,16 @@ impl Comparisons {
 impl Queued {
     pub(super) fn entries(&self) -> &[Entry] {
         match self {
-            Self::Add(add) => add.entries(),
+            Self::Add(add) => &add.entries,
             Self::Fence(_) => &[],
         }
     }
 }
 
 impl PendingAdd {
-    pub(super) const fn new(request: AddRequest, outcomes: Outcomes, budget: BudgetPermit) -> Self {
-        Self { request, outcomes, budget, compared: Vec::new() }
+    pub(super) fn new(request: AddRequest, outcomes: Outcomes, budget: BudgetPermit) -> Self {
+        let entries = request.entries.iter().flat_map(EntryBatch::entries).collect();
+        Self { request, outcomes, budget, entries, compared: Vec::new() }
     }
 
     /// Returns what is stored for each entry; none if a copy was not compared yet.
@@ -102,11 +106,7 @@ impl PendingAdd {
             let (compared_at, stored) = self.compared.get(index)?.as_ref()?;
             (compared_at == location).then(|| stored.clone())
         };
-        self.entries().iter().enumerate().map(stored).collect()
-    }
-
-    fn entries(&self) -> &[Entry] {
-        self.request.entries.as_ref().map_or(&[], EntryBatch::entries)
+        self.entries.iter().enumerate().map(stored).collect()
     }
 }
 
@@ -119,7 +119,7 @@ async fn compare_all(reader: &Reader, mut queue: Queue, found: &Found) -> Queue 
     for queued in &mut queue {
         if let Queued::Add(add) = queued {
             let result = |entry| Some((location(entry)?, results.next()?));
-            add.compared = add.entries().iter().map(result).collect();
+            add.compared = add.entries.iter().map(result).collect();
         }
     }
     queue

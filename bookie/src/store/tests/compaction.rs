@@ -12,7 +12,7 @@ impl World {
     }
 
     /// Frees all segments that are worth it, and returns how many there were.
-    async fn compact(&self, free: FreeSpace) -> usize {
+    pub(super) async fn compact(&self, free: FreeSpace) -> usize {
         let mut freed = 0;
         self.store.checkpoint().await.unwrap();
         compaction::end_growing_segment(&self.store, free).await.unwrap();

@@ -25,7 +25,7 @@ async fn entry_that_has_moved_since_it_was_located_is_found_again() {
     let dropped = RecordLocation { segment: journal::SegmentNumber(77), ..locations[2] };
     for (second, third) in [(locations[1], locations[2]), (elsewhere, dropped)] {
         let located = [locations[0], second, third, locations[3]].into_iter();
-        let located = (0..).map(EntryId::new).zip(located.map(Ok));
+        let located = (0..).map(EntryId::new).zip(located.map(|it| Ok(it.into())));
         let read = world.store.read(ledger(7), located.collect()).await;
         for (id, read) in (0..).zip(read) {
             assert_eq!(decode(read.unwrap()), entry(7, id, "payload"));
@@ -38,9 +38,9 @@ async fn refusals_keep_their_order_among_the_entries() {
     let world = reopened(2).await;
     let located = vec![
         (EntryId::new(5), Err(Refusal::Absent)),
-        (EntryId::new(0), Ok(world.location(7, 0).await)),
+        (EntryId::new(0), Ok(world.location(7, 0).await.into())),
         (EntryId::new(6), Err(Refusal::Fenced)),
-        (EntryId::new(1), Ok(world.location(7, 1).await)),
+        (EntryId::new(1), Ok(world.location(7, 1).await.into())),
     ];
     let read = world.store.read(ledger(7), located).await;
     let read: Vec<_> = read.into_iter().map(|read| read.map(decode)).collect();

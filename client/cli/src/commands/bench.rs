@@ -58,6 +58,9 @@ pub(crate) enum EntriesCommand {
     Append {
         #[command(flatten)]
         load: LoadArgs,
+        /// Appends to this many new logs instead of bare ledgers, and deletes them at the end
+        #[arg(long, value_name = "N", conflicts_with = "ledgers")]
+        logs: Option<usize>,
         /// Also prints the latency of each stage. Tracing slows appends down: use it with `--window
         /// 1`
         #[arg(long)]
@@ -121,6 +124,9 @@ impl EntriesCommand {
     async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         let load = self.load();
         load.check()?;
+        if let Self::Append { logs: Some(logs), .. } = self {
+            check_range("logs", logs, 1..=LEDGERS_MAX)?;
+        }
         let baseline = match &self {
             Self::Append { load, .. } | Self::Read(read::ReadArgs { load, .. })
                 if !load.no_baseline =>
@@ -172,6 +178,9 @@ impl EntriesCommand {
             return read.measure_existing(client).await;
         }
         let load = self.load();
+        if let Self::Append { logs: Some(logs), .. } = self {
+            return append::measure_logs(load, client, *logs).await;
+        }
         let options = load.replication.options()?;
         let create = |_| client.create_ledger(options.clone());
         let created = iter(0..load.ledgers).map(create).buffer_unordered(CONCURRENT_LEDGERS_MAX);

@@ -3,58 +3,84 @@
 use std::slice;
 use std::sync::Arc;
 
-use crate::{Entry, EntryId};
+use crate::{Entry, EntryId, Run};
 
-/// One or more entries of a ledger, in ascending id order. The ids need not be consecutive. Cloning is
-/// cheap.
+/// One or more runs of a ledger, in ascending id order. The ids need not be consecutive. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct EntryBatch(Entries);
+pub struct EntryBatch(Runs);
 
-/// A single entry needs no allocation: with many ledgers, most batches have only one.
+/// A single run needs no allocation: with many ledgers, most batches have only one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum Entries {
-    One(Entry),
-    Many(Arc<[Entry]>),
+enum Runs {
+    One(Run),
+    Many(Arc<[Run]>),
 }
 
 impl EntryBatch {
-    /// Creates a batch, or returns `None` if there are no entries or their ids are not strictly ascending.
-    pub fn new(entries: impl IntoIterator<Item = Entry>) -> Option<Self> {
-        let mut entries = entries.into_iter();
-        let first = entries.next()?;
-        let Some(second) = entries.next() else { return Some(first.into()) };
-        let entries: Arc<[Entry]> = [first, second].into_iter().chain(entries).collect();
-        let is_sorted = entries.is_sorted_by(|one, next| one.id() < next.id());
-        is_sorted.then_some(Self(Entries::Many(entries)))
+    /// Creates a batch of entries or runs. Returns `None` if there are none, or their ids are not strictly
+    /// ascending.
+    pub fn new(runs: impl IntoIterator<Item: Into<Run>>) -> Option<Self> {
+        let mut runs = runs.into_iter().map(Into::into);
+        let first = runs.next()?;
+        let Some(second) = runs.next() else { return Some(first.into()) };
+        let runs: Arc<[Run]> = [first, second].into_iter().chain(runs).collect();
+        let is_sorted = runs.is_sorted_by(|one, next| one.last() < next.first());
+        is_sorted.then_some(Self(Runs::Many(runs)))
     }
 
-    /// Returns the entries.
-    pub fn entries(&self) -> &[Entry] {
+    /// Returns the runs.
+    pub fn runs(&self) -> &[Run] {
         match &self.0 {
-            Entries::One(entry) => slice::from_ref(entry),
-            Entries::Many(entries) => entries,
+            Runs::One(run) => slice::from_ref(run),
+            Runs::Many(runs) => runs,
         }
     }
 
-    /// Returns the entry with the lowest id.
-    pub fn first(&self) -> &Entry {
-        &self.entries()[0]
+    /// Unpacks the entries.
+    pub fn entries(&self) -> impl Iterator<Item = Entry> {
+        self.runs().iter().flat_map(Run::entries)
     }
 
-    /// Returns the entry with the highest id.
-    pub fn last(&self) -> &Entry {
-        &self.entries()[self.entries().len() - 1]
+    /// Returns the entry ids.
+    pub fn ids(&self) -> impl Iterator<Item = EntryId> {
+        self.runs().iter().flat_map(Run::ids)
     }
 
-    /// Returns the entry with the given id, if the batch contains it.
-    pub fn get(&self, id: EntryId) -> Option<&Entry> {
-        let entries = self.entries();
-        entries.binary_search_by_key(&id, Entry::id).ok().map(|index| &entries[index])
+    /// Returns the number of entries.
+    pub fn count(&self) -> u64 {
+        self.runs().iter().map(|run| u64::from(run.count())).sum()
+    }
+
+    /// Returns the lowest entry id.
+    pub fn first(&self) -> EntryId {
+        self.runs()[0].first()
+    }
+
+    /// Returns the highest entry id.
+    pub fn last(&self) -> EntryId {
+        self.runs()[self.runs().len() - 1].last()
+    }
+
+    /// Returns the highest last add confirmed that the entries carry.
+    pub fn last_add_confirmed(&self) -> Option<EntryId> {
+        self.runs().iter().filter_map(Run::last_add_confirmed).max()
+    }
+
+    /// Unpacks the entry with the given id, if the batch contains it.
+    pub fn get(&self, id: EntryId) -> Option<Entry> {
+        let runs = self.runs();
+        runs.get(runs.partition_point(|run| run.last() < id))?.get(id)
+    }
+}
+
+impl From<Run> for EntryBatch {
+    fn from(run: Run) -> Self {
+        Self(Runs::One(run))
     }
 }
 
 impl From<Entry> for EntryBatch {
     fn from(entry: Entry) -> Self {
-        Self(Entries::One(entry))
+        Run::from(entry).into()
     }
 }

@@ -3,17 +3,17 @@
 #[cfg(doc)]
 use super::Writer;
 use crate::{
-    BookieId, Entry, EntryId, LedgerMetadata, MetadataVersion, PAYLOAD_BYTES_MAX, Places, Refusal,
+    BookieId, EntryId, LedgerMetadata, MetadataVersion, PAYLOAD_BYTES_MAX, Places, Refusal, Run,
 };
 
 /// An action that the writer's caller must execute.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum WriterAction {
-    /// Send an entry to the bookies at the given places. Each bookie must receive its entries in action order.
+    /// Send entries to the bookies at the given places. Each bookie must receive its entries in action order.
     /// Report its response with the place's current [tenure](Writer::tenure).
     Send {
-        /// The entry.
-        entry: Entry,
+        /// The entries.
+        run: Run,
         /// The places in the ensemble.
         places: Places,
     },

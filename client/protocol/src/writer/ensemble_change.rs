@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{PendingEntry, Phase, Writer, WriterAction};
+use super::{PendingRun, Phase, Writer, WriterAction};
 use crate::{BookieId, EntryId, Fragment, LedgerMetadata, MetadataVersion, Places};
 
 /// An ensemble change that is requested from the metastore and may take effect at any moment.
@@ -186,8 +186,8 @@ impl Writer {
             self.sent_confirmed = None;
         }
         self.drop_acknowledgements(places);
-        for PendingEntry { entry, .. } in self.pending.clone() {
-            self.send(&entry, places.complement());
+        for PendingRun { run, .. } in self.pending.clone() {
+            self.send(&run, places.complement());
         }
     }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use super::{PendingEntry, Phase, PlaceState, WriteError, Writer};
+use super::{Phase, PlaceState, WriteError, Writer};
 use crate::log::VersionedLedger;
 use crate::{LedgerMetadata, Refusal, Tenure};
 
@@ -58,15 +58,17 @@ impl Writer {
         // Acknowledgements of the ledger before belong to lower tenures.
         let highest = self.places.iter().map(|place| place.tenure.0).max();
         let tenure = Tenure(highest.map_or(0, |highest| highest + 1));
+        self.flush();
         let unconfirmed = mem::take(&mut self.pending);
         let actions = mem::take(&mut self.actions);
         let places = PlaceState::of_ensemble(&metadata, tenure, failed);
         let written_at_ms = self.written_at_ms.max(metadata.created_at_ms);
         *self = Self { actions, written_at_ms, ..Self::with_places(places, version, metadata) };
         self.choose();
-        for PendingEntry { entry, .. } in unconfirmed {
-            let appended = self.append(&entry.payload(), entry.header().written_at_ms);
+        for entry in unconfirmed.iter().flat_map(|pending| pending.run.entries()) {
+            let appended = self.stage(&entry.payload(), entry.header().written_at_ms);
             assert!(appended.is_ok(), "the entry was accepted before");
         }
+        self.flush();
     }
 }

@@ -79,7 +79,7 @@ impl goldenscript::Runner for Bookie {
                 let entry = |id| entry(id, *lac, payload.len() as u64, payload.as_bytes());
                 let batch = EntryBatch::new((*id..=to.unwrap_or(*id)).map(entry));
                 let batch = batch.ok_or("an empty batch")?;
-                let stored = batch.entries().iter().map(|entry| self.disk.stored(entry));
+                let stored = batch.entries().map(|entry| self.disk.stored(&entry));
                 let stored = stored.reduce(|one, other| {
                     assert_eq!(one, other, "entries of a batch are stored in different ways");
                     one
@@ -255,7 +255,7 @@ fn describe(record: &Record) -> String {
             format!("writer {}, {}", name(*id), String::from_utf8_lossy(fragment))
         }
         Record::Entries(batch) => {
-            let ids: Vec<_> = batch.entries().iter().map(|entry| entry.id().to_string()).collect();
+            let ids: Vec<_> = batch.entries().map(|entry| entry.id().to_string()).collect();
             format!("entry {}", ids.join(" "))
         }
         Record::Fence => "fence".to_owned(),

@@ -36,6 +36,8 @@ pub(crate) enum Input {
     },
     /// Another client has taken the log over.
     TakenOver,
+    /// Stages an entry of one byte.
+    Stage,
     /// Appends entries, one if no number is given, with this payload size, one byte by default.
     Append {
         count: Option<usize>,
@@ -108,6 +110,7 @@ impl goldenscript::Runner for Runner {
                 self.writer()?.continue_without(&failed(*without), ledger);
             }
             Input::TakenOver => self.writer()?.abandon(WriteError::Fenced),
+            Input::Stage => drop(self.writer()?.stage(b"x", 0)?),
             Input::Append { count, bytes } => {
                 let payload = vec![b'x'; bytes.unwrap_or(1)];
                 for _ in 0..count.unwrap_or(1) {
@@ -172,14 +175,17 @@ impl Runner {
         let mut lines: Vec<String> = Vec::new();
         while let Some(action) = self.writer.as_mut().and_then(Writer::next_action) {
             let line = match action {
-                WriterAction::Send { entry, places } => {
-                    let (id, header) = (entry.id(), entry.header());
-                    let confirmed = entry_or_none(header.last_add_confirmed);
-                    format!(
-                        "send {id} (lac {confirmed}, {} bytes) to {}",
-                        header.length,
-                        list(places)
-                    )
+                WriterAction::Send { run, places } => {
+                    let send = |entry: inkfast_protocol::Entry| {
+                        let (id, header) = (entry.id(), entry.header());
+                        let confirmed = entry_or_none(header.last_add_confirmed);
+                        format!(
+                            "send {id} (lac {confirmed}, {} bytes) to {}",
+                            header.length,
+                            list(places)
+                        )
+                    };
+                    run.entries().map(send).collect::<Vec<_>>().join("\n")
                 }
                 WriterAction::SendConfirmed { confirmed, places } => {
                     format!("send lac {confirmed} to {}", list(places))

@@ -83,9 +83,11 @@ impl Client {
         let mut events = Vec::new();
         while let Some(action) = self.writer.next_action() {
             match action {
-                WriterAction::Send { entry, places } => {
+                WriterAction::Send { run, places } => {
                     let tenures = places.iter().filter_map(|place| self.writer.tenure(place));
-                    self.sent.extend(tenures.map(|tenure| (tenure, entry.clone())));
+                    self.sent.extend(
+                        tenures.flat_map(|tenure| run.entries().map(move |entry| (tenure, entry))),
+                    );
                 }
                 WriterAction::Confirm(entry) => {
                     events.push(Event::Confirmed(self.first + entry.get() + 1));

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use inkfast_protocol::admission::{Admission, Applicant, Decision};
 use inkfast_protocol::gate::{AddSource, Answer, Gate, GateAction, Record, RequestId, Stored};
-use inkfast_protocol::{Entry, EntryId, LedgerId, LedgerMetadata, Refusal, WriterId};
+use inkfast_protocol::{Entry, EntryId, LedgerId, LedgerMetadata, Refusal, Run, WriterId};
 
 /// The request id of re-replicated entries, whose answers are ignored.
 const COPY: RequestId = RequestId::MAX;
@@ -74,12 +74,8 @@ impl Bookie {
         self.admission.on_state(metadata.ledger, Some(metadata.state));
     }
 
-    pub(crate) fn add(
-        &mut self,
-        request: RequestId,
-        by: Option<WriterId>,
-        entry: &Entry,
-    ) -> Answers {
+    /// Adds an entry, or a run of which no entry is on disk.
+    pub(crate) fn add(&mut self, request: RequestId, by: Option<WriterId>, run: Run) -> Answers {
         let Some(capacity) = self.capacity.checked_sub(1) else {
             return vec![(request, Answer::Refused(Refusal::ReadOnly("full".to_owned())))];
         };
@@ -88,12 +84,12 @@ impl Bookie {
             Some(id) => AddSource::Writer { id, fragment: Bytes::new() },
             None => AddSource::Recovery,
         };
-        let stored = match self.disk.entries.get(&entry.id()) {
+        let stored = match self.disk.entries.get(&run.first()) {
             None => Stored::Nothing,
-            Some(stored) if stored == entry => Stored::Same,
+            Some(stored) if stored.bytes() == run.bytes() => Stored::Same,
             Some(_) => Stored::Other,
         };
-        self.gate.on_add(request, &adder, entry.clone().into(), stored);
+        self.gate.on_add(request, &adder, run.into(), stored);
         let written = self.log.len();
         let answers = self.answers();
         let is_refused = self.log.len() == written;
@@ -116,7 +112,7 @@ impl Bookie {
         let mut answers = Vec::new();
         for entry in entries {
             self.capacity = self.capacity.saturating_add(1);
-            answers.append(&mut self.add(COPY, None, &entry));
+            answers.append(&mut self.add(COPY, None, entry.into()));
         }
         while self.is_unsynced() {
             answers.append(&mut self.sync());
@@ -155,9 +151,9 @@ impl Bookie {
     pub(crate) fn sync(&mut self) -> Answers {
         let Some(record) = self.log.pop_front() else { return Vec::new() };
         match &record {
-            Record::Entries(run) => {
-                for entry in run.entries() {
-                    let other = self.disk.entries.insert(entry.id(), entry.clone());
+            Record::Entries(batch) => {
+                for entry in batch.entries() {
+                    let other = self.disk.entries.insert(entry.id(), entry);
                     assert_eq!(other, None, "an entry was overwritten");
                 }
             }

@@ -55,6 +55,8 @@ const REPLICATIONS: [(usize, usize, usize); 9] = [
 #[derive(Clone, Debug)]
 enum Step {
     Append,
+    /// An entry is appended, and waits for others to share its run.
+    Stage,
     Close,
     Recover,
     /// A message arrives.
@@ -103,22 +105,23 @@ fn pick() -> impl Strategy<Value = usize> {
 /// Returns the steps that may happen while the ledger is written.
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        120 => pick().prop_map(Step::Deliver),
-        32 => pick().prop_map(Step::Sync),
-        16 => Just(Step::Append),
-        10 => (pick(), prop::collection::vec(pick(), ENSEMBLE_MAX))
-            .prop_map(|(which, picks)| Step::Choose(which, picks)),
-        6 => pick().prop_map(Step::TimeOut),
-        6 => pick().prop_map(Step::Retry),
-        4 => pick().prop_map(Step::TimeOutMetastore),
-        2 => pick().prop_map(Step::Lose),
-        2 => pick().prop_map(Step::Hang),
-        2 => pick().prop_map(Step::Fill),
-        2 => pick().prop_map(Step::Restart),
-        2 => pick().prop_map(Step::Rereplicate),
-        2 => Just(Step::Note),
-        2 => Just(Step::Idle),
-    ]
+           120 => pick().prop_map(Step::Deliver),
+           32 => pick().prop_map(Step::Sync),
+           10 => Just(Step::Append),
+    10 => Just(Step::Stage),
+           10 => (pick(), prop::collection::vec(pick(), ENSEMBLE_MAX))
+               .prop_map(|(which, picks)| Step::Choose(which, picks)),
+           6 => pick().prop_map(Step::TimeOut),
+           6 => pick().prop_map(Step::Retry),
+           4 => pick().prop_map(Step::TimeOutMetastore),
+           2 => pick().prop_map(Step::Lose),
+           2 => pick().prop_map(Step::Hang),
+           2 => pick().prop_map(Step::Fill),
+           2 => pick().prop_map(Step::Restart),
+           2 => pick().prop_map(Step::Rereplicate),
+           2 => Just(Step::Note),
+           2 => Just(Step::Idle),
+       ]
 }
 
 /// Returns the steps that may happen until the ledger is closed.
@@ -192,6 +195,7 @@ fn run(((replication, spares, away), first, last): Schedule) -> World {
     for step in first.into_iter().chain(last) {
         match step {
             Step::Append => world.append(),
+            Step::Stage => world.stage(),
             Step::Close => world.close(),
             Step::Recover => world.recover(),
             Step::Deliver(which) => {
@@ -217,6 +221,7 @@ fn run(((replication, spares, away), first, last): Schedule) -> World {
         }
         world.check();
     }
+    world.flush();
     world
 }
 

@@ -6,7 +6,8 @@ use inkfast_protocol::gate::Answer;
 use inkfast_protocol::recovery::{RecoveryAction, Round};
 use inkfast_protocol::writer::{CasOutcome, WriteError, WriterAction};
 use inkfast_protocol::{
-    Entry, EntryId, LedgerMetadata, LedgerState, MetadataVersion, Places, Refusal, Tenure,
+    Entry, EntryId, LedgerMetadata, LedgerState, MetadataVersion, Places, Refusal, Run, RunBuilder,
+    Tenure,
 };
 
 use crate::metastore::Metastore;
@@ -43,6 +44,17 @@ pub(crate) enum MachineAction {
     ReportConfirmed(EntryId),
     Writer(WriterAction),
     Recovery(usize, RecoveryAction),
+}
+
+impl MachineAction {
+    const fn entry(&self) -> Option<&Entry> {
+        match self {
+            Self::Add(.., entry) | Self::Recovery(_, RecoveryAction::WriteBack { entry, .. }) => {
+                Some(entry)
+            }
+            _ => None,
+        }
+    }
 }
 
 pub(crate) enum Message {
@@ -95,9 +107,11 @@ impl World {
     /// Executes a request on its bookie or in the metastore.
     fn execute(&mut self, request: RequestId) {
         let number = request as u64;
-        let Request { action, bookie, .. } = &self.requests[request];
-        let Some(at) = *bookie else { return self.execute_in_metastore(request) };
-        let bookie = &mut self.bookies[at];
+        let Some(at) = self.requests[request].bookie else {
+            return self.execute_in_metastore(request);
+        };
+        let run = self.pack(request, at);
+        let (action, bookie) = (&self.requests[request].action, &mut self.bookies[at]);
         let by = self.metastore.metadata.writer;
         let answers = match action {
             MachineAction::Add(place, tenure, entry) => {
@@ -107,7 +121,7 @@ impl World {
                     return self.send(at, vec![(number, reset)]);
                 }
                 match bookie.admit(entry.header().ledger, session.resumes_at) {
-                    Decision::Accept => bookie.add(number, Some(by), entry),
+                    Decision::Accept => bookie.add(number, Some(by), run.unwrap()),
                     Decision::Refuse => vec![(number, Answer::Refused(Refusal::Fenced))],
                     // The read takes too long for this session.
                     Decision::ReadState => {
@@ -117,8 +131,8 @@ impl World {
                     }
                 }
             }
-            MachineAction::Recovery(_, RecoveryAction::WriteBack { entry, .. }) => {
-                bookie.add(number, None, entry)
+            MachineAction::Recovery(_, RecoveryAction::WriteBack { .. }) => {
+                bookie.add(number, None, run.unwrap())
             }
             MachineAction::ReportConfirmed(confirmed) => {
                 return bookie.report_confirmed(by, *confirmed);
@@ -127,6 +141,32 @@ impl World {
             _ => bookie.fence(number),
         };
         self.send(at, answers);
+    }
+
+    /// Returns the entry of an add. Every other add takes those behind it in its stream along, as a run.
+    fn pack(&mut self, request: RequestId, bookie: usize) -> Option<Run> {
+        let is_new = |entry: &&Entry| self.bookies[bookie].entry(entry.id()).is_none();
+        let (first, stream) =
+            (self.requests[request].action.entry()?, self.requests[request].stream);
+        let mut builder = RunBuilder::default();
+        builder.push_entry(first.clone(), |_| unreachable!("entries are small"));
+        let may_pack = request.is_multiple_of(2) && is_new(&first);
+        let (mut packed, mut finished) = (Vec::new(), None);
+        for message in self.in_transit.iter().filter(|_| may_pack) {
+            let &Message::Request(later) = message else { continue };
+            if self.requests[later].stream != stream {
+                continue;
+            }
+            let Some(entry) = self.requests[later].action.entry().filter(is_new) else { break };
+            builder.push_entry(entry.clone(), |run| finished = Some(run));
+            if finished.is_some() {
+                break;
+            }
+            packed.push(later);
+        }
+        self.in_transit.retain(|it| !matches!(it, Message::Request(id) if packed.contains(id)));
+        self.packed.insert(request, packed);
+        finished.or_else(|| builder.finish())
     }
 
     fn execute_in_metastore(&mut self, request: RequestId) {
@@ -150,6 +190,9 @@ impl World {
     pub(crate) fn send(&mut self, bookie: usize, answers: Vec<(u64, Answer)>) {
         for (number, answer) in answers {
             let request = usize::try_from(number).unwrap();
+            // The others get their own answers, except that a writer's acknowledgement may cover them.
+            let packed = self.packed.get(&request).into_iter().flatten();
+            self.in_transit.extend(packed.map(|other| Message::Bookie(*other, answer.clone())));
             let message = match (&self.requests[request].action, answer) {
                 (
                     MachineAction::Recovery(_, RecoveryAction::Read { entry, .. }),
@@ -173,7 +216,11 @@ impl World {
         match self.requests[request].action.clone() {
             MachineAction::Add(place, tenure, entry) => match answer {
                 Answer::Refused(refusal) => self.writer.on_refused(place, tenure, refusal),
-                _ => self.writer.on_added(place, tenure, entry.id(), entry.id()),
+                _ => {
+                    let packed = self.packed.get(&request).map_or(0, Vec::len) as u64;
+                    let last = EntryId::new(entry.id().get() + packed);
+                    self.writer.on_added(place, tenure, entry.id(), last);
+                }
             },
             MachineAction::ReportConfirmed(_) | MachineAction::Writer(_) => {
                 panic!("{answer:?} is no answer to this action")
@@ -219,8 +266,11 @@ impl World {
     fn take_writer_action(&mut self, action: WriterAction) {
         assert!(!self.ended, "{action:?} came after the last action");
         match action {
-            WriterAction::Send { entry, places } => self
-                .send_to(places, |place, tenure| MachineAction::Add(place, tenure, entry.clone())),
+            WriterAction::Send { run, places } => run.entries().for_each(|entry| {
+                self.send_to(places, |place, tenure| {
+                    MachineAction::Add(place, tenure, entry.clone())
+                });
+            }),
             WriterAction::SendConfirmed { confirmed, places } => {
                 self.send_to(places, |_, _| MachineAction::ReportConfirmed(confirmed));
             }

@@ -30,6 +30,8 @@ pub(crate) struct World {
     pub(crate) open_requests: BTreeSet<RequestId>,
     /// The messages in transit, in the order in which they were sent.
     pub(crate) in_transit: Vec<Message>,
+    /// The adds that have arrived in the run of an earlier one, and get its answer.
+    pub(crate) packed: BTreeMap<RequestId, Vec<RequestId>>,
     /// The writer's add session for each place and tenure.
     pub(crate) streams: BTreeMap<(usize, Tenure), Session>,
     /// All appended entries, by id.
@@ -68,6 +70,7 @@ impl World {
             requests: Vec::new(),
             open_requests: BTreeSet::new(),
             in_transit: Vec::new(),
+            packed: BTreeMap::new(),
             streams: BTreeMap::new(),
             appended: Vec::new(),
             confirmed: None,
@@ -81,16 +84,31 @@ impl World {
     }
 
     pub(crate) fn append(&mut self) {
+        self.stage();
+        self.flush();
+    }
+
+    pub(crate) fn stage(&mut self) {
         if self.appended.len() < ENTRIES_MAX {
-            self.append_one();
+            self.stage_one();
         }
     }
 
+    pub(crate) fn flush(&mut self) {
+        self.writer.flush();
+        self.take_actions();
+    }
+
     pub(crate) fn append_one(&mut self) {
+        self.stage_one();
+        self.flush();
+    }
+
+    fn stage_one(&mut self) {
         let number = self.appended.len();
         // Each entry has other bytes and another length.
         let payload = vec![b'x'; number];
-        if let Ok(id) = self.writer.append(&payload, 0) {
+        if let Ok(id) = self.writer.stage(&payload, 0) {
             assert_eq!(index(id), number, "an entry id was skipped or reused");
             let before = self.appended.last().map_or(0, |last| last.header().length);
             let confirmed = self.confirmed.map(EntryId::get);

@@ -8,13 +8,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use foldhash::fast::RandomState;
 use indexmap::IndexMap;
+use inkfast_protocol::EntryId;
 use inkfast_protocol::messages::{OpenSession, SESSIONS_MAX, encode_session, kind};
 use inkfast_protocol::prefetch::{Footprint, LOOKAHEAD};
-use inkfast_protocol::{EntryId, SmallQueue};
 use inkfast_wire::{FRAME_HEADER_BYTES, FrameBatch};
 use prost::Message;
 use tokio::time::Instant;
 
+use super::unacknowledged::Unacknowledged;
 use super::{AddSession, OnAddEvent};
 use crate::bookies::backlog::Backlog;
 use crate::bookies::ready_list::ReadyList;
@@ -46,9 +47,7 @@ pub(super) struct ActiveSession {
     pub(super) on_event: OnAddEvent,
     owner: Footprint,
     queue: ReplicaQueue,
-    /// The entries that were sent and are not acknowledged, in ascending order, and when each was
-    /// sent.
-    unacknowledged: SmallQueue<(EntryId, Instant)>,
+    unacknowledged: Unacknowledged,
 }
 
 impl Sessions {
@@ -73,7 +72,8 @@ impl Sessions {
         // The bookie has to know at once that the ledger has a writer: it may not append for long.
         flag.set();
         let queue = queue.replica(place, flag, Arc::clone(backlog));
-        let session = ActiveSession { on_event, owner, queue, unacknowledged: SmallQueue::new() };
+        let session =
+            ActiveSession { on_event, owner, queue, unacknowledged: Unacknowledged::default() };
         self.active.insert(number, session);
     }
 
@@ -91,7 +91,7 @@ impl Sessions {
         mem::take(&mut self.active).into_values().collect()
     }
 
-    /// Notes that the bookie has stored a run of entries. Returns the callback to notify, and when the first
+    /// Notes that the bookie has stored a range of entries. Returns the callback to notify, and when the first
     /// of them was sent; none if the session has ended meanwhile.
     pub(super) fn acknowledge(
         &mut self,
@@ -100,18 +100,7 @@ impl Sessions {
         last: EntryId,
     ) -> Option<(OnAddEvent, Instant)> {
         let session = self.active.get_mut(&number)?;
-        let entries = &mut session.unacknowledged;
-        let is_acknowledged = |(entry, _): &(EntryId, Instant)| (first..=last).contains(entry);
-        let found = entries.iter().find(|(entry, _)| *entry >= first);
-        let sent_at = found.map_or_else(Instant::now, |(_, sent_at)| *sent_at);
-        // Mostly the oldest entries. But an entry that the bookie had before is acknowledged at
-        // once, ahead of entries that it still has to write.
-        if entries.front().is_some_and(|(oldest, _)| *oldest < first) {
-            entries.retain(|entry| !is_acknowledged(entry));
-        }
-        while entries.front().is_some_and(is_acknowledged) {
-            entries.pop_front();
-        }
+        let sent_at = session.unacknowledged.remove(first, last).unwrap_or_else(Instant::now);
         Some((Arc::clone(&session.on_event), sent_at))
     }
 
@@ -125,14 +114,14 @@ impl Sessions {
 
     /// Returns the sessions that wait for the bookie, each with the time since when it does.
     pub(super) fn waiting(&self) -> impl Iterator<Item = (u32, Instant)> {
-        self.active.iter().filter_map(|(number, session)| {
-            session.unacknowledged.front().map(|(_, sent_at)| (*number, *sent_at))
-        })
+        self.active
+            .iter()
+            .filter_map(|(number, session)| Some((*number, session.unacknowledged.oldest()?)))
     }
 
     /// Gathers the frames that are sent next: from the sessions that are ready, in their order, and
     /// about which sessions begin and end. There may be none.
-    pub(super) fn next_frames(&mut self, ready: &ReadyList) -> Vec<Bytes> {
+    pub(super) fn next_frames(&mut self, ready: &ReadyList, accepts_runs: bool) -> Vec<Bytes> {
         let (batches, closed) = self.take_batches(ready);
         let bytes = batches.iter().map(|(_, batch)| TURN_BYTES + batch.copied_bytes()).sum();
         let mut frames = FrameBatch::with_capacity(bytes);
@@ -144,7 +133,7 @@ impl Sessions {
             if !batch.is_empty() && self.current.replace(number) != Some(number) {
                 frames.push_copy(kind::SESSION, &encode_session(number));
             }
-            batch.write_to(&mut frames);
+            batch.write_to(&mut frames, accepts_runs);
         }
         // Only now: a session may be opened, send its entries and end in the same frames.
         for number in closed {
@@ -175,8 +164,8 @@ impl Sessions {
                 closed.push(number);
                 continue;
             };
-            session.unacknowledged.extend(batch.entries().map(|entry| (entry, now)));
-            bytes += batch.entry_bytes();
+            batch.runs().for_each(|run| session.unacknowledged.push(run.first(), run.last(), now));
+            bytes += batch.bytes();
             batches.push((number, batch));
         }
         (batches, closed)
@@ -221,7 +210,7 @@ mod tests {
         }
 
         fn next_frames(&mut self) -> Bytes {
-            self.sessions.next_frames(&self.ready).concat().into()
+            self.sessions.next_frames(&self.ready, true).concat().into()
         }
     }
 
@@ -237,7 +226,7 @@ mod tests {
     }
 
     fn push(queue: &SendQueue) {
-        queue.push(&entry(), [0].into_iter().collect());
+        queue.push_copy(entry());
     }
 
     fn open_frame(session: u32) -> Bytes {

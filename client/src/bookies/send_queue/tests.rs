@@ -1,6 +1,7 @@
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use inkfast_protocol::{EntryHeader, LedgerId};
 use inkfast_wire::Frame;
 
@@ -12,7 +13,7 @@ fn entry(id: u64, payload_bytes: usize) -> Entry {
         ledger: LedgerId::new(7).unwrap(),
         entry: EntryId::new(id),
         last_add_confirmed: None,
-        length: 0,
+        length: (id + 1) * payload_bytes as u64,
         written_at_ms: 0,
     };
     Entry::encode(header, &vec![b'x'; payload_bytes])
@@ -31,9 +32,10 @@ fn has_ended(replica: &ReplicaQueue) -> bool {
     replica.take().is_none()
 }
 
+/// Returns the frames for a bookie that does not accept runs.
 fn frames(batch: &SendBatch) -> Vec<Bytes> {
     let mut frames = FrameBatch::default();
-    batch.write_to(&mut frames);
+    batch.write_to(&mut frames, false);
     frames.take()
 }
 
@@ -47,22 +49,20 @@ fn replica(queue: &SendQueue, place: usize) -> ReplicaQueue {
 }
 
 fn ids(batch: &SendBatch) -> Vec<u64> {
-    batch.entries().map(EntryId::get).collect()
+    batch.runs().flat_map(Run::ids).map(EntryId::get).collect()
 }
 
 #[test]
-fn replicas_share_the_frames_of_their_common_entries() {
-    let queue = SendQueue::new(2);
-    let replicas = [0, 1].map(|place| replica(&queue, place));
-    for id in 0..10 {
-        queue.push(&entry(id, 1000), places([0, 1]));
+fn copies_that_wait_together_share_a_run() {
+    let queue = SendQueue::new(1);
+    let replica = replica(&queue, 0);
+    for ids in [0..10, 10..11] {
+        ids.clone().for_each(|id| queue.push_copy(entry(id, 1000)));
+        let runs: Vec<_> = take(&replica).unwrap().runs().cloned().collect();
+        assert_eq!(runs.len(), 1);
+        assert!(runs[0].entries().eq(ids.map(|id| entry(id, 1000))));
     }
-    let [first, second] = replicas.each_ref().map(|replica| take(replica).unwrap());
-    assert_eq!(ids(&first), (0..10).collect::<Vec<_>>());
-    assert_eq!(ids(&second), ids(&first));
-    assert_eq!(frames(&first).len(), 1);
-    assert_eq!(frames(&first)[0].as_ptr(), frames(&second)[0].as_ptr());
-    assert!(replicas.iter().all(|replica| take(replica).is_none()));
+    assert!(take(&replica).is_none());
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn each_replica_gets_the_frames_of_its_entries_in_order() {
         for id in 0..200_usize {
             let entry = entry(id as u64, payload_bytes);
             let write_set: Vec<_> = (id..id + write_quorum).map(|i| i % ensemble).collect();
-            queue.push(&entry, write_set.iter().copied().collect());
+            queue.push(&entry.clone().into(), write_set.iter().copied().collect());
             let frame = Frame { kind: kind::ENTRY, body: entry.bytes().clone() };
             for place in write_set {
                 expected[place].extend_from_slice(&frame.encode());
@@ -109,23 +109,22 @@ fn confirmed_entries_that_wait_for_a_bookie_are_its_backlog() {
         let ready = Arc::<ReadyList>::default().flag(0);
         queue.replica(place, ready, Arc::clone(&backlogs[place]))
     });
-    let large = entry(0, CHUNK_BYTES_MAX).bytes().len();
+    let large = entry(0, BATCH_BYTES / 4).bytes().len();
     for id in 0..4 {
-        queue.push(&entry(id, CHUNK_BYTES_MAX), places([0, 1]));
+        queue.push(&entry(id, BATCH_BYTES / 4).into(), places([0, 1]));
     }
     assert_eq!(ids(&take(&replicas[0]).unwrap()), [0, 1, 2, 3]);
     assert_eq!(bytes(), [0, 0], "nothing is confirmed");
     queue.confirm(EntryId::new(1));
     assert_eq!(bytes(), [0, 2 * large]);
-    queue.push(&entry(4, CHUNK_BYTES_MAX), places([0, 1]));
+    queue.push(&entry(4, BATCH_BYTES / 4).into(), places([0, 1]));
     queue.confirm(EntryId::new(3));
     queue.confirm(EntryId::new(3));
     assert_eq!(bytes(), [0, 4 * large]);
     assert_eq!(ids(&take(&replicas[1]).unwrap()), [0, 1, 2, 3]);
     assert_eq!(bytes(), [0, 0]);
 
-    // The newest chunk is not counted until it is complete.
-    queue.push(&entry(5, 10), places([0, 1]));
+    queue.push(&entry(5, 10).into(), places([0, 1]));
     queue.confirm(EntryId::new(5));
     assert!(bytes()[1] >= large, "{:?}", bytes());
     assert_eq!(client_bytes.load(Ordering::Relaxed), bytes()[0] + bytes()[1]);
@@ -146,8 +145,8 @@ fn a_replica_is_ready_once_for_all_that_waits() {
     let replicas = [0, 1]
         .map(|place| queue.replica(place, list.flag(u32::try_from(place).unwrap()), backlog()));
     assert_eq!(ready(), []);
-    queue.push(&entry(3, 10), places([1, 0]));
-    queue.push(&entry(4, 10), places([1, 0]));
+    queue.push(&entry(3, 10).into(), places([1, 0]));
+    queue.push(&entry(4, 10).into(), places([1, 0]));
     queue.push_confirmed(places([0]), EntryId::new(2));
     assert_eq!(ready(), [0, 1]);
     assert_eq!(ids(&take(&replicas[1]).unwrap()), [3, 4]);
@@ -156,15 +155,15 @@ fn a_replica_is_ready_once_for_all_that_waits() {
     assert_eq!(ready(), [1]);
     assert_eq!(take(&replicas[1]).unwrap().confirmed, Some(EntryId::new(2)));
     // More than one batch takes.
-    queue.push(&entry(5, BATCH_BYTES), places([1]));
-    queue.push(&entry(6, 10), places([1]));
+    queue.push(&entry(5, BATCH_BYTES).into(), places([1]));
+    queue.push(&entry(6, 10).into(), places([1]));
     assert_eq!(ready(), [1]);
     assert_eq!(ids(&take(&replicas[1]).unwrap()), [5]);
     assert_eq!(ready(), [1]);
     assert_eq!(ids(&take(&replicas[1]).unwrap()), [6]);
     assert_eq!(ready(), []);
     assert_eq!(ids(&take(&replicas[0]).unwrap()), [3, 4]);
-    queue.push(&entry(7, 10), places([0]));
+    queue.push(&entry(7, 10).into(), places([0]));
     drop(queue);
     assert_eq!(ready(), [0, 1]);
     assert!(has_ended(&replicas[1]));
@@ -179,9 +178,9 @@ fn a_closed_queue_is_sent_to_its_end_and_the_last_add_confirmed_comes_last() {
     let queue = SendQueue::new(1);
     let replica = replica(&queue, 0);
     queue.push_confirmed(places([0]), EntryId::new(2));
-    queue.push(&entry(4, BATCH_BYTES), places([0]));
+    queue.push(&entry(4, BATCH_BYTES).into(), places([0]));
     queue.push_confirmed(places([0]), EntryId::new(3));
-    queue.push(&entry(5, 10), places([0]));
+    queue.push(&entry(5, 10).into(), places([0]));
     queue.close();
     let batch = take(&replica).unwrap();
     assert_eq!((ids(&batch), batch.confirmed), (vec![4], None));
@@ -194,11 +193,11 @@ fn a_closed_queue_is_sent_to_its_end_and_the_last_add_confirmed_comes_last() {
 fn a_later_session_of_a_place_ends_the_earlier_one() {
     let queue = SendQueue::new(1);
     let earlier = replica(&queue, 0);
-    queue.push(&entry(0, 10), places([0]));
+    queue.push(&entry(0, 10).into(), places([0]));
     let later = replica(&queue, 0);
     assert!(has_ended(&earlier));
     drop(earlier);
-    queue.push(&entry(1, 10), places([0]));
+    queue.push(&entry(1, 10).into(), places([0]));
     assert_eq!(ids(&take(&later).unwrap()), [1]);
     assert!(!has_ended(&later));
 }

@@ -36,9 +36,9 @@ async fn late_answers_of_a_replaced_session_confirm_nothing() {
     let confirmations = Confirmations::new(0, |_| Ok(()));
     let ledger = NewLedger { created, away: Vec::new(), confirmations, link: None };
     let driver = WriterDriver::new(&bookies, ledger, timers, requests);
-    let permit = bookies.in_flight_budget().acquire(8).await.unwrap();
     let mut driver = driver.lock();
-    let _append = driver.append(b"an entry", permit, Span::none()).unwrap();
+    let charge = driver.budget().try_charge(8).unwrap();
+    let _append = driver.append(b"an entry", charge, tracing::Span::none()).unwrap();
     let replaced = driver.sessions[0].unwrap();
     let ended = AddEvent::Ended(Refusal::Unknown("too late".to_owned()));
     driver.on_add_event(0, replaced, BOOKIE, ended);

@@ -6,18 +6,76 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures::future::FutureExt;
+use futures::future::{FutureExt, TryFutureExt};
 use futures::stream::{FuturesUnordered, StreamExt, TryStreamExt, iter};
-use inkfast::{EntryAppend, Error, LedgerWriter};
+use inkfast::{Append, Client, EntryAppend, Error, LedgerWriter, Log, LogWriter};
+use uuid::Uuid;
 
 use super::schedule::Schedule;
 use super::{CONCURRENT_LEDGERS_MAX, Latencies, LoadArgs, Measurement};
 use crate::error::CommandError;
 
-/// Appends to the ledgers in turn, and closes them.
+/// The most appends between two checks for confirmations.
+const BURST: usize = 16;
+
+/// The writer of a ledger or of a log.
+pub(super) trait Writer: Send + Sync + 'static {
+    type Append: Future<Output = Result<Self::Position, Error>> + Send + Unpin;
+    type Position: Send;
+
+    fn append(&self, payload: Bytes) -> impl Future<Output = Result<Self::Append, Error>> + Send;
+    fn close(self) -> impl Future<Output = Result<(), Error>> + Send;
+}
+
+impl Writer for LedgerWriter {
+    type Append = EntryAppend;
+    type Position = inkfast::EntryId;
+
+    fn append(&self, payload: Bytes) -> impl Future<Output = Result<EntryAppend, Error>> + Send {
+        self.append(payload)
+    }
+
+    async fn close(self) -> Result<(), Error> {
+        Self::close(&self).await.map(drop)
+    }
+}
+
+impl Writer for LogWriter {
+    type Append = Append;
+    type Position = u64;
+
+    fn append(&self, payload: Bytes) -> impl Future<Output = Result<Append, Error>> + Send {
+        self.append(payload)
+    }
+
+    async fn close(self) -> Result<(), Error> {
+        Self::close(&self).await.map(drop)
+    }
+}
+
+/// Measures with new logs, which are deleted at the end.
+pub(super) async fn measure_logs(
+    load: &LoadArgs,
+    client: &Client,
+    count: usize,
+) -> Result<Measurement, CommandError> {
+    let (run, options) = (Uuid::new_v4(), load.replication.log_options()?);
+    let log = |number| client.log(&format!("bench-{run}-{number}")).with_options(options);
+    let logs: Vec<_> = (0..count).map(log).collect();
+    let writers = iter(&logs).map(Log::take_over).buffer_unordered(CONCURRENT_LEDGERS_MAX);
+    let measured = match writers.try_collect().await {
+        Ok(writers) => measure(load, writers).await,
+        Err(error) => Err(error.into()),
+    };
+    let deleting = iter(&logs).map(Log::delete).buffer_unordered(CONCURRENT_LEDGERS_MAX);
+    let deleted = deleting.try_for_each(async |()| Ok(())).await;
+    measured.and_then(|measured| Ok(deleted.map(|()| measured)?))
+}
+
+/// Appends with the writers in turn, and closes them.
 pub(super) async fn measure(
     load: &LoadArgs,
-    writers: Vec<LedgerWriter>,
+    writers: Vec<impl Writer>,
 ) -> Result<Measurement, CommandError> {
     // In a task, as most applications append. The main thread is no worker of the runtime, and to
     // wake it costs as much as an append.
@@ -27,14 +85,14 @@ pub(super) async fn measure(
         .map_err(|error| CommandError::Failed(format!("the benchmark failed: {error}")))?
 }
 
-async fn append_in_turn(
+async fn append_in_turn<W: Writer>(
     load: LoadArgs,
-    writers: Vec<LedgerWriter>,
+    writers: Vec<W>,
 ) -> Result<Measurement, CommandError> {
     let payload = Bytes::from(vec![b'x'; load.entry_bytes]);
     // One append each opens the connections and streams before the measurement.
-    let warm_up = async |writer: &LedgerWriter| writer.append(payload.clone()).await?.await;
-    iter(&writers)
+    let warm_up = |index: usize| writers[index].append(payload.clone()).try_flatten();
+    iter(0..writers.len())
         .map(warm_up)
         .buffer_unordered(CONCURRENT_LEDGERS_MAX)
         .try_for_each(async |_| Ok(()))
@@ -42,7 +100,7 @@ async fn append_in_turn(
     let mut latencies = Latencies::new();
     let start = Instant::now();
     let schedule = Schedule::start(load.duration(), load.rate);
-    let mut pending = PendingAppends::new(writers.len());
+    let mut pending = PendingAppends::<W>::new(writers.len());
     let mut ledgers = (0..writers.len()).cycle();
     let mut over = false;
     while !over || pending.count > 0 {
@@ -50,18 +108,19 @@ async fn append_in_turn(
             biased;
             confirmed = pending.confirmed(&mut latencies), if pending.count > 0 => confirmed?,
             since = schedule.next(), if !over && pending.count < load.window => {
-                if let (Some(since), Some(ledger)) = (since, ledgers.next()) {
+                over = since.is_none();
+                // Without a rate, all of a burst count from its start: a clock costs a tenth of an append.
+                let burst = if load.rate.is_some() { 1 } else { BURST.min(load.window - pending.count) };
+                for (since, ledger) in since.into_iter().cycle().zip(&mut ledgers).take(burst) {
                     let append = writers[ledger].append(payload.clone()).await?;
                     pending.push(PendingAppend { ledger, append, since });
-                } else {
-                    over = true;
                 }
             }
         }
     }
     let elapsed = start.elapsed();
     iter(writers)
-        .map(|writer| async move { writer.close().await })
+        .map(W::close)
         .buffer_unordered(CONCURRENT_LEDGERS_MAX)
         .try_for_each(async |_| Ok(()))
         .await?;
@@ -69,20 +128,20 @@ async fn append_in_turn(
 }
 
 /// The unconfirmed appends. A ledger confirms in order, so only its first append is polled.
-struct PendingAppends {
-    first: FuturesUnordered<PendingAppend>,
+struct PendingAppends<W: Writer> {
+    first: FuturesUnordered<PendingAppend<W>>,
     /// The later appends of each ledger. `None` if the ledger has no append in `first`.
-    later: Vec<Option<VecDeque<PendingAppend>>>,
+    later: Vec<Option<VecDeque<PendingAppend<W>>>>,
     count: usize,
 }
 
-struct PendingAppend {
+struct PendingAppend<W: Writer> {
     ledger: usize,
-    append: EntryAppend,
+    append: W::Append,
     since: Instant,
 }
 
-impl Future for PendingAppend {
+impl<W: Writer> Future for PendingAppend<W> {
     type Output = (usize, Instant, Result<(), Error>);
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
@@ -91,13 +150,13 @@ impl Future for PendingAppend {
     }
 }
 
-impl PendingAppends {
+impl<W: Writer> PendingAppends<W> {
     fn new(ledgers: usize) -> Self {
         let later = (0..ledgers).map(|_| None).collect();
         Self { first: FuturesUnordered::new(), later, count: 0 }
     }
 
-    fn push(&mut self, append: PendingAppend) {
+    fn push(&mut self, append: PendingAppend<W>) {
         self.count += 1;
         match &mut self.later[append.ledger] {
             Some(later) => later.push_back(append),

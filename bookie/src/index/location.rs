@@ -1,0 +1,49 @@
+//! The location of an entry in the journal.
+
+use inkfast_protocol::{EntryId, Run};
+
+use crate::journal::RecordLocation;
+
+/// The journal record that holds an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct EntryLocation {
+    pub(crate) record: RecordLocation,
+    /// The number of entries in the record; more than one in a [`Run`].
+    pub(crate) entries: u16,
+}
+
+impl EntryLocation {
+    /// Returns the location that the entries of a run share.
+    pub(crate) const fn of(run: &Run, record: RecordLocation) -> Self {
+        Self { record, entries: run.count() }
+    }
+
+    pub(crate) const fn is_packed(self) -> bool {
+        self.entries > 1
+    }
+
+    /// Returns an entry's share of the record's bytes. The shares of all its entries add up exactly.
+    pub(crate) fn live_bytes(self, entry: EntryId) -> u32 {
+        let (bytes, entries) = (self.record.stored_bytes(), u32::from(self.entries));
+        let has_remainder = entry.get() % u64::from(entries) < u64::from(bytes % entries);
+        bytes / entries + u32::from(has_remainder)
+    }
+}
+
+/// Returns the index of an entry in an ascending list of locations.
+pub(crate) fn index_of(locations: &[(EntryId, EntryLocation)], entry: EntryId) -> Option<usize> {
+    // Most lists have consecutive ids, and most reads are near the end.
+    let from_end = usize::try_from(locations.last()?.0.get().checked_sub(entry.get())?).ok()?;
+    let guess = (locations.len() - 1).saturating_sub(from_end);
+    if locations[guess].0 == entry {
+        return Some(guess);
+    }
+    Some(guess + locations[guess..].binary_search_by_key(&entry, |(id, _)| *id).ok()?)
+}
+
+#[cfg(test)]
+impl From<RecordLocation> for EntryLocation {
+    fn from(record: RecordLocation) -> Self {
+        Self { record, entries: 1 }
+    }
+}

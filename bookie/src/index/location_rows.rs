@@ -1,0 +1,338 @@
+//! The locations of entries, many to a row.
+//!
+//! A row has ascending entries of one ledger, each with its location. Its key is the ledger
+//! and the last entry. No two rows of a ledger overlap, so only the first row that ends at an entry
+//! or after it can hold that entry. A full row is split into halves. New entries at the end of a
+//! ledger join its last row while that is short.
+
+use inkfast_protocol::{EntryId, LedgerId};
+use redb::{ReadableTable, Table, TableDefinition};
+
+use super::database::{add_checksum, strip_checksum};
+use super::error::IndexError;
+use super::live_bytes::LiveBytesDelta;
+use super::location::{EntryLocation, index_of};
+use crate::journal::{RecordLocation, SegmentNumber};
+
+/// The ledger, and the last entry of the row.
+pub(super) type RowKey = (u64, u64);
+pub(super) const LOCATIONS: TableDefinition<'_, RowKey, &[u8]> = TableDefinition::new("runs");
+
+/// The most entries of a row.
+pub(super) const ROW_ENTRIES_MAX: usize = 256;
+/// The last row of a ledger takes new entries until it has this many. A ledger that grows slowly
+/// gets fewer rows that way, and no checkpoint rewrites a long row for a few entries.
+const SHORT_ROW_ENTRIES: usize = 128;
+
+/// A decoded row.
+pub(super) struct LocationRow {
+    key: RowKey,
+    pub(super) entries: Vec<(EntryId, EntryLocation)>,
+}
+
+/// Returns the first row that ends at `entry` or after it: the only one that can hold the entry.
+pub(super) fn first_ending_from(
+    rows: &impl ReadableTable<RowKey, &'static [u8]>,
+    ledger: LedgerId,
+    entry: EntryId,
+) -> Result<Option<LocationRow>, IndexError> {
+    let row = rows.range((ledger.get(), entry.get())..=(ledger.get(), u64::MAX))?.next();
+    row.transpose()?.map(|(key, row)| LocationRow::decode(key.value(), row.value())).transpose()
+}
+
+/// Inserts the locations of ascending entries, and replaces the locations of entries that exist.
+pub(super) fn insert(
+    rows: &mut Table<'_, RowKey, &'static [u8]>,
+    ledger: LedgerId,
+    mut new: &[(EntryId, EntryLocation)],
+    delta: &mut LiveBytesDelta,
+) -> Result<(), IndexError> {
+    new.iter().for_each(|(entry, location)| delta.add(*entry, *location));
+    while let Some(&(first, _)) = new.first() {
+        // Join the new entries up to the end of the row that `first` falls into. After the last
+        // row, all of them join it or form new rows.
+        let (row, count) = match first_ending_from(rows, ledger, first)? {
+            Some(row) => {
+                let count = new.partition_point(|(entry, _)| *entry <= row.last());
+                (Some(row), count)
+            }
+            None => (last(rows, ledger)?.filter(LocationRow::is_short), new.len()),
+        };
+        let (joining, rest) = new.split_at(count);
+        let mut entries = Vec::new();
+        if let Some(row) = row {
+            rows.remove(row.key)?;
+            entries = row.entries;
+        }
+        merge(&mut entries, joining, |entry, replaced| delta.subtract(entry, replaced));
+        let count = entries.len().div_ceil(ROW_ENTRIES_MAX);
+        for entries in entries.chunks(entries.len().div_ceil(count)) {
+            let (key, row) = encode_row(ledger, entries);
+            rows.insert(key, row.as_slice())?;
+        }
+        new = rest;
+    }
+    Ok(())
+}
+
+/// Removes all entries of a ledger.
+pub(super) fn remove(
+    rows: &mut Table<'_, RowKey, &'static [u8]>,
+    ledger: LedgerId,
+    delta: &mut LiveBytesDelta,
+) -> Result<(), IndexError> {
+    let mut unreadable = None;
+    rows.retain_in((ledger.get(), 0)..=(ledger.get(), u64::MAX), |key, row| {
+        match LocationRow::decode(key, row) {
+            Ok(row) => {
+                row.entries.iter().for_each(|(entry, location)| delta.subtract(*entry, *location))
+            }
+            Err(error) => unreadable = Some(error),
+        }
+        false
+    })?;
+    unreadable.map_or(Ok(()), Err)
+}
+
+fn last(
+    rows: &impl ReadableTable<RowKey, &'static [u8]>,
+    ledger: LedgerId,
+) -> Result<Option<LocationRow>, IndexError> {
+    let row = rows.range((ledger.get(), 0)..=(ledger.get(), u64::MAX))?.next_back();
+    row.transpose()?.map(|(key, row)| LocationRow::decode(key.value(), row.value())).transpose()
+}
+
+/// Merges two ascending lists. For an entry in both, the new location counts and the old one is
+/// passed to `replaced`.
+fn merge(
+    entries: &mut Vec<(EntryId, EntryLocation)>,
+    new: &[(EntryId, EntryLocation)],
+    mut replaced: impl FnMut(EntryId, EntryLocation),
+) {
+    entries.extend_from_slice(new);
+    // The sort is stable, so the new location comes second. It is fast on two ascending halves.
+    entries.sort_by_key(|(entry, _)| *entry);
+    entries.dedup_by(|later, earlier| {
+        let is_same = later.0 == earlier.0;
+        if is_same {
+            replaced(earlier.0, earlier.1);
+            *earlier = *later;
+        }
+        is_same
+    });
+}
+
+impl LocationRow {
+    fn decode(key: RowKey, row: &[u8]) -> Result<Self, IndexError> {
+        let entries = strip_checksum(&key_bytes(key), row).and_then(decode);
+        let entries = entries.ok_or_else(|| {
+            IndexError::Damaged(format!(
+                "checksum mismatch in the row of ledger {} up to entry {}",
+                key.0, key.1
+            ))
+        })?;
+        Ok(Self { key, entries })
+    }
+
+    /// Returns the last entry of the row.
+    pub(super) const fn last(&self) -> EntryId {
+        EntryId::new(self.key.1)
+    }
+
+    /// Returns the location of an entry.
+    pub(super) fn find(&self, entry: EntryId) -> Option<EntryLocation> {
+        Some(self.entries[index_of(&self.entries, entry)?].1)
+    }
+
+    fn is_short(&self) -> bool {
+        self.entries.len() < SHORT_ROW_ENTRIES
+    }
+}
+
+fn encode_row(ledger: LedgerId, entries: &[(EntryId, EntryLocation)]) -> (RowKey, Vec<u8>) {
+    let last = entries.last().map_or(0, |(entry, _)| entry.get());
+    let key = (ledger.get(), last);
+    (key, add_checksum(&key_bytes(key), &encode(entries)))
+}
+
+fn key_bytes((ledger, last): RowKey) -> [u8; 16] {
+    let mut bytes = [0; 16];
+    bytes[..8].copy_from_slice(&ledger.to_le_bytes());
+    bytes[8..].copy_from_slice(&last.to_le_bytes());
+    bytes
+}
+
+// The flags of an entry. None is set in the usual case: it is the next entry, in the same segment,
+// and as long as the previous one.
+const SKIPS: u8 = 1;
+const OTHER_SEGMENT: u8 = 2;
+const OTHER_LENGTH: u8 = 4;
+// These two need format version 2.
+const PACKED: u8 = 8;
+const SAME_RECORD: u8 = 16;
+
+/// Encodes each entry by its differences from the previous one: a byte of flags; the number of skipped entries, the
+/// difference of the segment numbers and of the lengths, and the number of entries in the record, each if its flag
+/// is set; and the distance from the end of the previous payload. Consecutive records take two bytes each, and the
+/// further entries of a run only their flags.
+fn encode(entries: &[(EntryId, EntryLocation)]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(entries.len() * 4);
+    let mut previous = PreviousEntry::default();
+    for &(entry, location) in entries {
+        let skipped = entry.get() - previous.next_entry;
+        if skipped == 0 && location.is_packed() && previous.location == Some(location) {
+            bytes.push(SAME_RECORD);
+            previous.next_entry += 1;
+            continue;
+        }
+        let RecordLocation { segment, offset, payload_bytes } = location.record;
+        let fields = [
+            (SKIPS, skipped),
+            (OTHER_SEGMENT, zigzag(i64::from(segment.0) - previous.segment)),
+            (OTHER_LENGTH, zigzag(i64::from(payload_bytes) - previous.payload_bytes)),
+            (PACKED, u64::from(location.entries) - 1),
+        ];
+        let set = fields.iter().filter(|(_, value)| *value != 0);
+        bytes.push(set.clone().map(|(flag, _)| flag).sum());
+        set.for_each(|(_, value)| put_varint(&mut bytes, *value));
+        put_varint(&mut bytes, zigzag(i64::from(offset) - previous.end()));
+        previous = PreviousEntry::new(entry, location);
+    }
+    bytes
+}
+
+fn decode(mut bytes: &[u8]) -> Option<Vec<(EntryId, EntryLocation)>> {
+    let mut entries = Vec::with_capacity(ROW_ENTRIES_MAX.min(bytes.len()));
+    let mut previous = PreviousEntry::default();
+    while let Some((flags, rest)) = bytes.split_first() {
+        bytes = rest;
+        if *flags == SAME_RECORD {
+            entries.push((EntryId::new(previous.next_entry), previous.location?));
+            previous.next_entry = previous.next_entry.checked_add(1)?;
+            continue;
+        }
+        let mut value = |flag| if flags & flag == 0 { Some(0) } else { take_varint(&mut bytes) };
+        let skipped = value(SKIPS)?;
+        let segment = previous.segment.checked_add(unzigzag(value(OTHER_SEGMENT)?))?;
+        let length = previous.payload_bytes.checked_add(unzigzag(value(OTHER_LENGTH)?))?;
+        let packed = u16::try_from(value(PACKED)?).ok()?.checked_add(1)?;
+        let offset = previous.end().checked_add(unzigzag(take_varint(&mut bytes)?))?;
+        let entry = EntryId::new(previous.next_entry.checked_add(skipped)?);
+        let record = RecordLocation {
+            segment: SegmentNumber(segment.try_into().ok()?),
+            offset: offset.try_into().ok()?,
+            payload_bytes: length.try_into().ok()?,
+        };
+        let location = EntryLocation { record, entries: packed };
+        entries.push((entry, location));
+        previous = PreviousEntry::new(entry, location);
+    }
+    Some(entries)
+}
+
+/// The values from which the next entry's differences are computed. They are 0 before the first
+/// entry.
+#[derive(Default)]
+struct PreviousEntry {
+    next_entry: u64,
+    location: Option<EntryLocation>,
+    segment: i64,
+    offset: i64,
+    payload_bytes: i64,
+}
+
+impl PreviousEntry {
+    fn new(entry: EntryId, location: EntryLocation) -> Self {
+        Self {
+            next_entry: entry.next().get(),
+            location: Some(location),
+            segment: location.record.segment.0.into(),
+            offset: location.record.offset.into(),
+            payload_bytes: location.record.payload_bytes.into(),
+        }
+    }
+
+    const fn end(&self) -> i64 {
+        self.offset + self.payload_bytes
+    }
+}
+
+/// Maps small differences to small numbers: 0, -1, 1, -2 become 0, 1, 2, 3.
+const fn zigzag(difference: i64) -> u64 {
+    ((difference << 1) ^ (difference >> 63)).cast_unsigned()
+}
+
+const fn unzigzag(number: u64) -> i64 {
+    (number >> 1).cast_signed() ^ -(number & 1).cast_signed()
+}
+
+/// Appends a number as LEB128: seven bits to a byte, the lowest first, and the eighth bit set in
+/// all bytes but the last.
+fn put_varint(bytes: &mut Vec<u8>, mut number: u64) {
+    loop {
+        let low = number.to_le_bytes()[0] & 0x7f;
+        number >>= 7;
+        if number == 0 {
+            bytes.push(low);
+            return;
+        }
+        bytes.push(low | 0x80);
+    }
+}
+
+fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
+    let mut number = 0;
+    for shift in (0..u64::BITS).step_by(7) {
+        let (byte, rest) = bytes.split_first()?;
+        *bytes = rest;
+        number |= u64::from(byte & 0x7f) << shift;
+        if byte & 0x80 == 0 {
+            return Some(number);
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::sample::Index as Choice;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn random_bytes_are_decoded_without_panic(bytes: Vec<u8>) {
+            if let Some(entries) = decode(&bytes) {
+                prop_assert!(entries.len() <= bytes.len());
+            }
+            prop_assert!(LocationRow::decode((7, 9), &bytes).is_err());
+        }
+
+        #[test]
+        fn a_changed_row_is_rejected(
+            steps in prop::collection::vec(1_u64..300, 1..50),
+            at: Choice,
+            flip in 1_u8..,
+        ) {
+            let mut entry = 0;
+            let entries = steps.iter().map(|step| {
+                entry += step;
+                let segment = SegmentNumber::FIRST;
+                let offset = u32::try_from(entry * 64).unwrap_or(u32::MAX);
+                let payload_bytes = u32::try_from(*step).unwrap_or(u32::MAX);
+                (EntryId::new(entry), RecordLocation { segment, offset, payload_bytes }.into())
+            });
+            let entries: Vec<_> = entries.collect();
+            let ledger = LedgerId::new(7).unwrap();
+            let (key, mut row) = encode_row(ledger, &entries);
+            prop_assert_eq!(LocationRow::decode(key, &row).unwrap().entries, entries);
+            prop_assert!(LocationRow::decode((key.0, key.1 + 1), &row).is_err());
+            let at = at.index(row.len());
+            row[at] ^= flip;
+            prop_assert!(LocationRow::decode(key, &row).is_err());
+            row.truncate(at);
+            prop_assert!(LocationRow::decode(key, &row).is_err());
+        }
+    }
+}

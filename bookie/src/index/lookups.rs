@@ -1,0 +1,48 @@
+//! Lookups of ledgers and entries, within one read transaction.
+
+use inkfast_protocol::{EntryId, LedgerId};
+use redb::{ReadOnlyTable, ReadTransaction};
+
+use super::checkpoint::StoredLedger;
+use super::error::IndexError;
+use super::location::EntryLocation;
+use super::location_rows::{self, LOCATIONS, RowKey};
+use super::rows::{self, LEDGERS};
+
+pub(crate) struct Lookups {
+    ledgers: ReadOnlyTable<u64, &'static [u8]>,
+    locations: ReadOnlyTable<RowKey, &'static [u8]>,
+}
+
+impl Lookups {
+    pub(super) fn new(tables: &ReadTransaction) -> Result<Self, IndexError> {
+        Ok(Self { ledgers: tables.open_table(LEDGERS)?, locations: tables.open_table(LOCATIONS)? })
+    }
+
+    /// Returns the state of a ledger.
+    pub(crate) fn ledger(&self, id: LedgerId) -> Result<Option<StoredLedger>, IndexError> {
+        let row = self.ledgers.get(id.get())?;
+        let ledger = row.map(|row| rows::ledger(id.get(), row.value())).transpose()?;
+        Ok(ledger.map(|(_, ledger)| ledger))
+    }
+
+    /// Returns the location of each of some ascending entries of a ledger.
+    pub(crate) fn find(
+        &self,
+        ledger: LedgerId,
+        entries: &[EntryId],
+    ) -> Result<Vec<Option<EntryLocation>>, IndexError> {
+        assert!(entries.is_sorted(), "entries are requested out of order");
+        let mut locations = Vec::with_capacity(entries.len());
+        // One lookup for all entries in the same row.
+        while let Some(&next) = entries.get(locations.len())
+            && let Some(row) = location_rows::first_ending_from(&self.locations, ledger, next)?
+        {
+            let rest = &entries[locations.len()..];
+            let in_row = rest.partition_point(|entry| *entry <= row.last());
+            locations.extend(rest[..in_row].iter().map(|entry| row.find(*entry)));
+        }
+        locations.resize(entries.len(), None);
+        Ok(locations)
+    }
+}

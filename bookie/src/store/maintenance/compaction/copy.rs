@@ -1,0 +1,176 @@
+//! Copies the live records of one segment to the end of the journal.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::BytesMut;
+use inkfast_protocol::gate::Record;
+use inkfast_protocol::{EntryId, LedgerId, Refusal, Run};
+use smallvec::SmallVec;
+use tokio::time::{Instant, sleep_until};
+
+use crate::index::{Index, IndexError, SegmentInfo};
+use crate::journal::{self, ReadError, RecordLocation, ScanItem, SegmentNumber};
+use crate::record;
+use crate::store::Store;
+
+/// How fast entries are copied.
+const COPIED_PER_SECOND: u64 = 32 << 20;
+/// How much of a segment is scanned in one turn of the executor. An fsync may wait for that long a read.
+const SCAN_BYTES: u32 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
+/// About the most entries that are sorted at once.
+const SORTED_MAX: usize = if cfg!(test) { 50 } else { 500_000 };
+/// How many bytes of entries are copied by one command. The journal pads each batch to whole blocks,
+/// which is little beside a large batch.
+const COPY_BYTES: u64 = 1 << 20;
+/// The most records, or ledgers, that are copied by one command.
+const COPIES_MAX: usize = 1024;
+
+/// Copies the live records of a segment. Unless it is urgent, the scan for them is paced.
+pub(super) async fn run(
+    store: &Store,
+    segment: SegmentNumber,
+    info: SegmentInfo,
+    is_urgent: bool,
+) -> Result<(), Refusal> {
+    let mut from = Some(0);
+    while from.is_some() {
+        let mut live = LiveRecords::default();
+        while let Some(offset) = from
+            && live.count < SORTED_MAX
+        {
+            let began = Instant::now();
+            (live, from) = scan_part(store, segment, (offset, info.bytes), live).await?;
+            if !is_urgent {
+                store.reader.yield_to_writes(began, from.unwrap_or(info.bytes) - offset).await;
+            }
+        }
+        // So that the entries of a ledger are neighbours from now on.
+        live.entries.sort_unstable();
+        let mut rest = &live.entries[..];
+        while !rest.is_empty() {
+            rest = copy_some(store, rest).await?;
+        }
+        let states: Vec<_> = live.states.into_iter().collect();
+        for ledgers in states.chunks(COPIES_MAX) {
+            store.copy_state(ledgers.to_vec(), segment).await?;
+        }
+    }
+    Ok(())
+}
+
+/// A record with live entries.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct LiveEntries {
+    ledger: LedgerId,
+    ids: SmallVec<[EntryId; 1]>,
+    record: RecordLocation,
+}
+
+/// The live records in a part of a segment.
+#[derive(Default)]
+struct LiveRecords {
+    entries: Vec<LiveEntries>,
+    /// The number of entries in these records.
+    count: usize,
+    /// The ledgers whose writer, fence or tombstone is there.
+    states: BTreeSet<LedgerId>,
+    /// Why a record cannot be decoded.
+    undecodable: Option<String>,
+}
+
+/// Adds the live records in a part of a segment, and returns where the next part begins.
+async fn scan_part(
+    store: &Store,
+    segment: SegmentNumber,
+    (from, end): (u32, u32),
+    mut live: LiveRecords,
+) -> Result<(LiveRecords, Option<u32>), Refusal> {
+    let reader = store.reader.clone();
+    let scan = move |index: &Index| {
+        let mut found = Vec::new();
+        let next =
+            reader.scan(segment, from..end, SCAN_BYTES, &mut |item| found.extend(live.add(item)));
+        live.add_live_entries(found, index)?;
+        Ok((live, next))
+    };
+    let (live, next) = store.query(store.index()?, scan).await?;
+    match live.undecodable {
+        Some(why) => Err(Refusal::Unknown(why)),
+        None => Ok((live, next.map_err(|error| Refusal::Unknown(error.to_string()))?)),
+    }
+}
+
+/// Copies the first of some records by one command, and returns the rest.
+async fn copy_some<'a>(
+    store: &Store,
+    records: &'a [LiveEntries],
+) -> Result<&'a [LiveEntries], Refusal> {
+    let (began, mut bytes) = (Instant::now(), 0);
+    let first = records.iter().take(COPIES_MAX).take_while(|live| {
+        let with_it = bytes + u64::from(live.record.stored_bytes());
+        let fits = bytes == 0 || with_it <= COPY_BYTES;
+        bytes = if fits { with_it } else { bytes };
+        fits
+    });
+    let (first, rest) = records.split_at(first.count());
+    let read = store.reader.read_many(first.iter().map(|live| live.record).collect(), 0).await;
+    let mut copies = BTreeMap::<LedgerId, Vec<Run>>::new();
+    for (live, read) in first.iter().zip(read) {
+        let Some(run) = readable(read) else { continue };
+        let copies = copies.entry(live.ledger).or_default();
+        if live.ids.len() == usize::from(run.count()) {
+            copies.push(run);
+        } else {
+            copies.extend(live.ids.iter().filter_map(|id| run.get(*id)).map(Run::from));
+        }
+    }
+    store.copy_entries(copies.into_iter().collect()).await?;
+    sleep_until(began + Duration::from_micros(bytes * 1_000_000 / COPIED_PER_SECOND)).await;
+    Ok(rest)
+}
+
+/// Returns the entries of a record that could be read. One that could not stays in its segment, which
+/// is kept for it: its entries must not become absent.
+fn readable(read: Result<BytesMut, ReadError>) -> Option<Run> {
+    let read = read.map_err(|error| error.to_string());
+    let run = read.and_then(|bytes| Run::decode(bytes.freeze()).map_err(|error| error.to_string()));
+    run.inspect_err(|error| tracing::error!(%error, "compaction skipped an unreadable entry")).ok()
+}
+
+impl LiveRecords {
+    /// Adds a record of a ledger's state. Returns a record of entries, which may be dead.
+    fn add(&mut self, item: ScanItem<'_>) -> Option<LiveEntries> {
+        let ScanItem::Record(record, kind, payload) = item else { return None };
+        match record::decode(kind, payload) {
+            Ok((ledger, Record::Entries(batch))) => {
+                return Some(LiveEntries { ledger, ids: batch.ids().collect(), record });
+            }
+            Ok((ledger, _)) => drop(self.states.insert(ledger)),
+            Err(_) if kind == journal::KIND_DROPPED => {}
+            Err(why) => self.undecodable = Some(why),
+        }
+        None
+    }
+
+    /// Adds those entries of some records that the index finds there.
+    fn add_live_entries(
+        &mut self,
+        mut found: Vec<LiveEntries>,
+        index: &Index,
+    ) -> Result<(), IndexError> {
+        found.sort_unstable_by_key(|live| live.ledger);
+        for of_ledger in found.chunk_by_mut(|one, next| one.ledger == next.ledger) {
+            let mut ids: Vec<_> = of_ledger.iter().flat_map(|live| &live.ids).copied().collect();
+            ids.sort_unstable();
+            let locations = index.find(of_ledger[0].ledger, &ids)?;
+            for LiveEntries { ids: in_record, record, .. } in of_ledger {
+                let location = |id: &EntryId| locations[ids.binary_search(id).ok()?];
+                in_record.retain(|id| location(id).is_some_and(|it| it.record == *record));
+                self.count += in_record.len();
+            }
+        }
+        self.entries.extend(found.into_iter().filter(|live| !live.ids.is_empty()));
+        Ok(())
+    }
+}

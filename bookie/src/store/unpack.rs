@@ -1,0 +1,54 @@
+//! Turns the journal records that were read into the entries that were requested.
+
+use bytes::{BufMut, BytesMut};
+use inkfast_protocol::{ENTRY_HEADER_BYTES, EntryId, Run};
+
+use crate::index::EntryLocation;
+use crate::journal::{ReadError, RecordLocation};
+
+/// An entry, and where it is stored.
+pub(super) type StoredEntry = (EntryId, EntryLocation);
+
+/// Returns whether one read of a record serves an entry and the next one.
+pub(super) fn shares_record(one: &StoredEntry, next: &StoredEntry) -> bool {
+    one.1 == next.1 && one.0 < next.0
+}
+
+/// Returns the memory that reading an entry takes, after the previous one of the same call.
+pub(super) fn read_bytes(previous: Option<&StoredEntry>, entry: &StoredEntry) -> usize {
+    let is_read = previous.is_some_and(|previous| shares_record(previous, entry));
+    let record_bytes = if is_read { 0 } else { entry.1.record.payload_bytes as usize };
+    record_bytes + if entry.1.is_packed() { ENTRY_HEADER_BYTES } else { 0 }
+}
+
+/// Passes the entries that [share a record](shares_record) to `emit`: all of them, or none and returns an error.
+/// The record is, and each entry will be, preceded by `headroom` bytes.
+pub(super) fn unpack(
+    record: BytesMut,
+    wanted: &[StoredEntry],
+    headroom: usize,
+    mut emit: impl FnMut(BytesMut),
+) -> Result<(), ReadError> {
+    let location = wanted[0].1;
+    if !location.is_packed() {
+        emit(record);
+        return Ok(());
+    }
+    // The entries get new checksums, so the writer's is verified first.
+    let run = Run::decode(record.freeze().slice(headroom..)).ok();
+    let (first, last) = (wanted[0].0, wanted[wanted.len() - 1].0);
+    let Some(run) = run.filter(|run| run.first() <= first && last <= run.last()) else {
+        let RecordLocation { segment, offset, .. } = location.record;
+        return Err(ReadError::Corrupt { file: segment.to_string(), offset });
+    };
+    let entry_bytes = headroom + run.unpacked_bytes().div_ceil(run.count().into());
+    let mut buffer = BytesMut::with_capacity(entry_bytes * wanted.len());
+    let mut parts = run.parts();
+    for (entry, _) in wanted {
+        let part = parts.find(|part| part.header().entry == *entry);
+        buffer.put_bytes(0, headroom);
+        part.expect("the ids ascend within the run").write_to(&mut buffer);
+        emit(buffer.split());
+    }
+    Ok(())
+}

@@ -1,0 +1,202 @@
+//! Runs: consecutive entries that share one header and one checksum.
+//!
+//! A run has the [header](super) of its first entry, with format version 2. Its payload has the payloads of 2 to
+//! 512 entries, each after its size as a `u16`. The entries have the same last add confirmed and the same time, so
+//! the header of each follows from the previous one.
+//!
+//! A run is only an encoding. Unpacking returns exactly the bytes of the entries that were packed, so bookies may
+//! store the same entry in different runs.
+
+use bytes::{Bytes, BytesMut};
+
+use super::{ENTRY_HEADER_BYTES, Entry, EntryError, EntryHeader, VERSION};
+use crate::{EntryId, LedgerId};
+
+pub use builder::RunBuilder;
+
+mod builder;
+
+const RUN_VERSION: u8 = 2;
+const SIZE_BYTES: usize = size_of::<u16>();
+const RUN_ENTRIES_MAX: u16 = 512;
+/// A bookie reads a whole run for one of its entries.
+const RUN_BYTES_MAX: usize = 16 << 10;
+
+/// One or more consecutive entries of a ledger, with a verified checksum. A single entry has its own encoding.
+///
+/// Clones share the underlying buffer.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Run {
+    bytes: Bytes,
+    first: EntryId,
+    last_add_confirmed: Option<EntryId>,
+    count: u16,
+}
+
+impl Run {
+    /// Decodes a run or a single entry, and verifies its checksum and its fields.
+    pub fn decode(bytes: Bytes) -> Result<Self, EntryError> {
+        let (header, header_bytes) = EntryHeader::verify(&bytes, VERSION..=RUN_VERSION)?;
+        let count = match bytes[4] {
+            VERSION => Some(1),
+            _ => count_packed(&header, &bytes[header_bytes..])
+                .filter(|_| header_bytes == ENTRY_HEADER_BYTES && bytes.len() <= RUN_BYTES_MAX),
+        };
+        let count = count.ok_or(EntryError::Corrupt("invalid run of entries"))?;
+        Ok(Self::new(&header, count, bytes))
+    }
+
+    const fn new(first: &EntryHeader, count: u16, bytes: Bytes) -> Self {
+        Self { bytes, first: first.entry, last_add_confirmed: first.last_add_confirmed, count }
+    }
+
+    /// Returns the encoded run.
+    pub const fn bytes(&self) -> &Bytes {
+        &self.bytes
+    }
+
+    /// Returns the ledger of the entries.
+    pub fn ledger(&self) -> LedgerId {
+        self.header().0.ledger
+    }
+
+    /// Returns the number of entries.
+    pub const fn count(&self) -> u16 {
+        self.count
+    }
+
+    /// Returns the lowest entry id.
+    pub const fn first(&self) -> EntryId {
+        self.first
+    }
+
+    /// Returns the highest entry id.
+    pub const fn last(&self) -> EntryId {
+        EntryId::new(self.first.get() + self.count as u64 - 1)
+    }
+
+    /// Returns the entry ids in ascending order.
+    pub fn ids(&self) -> impl Iterator<Item = EntryId> + Clone + use<> {
+        (self.first.get()..=self.last().get()).map(EntryId::new)
+    }
+
+    /// Returns the last add confirmed that the entries carry.
+    pub const fn last_add_confirmed(&self) -> Option<EntryId> {
+        self.last_add_confirmed
+    }
+
+    /// Returns the ledger's length in payload bytes, including the last entry.
+    pub fn length(&self) -> u64 {
+        self.parts().fold(0, |_, part| part.header.length)
+    }
+
+    /// Returns the total size of the entries, if each is encoded separately.
+    pub fn unpacked_bytes(&self) -> usize {
+        match usize::from(self.count) {
+            1 => self.bytes.len(),
+            count => {
+                self.bytes.len() - ENTRY_HEADER_BYTES + count * (ENTRY_HEADER_BYTES - SIZE_BYTES)
+            }
+        }
+    }
+
+    /// Unpacks the entries, in ascending order.
+    pub fn entries(&self) -> impl Iterator<Item = Entry> {
+        let is_packed = self.count > 1;
+        let mut buffer = BytesMut::with_capacity(if is_packed { self.unpacked_bytes() } else { 0 });
+        self.parts().map(move |part| part.to_entry(&mut buffer))
+    }
+
+    /// Unpacks one entry, if the run contains it.
+    pub fn get(&self, id: EntryId) -> Option<Entry> {
+        let index = id.get().checked_sub(self.first.get()).filter(|it| *it < self.count.into())?;
+        let part = self.parts().nth(usize::try_from(index).ok()?)?;
+        Some(part.to_entry(&mut BytesMut::new()))
+    }
+
+    /// Returns the entries in ascending order, without unpacking them.
+    pub fn parts(&self) -> impl Iterator<Item = RunPart<'_>> {
+        let (mut header, header_bytes) = self.header();
+        let mut payloads = Payloads(&self.bytes[header_bytes..]);
+        let first = if self.count == 1 { Some(payloads.0) } else { payloads.next() };
+        let first = first.map(|payload| RunPart { run: self, header, payload });
+        let later = payloads.take(usize::from(self.count) - 1).map(move |payload| {
+            (header.entry, header.length) =
+                (header.entry.next(), header.length + payload.len() as u64);
+            RunPart { run: self, header, payload }
+        });
+        first.into_iter().chain(later)
+    }
+
+    fn header(&self) -> (EntryHeader, usize) {
+        EntryHeader::parse(&self.bytes).expect("the header was verified")
+    }
+}
+
+impl From<Entry> for Run {
+    fn from(entry: Entry) -> Self {
+        Self::new(&entry.header, 1, entry.bytes)
+    }
+}
+
+/// An entry within a run.
+pub struct RunPart<'a> {
+    run: &'a Run,
+    header: EntryHeader,
+    payload: &'a [u8],
+}
+
+impl RunPart<'_> {
+    /// Returns the entry's header.
+    pub const fn header(&self) -> &EntryHeader {
+        &self.header
+    }
+
+    /// Appends the encoded entry to a buffer.
+    pub fn write_to(&self, buffer: &mut BytesMut) {
+        match self.run.count {
+            // It may have header fields of a later version.
+            1 => buffer.extend_from_slice(&self.run.bytes),
+            _ => self.header.write_entry(self.payload, buffer),
+        }
+    }
+
+    fn to_entry(&self, buffer: &mut BytesMut) -> Entry {
+        if self.run.count > 1 {
+            return Entry::encode_in(buffer, self.header, self.payload);
+        }
+        let bytes = self.run.bytes.clone();
+        Entry { header: self.header, header_bytes: bytes.len() - self.payload.len(), bytes }
+    }
+}
+
+/// The payloads of a run. Ends before one that is incomplete.
+struct Payloads<'a>(&'a [u8]);
+
+impl<'a> Iterator for Payloads<'a> {
+    type Item = &'a [u8];
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let (size, rest) = self.0.split_first_chunk()?;
+        let (payload, rest) = rest.split_at_checked(u16::from_le_bytes(*size).into())?;
+        self.0 = rest;
+        Some(payload)
+    }
+}
+
+/// Returns the number of entries in the payload of a run; none if it is invalid.
+fn count_packed(first: &EntryHeader, payload: &[u8]) -> Option<u16> {
+    let mut payloads = Payloads(payload);
+    let (mut count, mut length) = (0_u16, first.length);
+    payloads.next()?;
+    for later in &mut payloads {
+        (count, length) = (count.checked_add(1)?, length.checked_add(later.len() as u64)?);
+    }
+    let is_valid = payloads.0.is_empty()
+        && (1..RUN_ENTRIES_MAX).contains(&count)
+        && first.entry.get() + u64::from(count) <= EntryId::MAX.get();
+    is_valid.then(|| count + 1)
+}
+
+#[cfg(test)]
+mod tests;

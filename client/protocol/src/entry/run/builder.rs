@@ -1,0 +1,96 @@
+//! Packs entries into runs.
+
+use bytes::{Buf, BufMut, BytesMut};
+
+use super::{RUN_BYTES_MAX, RUN_ENTRIES_MAX, RUN_VERSION, Run, SIZE_BYTES};
+use crate::entry::{ENTRY_HEADER_BYTES, VERSION, set_checksum};
+use crate::{Entry, EntryHeader};
+
+/// Larger entries gain too little from a run.
+const PACKED_PAYLOAD_BYTES_MAX: usize = 4 << 10;
+
+/// Packs entries into runs, and passes each run that is finished to a callback.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct RunBuilder {
+    /// The headers of the first and of the last entry of the open run.
+    open: Option<(EntryHeader, EntryHeader)>,
+    /// Room for the header, and the payloads. Its spare capacity serves the next runs.
+    buffer: BytesMut,
+    count: u16,
+    /// The size of the previous run, which the next probably has too.
+    expected_bytes: usize,
+}
+
+impl RunBuilder {
+    /// Returns whether no run is open.
+    pub const fn is_empty(&self) -> bool {
+        self.open.is_none()
+    }
+
+    /// Adds an entry. If it cannot extend the open run, that is finished first. Panics as [`Entry::encode`] does.
+    #[inline]
+    pub fn push(&mut self, header: EntryHeader, payload: &[u8], mut finished: impl FnMut(Run)) {
+        let size =
+            u16::try_from(payload.len()).ok().filter(|_| payload.len() <= PACKED_PAYLOAD_BYTES_MAX);
+        if size.is_none() || !self.continues(&header, payload.len()) {
+            self.finish().into_iter().for_each(&mut finished);
+        }
+        let Some(size) = size else { return finished(Entry::encode(header, payload).into()) };
+        match &mut self.open {
+            Some((_, last)) => *last = header,
+            None => self.begin(header, payload.len()),
+        }
+        self.buffer.put_u16_le(size);
+        self.buffer.extend_from_slice(payload);
+        self.count += 1;
+    }
+
+    /// Adds an entry that is encoded already.
+    pub fn push_entry(&mut self, entry: Entry, mut finished: impl FnMut(Run)) {
+        let payload = &entry.bytes[entry.header_bytes..];
+        if entry.header_bytes == ENTRY_HEADER_BYTES && payload.len() <= PACKED_PAYLOAD_BYTES_MAX {
+            return self.push(entry.header, payload, finished);
+        }
+        self.finish().into_iter().chain([entry.into()]).for_each(&mut finished);
+    }
+
+    /// Takes the open run, if there is one.
+    pub fn finish(&mut self) -> Option<Run> {
+        let (first, _) = self.open.take()?;
+        self.expected_bytes = self.buffer.len();
+        let mut bytes = self.buffer.split();
+        let version = if self.count > 1 { RUN_VERSION } else { VERSION };
+        if version == VERSION {
+            // The header takes the place of the size.
+            bytes.advance(SIZE_BYTES);
+        }
+        let header = first.encode(version, bytes.len() - ENTRY_HEADER_BYTES);
+        bytes[..ENTRY_HEADER_BYTES].copy_from_slice(&header);
+        set_checksum(&mut bytes);
+        Some(Run::new(&first, self.count, bytes.freeze()))
+    }
+
+    fn begin(&mut self, header: EntryHeader, payload_bytes: usize) {
+        assert!(
+            header.last_add_confirmed < Some(header.entry),
+            "the last add confirmed is not below the entry"
+        );
+        let bytes = self.expected_bytes.max(ENTRY_HEADER_BYTES + SIZE_BYTES + payload_bytes);
+        if !self.buffer.try_reclaim(bytes) {
+            self.buffer = BytesMut::with_capacity(bytes);
+        }
+        self.buffer.put_bytes(0, ENTRY_HEADER_BYTES);
+        (self.open, self.count) = (Some((header, header)), 0);
+    }
+
+    /// Returns whether an entry fits into the open run, and would be unpacked with the same header.
+    #[inline]
+    fn continues(&self, next: &EntryHeader, payload_bytes: usize) -> bool {
+        let Some((_, last)) = &self.open else { return false };
+        let length = last.length.checked_add(payload_bytes as u64);
+        length.is_some_and(|length| {
+            *next == EntryHeader { entry: last.entry.next(), length, ..*last }
+        }) && self.count < RUN_ENTRIES_MAX
+            && self.buffer.len() + SIZE_BYTES + payload_bytes <= RUN_BYTES_MAX
+    }
+}

@@ -1,0 +1,95 @@
+use proptest::prelude::*;
+use proptest::sample::Index;
+
+use super::*;
+use crate::entry::set_checksum;
+
+/// Returns the entries of a writer that appends payloads of these sizes at once.
+fn entries(sizes: &[usize]) -> Vec<Entry> {
+    let mut length = 0;
+    let entry = |(id, size): (u64, &usize)| {
+        length += *size as u64;
+        let header = EntryHeader {
+            ledger: LedgerId::new(7).unwrap(),
+            entry: EntryId::new(id),
+            last_add_confirmed: Some(EntryId::new(2)),
+            length,
+            written_at_ms: 1000,
+        };
+        Entry::encode(header, &vec![id.to_le_bytes()[0]; *size])
+    };
+    (10..).zip(sizes).map(entry).collect()
+}
+
+fn pack_all(entries: &[Entry]) -> Vec<Run> {
+    let mut builder = RunBuilder::default();
+    let mut runs = Vec::new();
+    entries.iter().for_each(|entry| builder.push_entry(entry.clone(), |run| runs.push(run)));
+    runs.extend(builder.finish());
+    runs
+}
+
+#[test]
+fn a_run_ends_at_its_limits() {
+    let counts =
+        |sizes: &[usize]| pack_all(&entries(sizes)).iter().map(Run::count).collect::<Vec<_>>();
+    assert_eq!(counts(&[128; 300]), [125, 125, 50]);
+    assert_eq!(counts(&[0; 513]), [512, 1]);
+    assert_eq!(counts(&[1, 4096, 4097, 1, 1]), [2, 1, 2]);
+}
+
+#[test]
+fn the_format_is_stable() {
+    let run = pack_all(&entries(&[1, 0, 2])).remove(0);
+    let numbers = [7_u64, 10, 3, 1, 1000].map(u64::to_le_bytes).concat();
+    let expected = [&[2, 0, 52, 0], &numbers[..], &[9, 0, 0, 0], &[1, 0, 10, 0, 0, 2, 0, 12, 12]];
+    assert_eq!(run.bytes()[4..], expected.concat());
+    assert!(matches!(Entry::decode(run.bytes().clone()), Err(EntryError::TooNew(_))));
+}
+
+proptest! {
+    #[test]
+    fn any_entries_are_unpacked_to_the_same_bytes(
+        sizes in prop::collection::vec(prop_oneof![9 => 0_usize..200, 1 => 4000_usize..4200], 1..200),
+        changes: Vec<(Index, u8)>,
+    ) {
+        let mut entries = entries(&sizes);
+        for (at, field) in changes.iter().take(8) {
+            let entry = at.get_mut(&mut entries);
+            let mut header = entry.header;
+            match field % 5 {
+                0 => header.ledger = LedgerId::MAX,
+                1 => header.entry = header.entry.next(),
+                2 => header.last_add_confirmed = None,
+                3 => header.length = u64::MAX,
+                _ => header.written_at_ms += 1,
+            }
+            *entry = Entry::encode(header, &entry.payload());
+        }
+        let runs = pack_all(&entries);
+        prop_assert_eq!(&runs.iter().flat_map(Run::entries).collect::<Vec<_>>(), &entries);
+        for run in runs {
+            prop_assert_eq!(&Run::decode(run.bytes().clone()).unwrap(), &run);
+            let mut written = BytesMut::new();
+            run.parts().for_each(|part| part.write_to(&mut written));
+            let found = run.ids().flat_map(|id| run.get(id).unwrap().bytes().to_vec());
+            prop_assert_eq!(&written, &found.collect::<Vec<_>>());
+            prop_assert_eq!(written.len(), run.unpacked_bytes());
+            prop_assert_eq!(run.get(run.last().next()), None);
+        }
+    }
+
+    #[test]
+    fn a_changed_run_is_rejected_or_consistent(at: Index, byte: u8, cut: Index) {
+        let run = pack_all(&entries(&[3, 0, 1, 7])).remove(0);
+        prop_assert!(Run::decode(run.bytes().slice(..cut.index(run.bytes().len()))).is_err());
+        let mut changed = run.bytes().to_vec();
+        *at.get_mut(&mut changed) = byte;
+        prop_assert!(changed == run.bytes()[..] || Run::decode(changed.clone().into()).is_err());
+        // A faulty client computes a valid checksum.
+        set_checksum(&mut changed);
+        if let Ok(run) = Run::decode(changed.into()) {
+            prop_assert!(run.entries().map(|entry| entry.id()).eq(run.ids()));
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! The entries that were sent and are not confirmed.
+//!
+//! All entries of a pending run have the same acknowledgements. A run that is acknowledged in part is split first.
+
+use std::mem;
+
+use super::{Writer, WriterAction};
+use crate::{EntryId, Places, Run};
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct PendingRun {
+    pub(super) run: Run,
+    /// All places that have acknowledged the run, also beyond Qa: an ensemble change drops some.
+    pub(super) acknowledged: Places,
+}
+
+impl Writer {
+    pub(super) fn send_first_time(&mut self, run: Run) {
+        self.send(&run, Places::default());
+        self.sent_confirmed = self.sent_confirmed.max(run.last_add_confirmed());
+        self.pending.push_back(PendingRun { run, acknowledged: Places::default() });
+    }
+
+    /// Sends a run to its write set, except to some places and to bookies that have failed.
+    pub(super) fn send(&mut self, run: &Run, except: Places) {
+        let write_set = self.metadata.replication.write_set(run.first().get());
+        let gets_it = |place: &usize| !except.contains(*place) && self.tenure(*place).is_some();
+        let places: Places = write_set.filter(gets_it).collect();
+        if places != Places::default() {
+            self.actions.push_back(WriterAction::Send { run: run.clone(), places });
+        }
+    }
+
+    /// Notes that a place has those entries from `first` to `last` whose write set it is in.
+    pub(super) fn acknowledge(&mut self, place: usize, first: EntryId, last: EntryId) {
+        if first > last {
+            return;
+        }
+        self.split_before(first);
+        self.split_before(EntryId::new(last.get().saturating_add(1)));
+        let from = self.pending.partition_point(|pending| pending.run.first() < first);
+        for index in from.. {
+            let Some(pending) = self.pending.get_mut(index).filter(|it| it.run.last() <= last)
+            else {
+                return;
+            };
+            if self.metadata.replication.write_set(pending.run.first().get()).any(|p| p == place) {
+                pending.acknowledged.insert(place);
+            }
+        }
+    }
+
+    /// Confirms pending entries in order, as long as they are written.
+    pub(super) fn confirm(&mut self) {
+        let mut confirmed = None;
+        while let Some(PendingRun { run, acknowledged }) = self.pending.front()
+            && self.metadata.replication.is_written(run.first().get(), *acknowledged)
+        {
+            assert!(
+                run.first() == EntryId::after(self.last_add_confirmed),
+                "confirmed out of order"
+            );
+            self.last_add_confirmed = Some(run.last());
+            confirmed = self.pending.pop_front();
+        }
+        if let Some(PendingRun { run, .. }) = confirmed {
+            self.confirmed_length = run.length();
+            self.overdue = false;
+            self.actions.push_back(WriterAction::Confirm(run.last()));
+        }
+    }
+
+    /// Splits the run that has both an entry and the one before it into single entries.
+    fn split_before(&mut self, entry: EntryId) {
+        let index = self.pending.partition_point(|pending| pending.run.last() < entry);
+        if self.pending.get(index).is_none_or(|pending| pending.run.first() >= entry) {
+            return;
+        }
+        let mut all = mem::take(&mut self.pending).into_iter();
+        self.pending.extend(all.by_ref().take(index));
+        if let Some(PendingRun { run, acknowledged }) = all.next() {
+            self.pending
+                .extend(run.entries().map(|it| PendingRun { run: it.into(), acknowledged }));
+        }
+        self.pending.extend(all);
+    }
+}

@@ -1,0 +1,51 @@
+//! The path of an append. Most of its work is done once for a whole run of records.
+
+use tracing::Span;
+
+use super::WriterDriver;
+use crate::Error;
+use crate::bookies::Charge;
+use crate::clock::unix_time_ms;
+use crate::write::confirmations::PendingAppend;
+
+/// With fewer records in flight, an append is sent by its caller. Otherwise it is staged, and the writer's task
+/// sends it as soon as that runs, together with all that were appended meanwhile.
+const STAGED_FROM: usize = 4;
+
+impl WriterDriver {
+    /// Numbers an entry, and has it sent to its write set.
+    pub(in crate::write) fn append(
+        &mut self,
+        payload: &[u8],
+        charge: Charge,
+        span: Span,
+    ) -> Result<PendingAppend, Error> {
+        let ((in_flight, _), had_staged) = (self.in_flight.size(), self.writer.has_staged());
+        if in_flight == 0 {
+            self.prefetch_parts();
+        }
+        let entry = match self.writer.stage(payload, unix_time_ms()) {
+            Ok(entry) => entry,
+            Err(error) => {
+                self.in_flight.refund(charge);
+                return Err(self.failure().unwrap_or_else(|| self.error(error)));
+            }
+        };
+        self.next = self.confirmations.position(entry) + 1;
+        self.metrics().on_append(payload.len());
+        if !had_staged {
+            self.timers.on_append(in_flight == 0);
+        }
+        self.in_flight.push(charge, self.timers.appended_at());
+        let append = self.confirmations.append(entry, self.ledger(), span);
+        if in_flight < STAGED_FROM {
+            self.writer.flush();
+        } else if !had_staged && self.writer.has_staged() {
+            self.timers.wake();
+        }
+        if !had_staged || self.writer.has_action() {
+            self.run_actions();
+        }
+        Ok(append)
+    }
+}
