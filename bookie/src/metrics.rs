@@ -11,14 +11,19 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use inkfast_disk::Space;
-use inkfast_protocol::messages::Load;
+use inkfast_protocol::messages::{DirectoryLoad, Load};
 use metrics::{
     Counter, Gauge, Histogram, Unit, counter, describe_counter, describe_gauge, describe_histogram,
     gauge, histogram,
 };
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::Error;
+
+use latencies::Latencies;
+
+mod latencies;
 
 /// The label `directory` of directories that belong to the bookie, but are not in its configuration.
 const UNSPECIFIED_DIRECTORY: &str = "(not specified)";
@@ -29,6 +34,10 @@ const UNAVAILABLE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(crate) struct DirectoryMetrics {
     load: Arc<LoadCounts>,
+    /// The path, and the state that was last published.
+    state: Arc<Mutex<DirectoryLoad>>,
+    add_latencies: Arc<Latencies>,
+    journal_latencies: Arc<Latencies>,
     added_entries: Counter,
     added_bytes: Counter,
     add_seconds: Histogram,
@@ -65,13 +74,20 @@ pub(crate) struct DirectoryState {
 impl DirectoryMetrics {
     pub(crate) fn new(directory: &Path) -> Self {
         describe();
-        let labels = [("directory", directory.display().to_string())];
+        let path = directory.display().to_string();
+        let labels = [("directory", path.clone())];
+        let add_latencies = Latencies::new(histogram!("inkfast_bookie_add_seconds", &labels));
+        let journal_latencies =
+            Latencies::new(histogram!("inkfast_bookie_journal_write_seconds", &labels));
         Self {
             load: Arc::default(),
+            state: Arc::new(Mutex::new(DirectoryLoad { path, ..DirectoryLoad::default() })),
             added_entries: counter!("inkfast_bookie_added_entries_total", &labels),
             added_bytes: counter!("inkfast_bookie_added_bytes_total", &labels),
-            add_seconds: histogram!("inkfast_bookie_add_seconds", &labels),
-            journal_write_seconds: histogram!("inkfast_bookie_journal_write_seconds", &labels),
+            add_seconds: Histogram::from_arc(Arc::<Latencies>::clone(&add_latencies)),
+            journal_write_seconds: Histogram::from_arc(Arc::<Latencies>::clone(&journal_latencies)),
+            add_latencies,
+            journal_latencies,
             read_entries: counter!("inkfast_bookie_read_entries_total", &labels),
             read_bytes: counter!("inkfast_bookie_read_bytes_total", &labels),
             read_seconds: histogram!("inkfast_bookie_read_seconds", &labels),
@@ -87,6 +103,9 @@ impl DirectoryMetrics {
     pub(crate) fn none() -> Self {
         Self {
             load: Arc::default(),
+            state: Arc::default(),
+            add_latencies: Latencies::new(Histogram::noop()),
+            journal_latencies: Latencies::new(Histogram::noop()),
             added_entries: Counter::noop(),
             added_bytes: Counter::noop(),
             add_seconds: Histogram::noop(),
@@ -128,6 +147,11 @@ impl DirectoryMetrics {
         load.adds += self.load.adds.load(Relaxed);
         load.add_micros += self.load.add_micros.load(Relaxed);
         load.read_bytes += self.load.read_bytes.load(Relaxed);
+        load.directories.push(DirectoryLoad {
+            add_histogram: self.add_latencies.counts(),
+            journal_histogram: self.journal_latencies.counts(),
+            ..self.state.lock().clone()
+        });
     }
 
     pub(crate) fn publish(&self, state: &DirectoryState) {
@@ -138,6 +162,10 @@ impl DirectoryMetrics {
             self.capacity_bytes.set(space.capacity_bytes as f64);
         }
         self.writable.set(f64::from(u8::from(state.is_writable)));
+        let mut published = self.state.lock();
+        published.capacity_bytes = state.space.map(|space| space.capacity_bytes);
+        published.free_bytes = state.space.map(|space| space.free_bytes);
+        published.is_writable = state.is_writable;
     }
 }
 

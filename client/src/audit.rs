@@ -84,7 +84,8 @@ impl Client {
         let replicas =
             unverified.iter().map(|(ledger, bookies)| (ledger, bookies.clone())).collect();
         let audit = Audit::run(connections, &running, replicas).await;
-        for AuditedLedger { metadata, pending, .. } in audit.ledgers.into_values() {
+        for AuditedLedger { metadata, pending, end, .. } in audit.ledgers.into_values() {
+            status.ends.extend(metadata.entry_count().is_none().then_some((metadata.ledger, end)));
             pending.into_iter().for_each(|bookie| status.note_incomplete(bookie, metadata));
         }
         for (bookie, response) in audit.bookies {

@@ -10,9 +10,9 @@ use inkfast_catalog::Catalog;
 use inkfast_metastore::validation::usable_addresses;
 use inkfast_metastore::{Metastore, RemoteMetastore};
 use inkfast_protocol::log::VersionedLedger;
-use inkfast_protocol::messages::Load;
+use inkfast_protocol::messages::{Ends, GetEnds, Load};
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, Placement, Refusal, WriterId};
-use inkfast_wire::Endpoint;
+use inkfast_wire::{Endpoint, PeerName};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Duration, timeout};
@@ -315,6 +315,18 @@ impl Client {
     #[doc(hidden)]
     pub async fn bookie_load(&self, bookie: BookieId) -> Result<Load, Refusal> {
         self.bookies.connections().load(bookie).await
+    }
+
+    /// Returns how far a bookie has some ledgers, as far as this client may read them.
+    #[doc(hidden)]
+    pub async fn bookie_ends(&self, bookie: BookieId, request: &GetEnds) -> Result<Ends, Refusal> {
+        self.bookies.connections().ends(bookie, request).await
+    }
+
+    /// Returns the role and the name in this client's certificate.
+    #[doc(hidden)]
+    pub fn certificate_name(&self) -> PeerName {
+        self.bookies.connections().endpoint().name().clone()
     }
 
     /// Returns a repairer, with which bookies re-replicate the ledgers of lost bookies.

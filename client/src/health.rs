@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::future::{BoxFuture, FutureExt};
 use inkfast_catalog::Catalog;
 use inkfast_metastore::RemoteMetastore;
-use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
+use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata};
 
 use crate::clock::unix_time_ms;
 use crate::placement::Misplacement;
@@ -42,6 +42,8 @@ pub struct Health {
     pub under_replicated: BTreeMap<LedgerId, BTreeSet<BookieId>>,
     /// The ledgers with incomplete replicas, each with an upper bound on the missing bytes.
     pub incomplete: BTreeMap<LedgerId, u64>,
+    /// For each open ledger, an entry above all that were confirmed before the evaluation.
+    pub open_ends: BTreeMap<LedgerId, EntryId>,
     /// The ledgers whose replicas are in the wrong racks or group.
     pub misplaced: BTreeMap<LedgerId, Misplacement>,
     /// The bookies that have not registered since the metastore was restored from a backup.
@@ -57,8 +59,17 @@ impl Health {
         client: &'a Client,
         store: &'a RemoteMetastore,
     ) -> BoxFuture<'a, Result<Self, Error>> {
+        async move { Self::read_observing(client, store, &mut |_| {}).await }.boxed()
+    }
+
+    /// Like [`read`](Self::read), and shows `observe` every ledger.
+    pub fn read_observing<'a>(
+        client: &'a Client,
+        store: &'a RemoteMetastore,
+        observe: &'a mut (dyn FnMut(&LedgerMetadata) + Send),
+    ) -> BoxFuture<'a, Result<Self, Error>> {
         // Boxed, so that this large future is compiled once.
-        Self::evaluate(client, store).boxed()
+        Self::evaluate(client, store, observe).boxed()
     }
 
     /// Returns whether all findings are warnings. Then every entry that was confirmed before the evaluation is on
@@ -76,23 +87,31 @@ impl Health {
         stop::objections(catalog, &self.members, &self.bookies, stopped).await
     }
 
-    async fn evaluate(client: &Client, store: &RemoteMetastore) -> Result<Self, Error> {
+    async fn evaluate(
+        client: &Client,
+        store: &RemoteMetastore,
+        observe: &mut (dyn FnMut(&LedgerMetadata) + Send),
+    ) -> Result<Self, Error> {
         let catalog = client.catalog();
         // This waits for an election, so the members are asked afterwards.
         let repair_delay_s = catalog.repair_settings().await?.delay().as_secs();
         let mut misplaced = misplaced::Search::new(topology(catalog).await?);
-        let mut observe = |ledger: &LedgerMetadata| misplaced.observe(ledger);
+        let mut observe = |ledger: &LedgerMetadata| {
+            misplaced.observe(ledger);
+            observe(ledger);
+        };
         let (members, replicas, of_clocks, of_logs) = tokio::join!(
             Members::read(store),
             client.audit(&mut observe),
             warnings::of_clocks(client),
             warnings::of_logs(catalog),
         );
-        let replicas = replicas?;
+        let mut replicas = replicas?;
         let mut health = Self {
             members: members?,
             under_replicated: replicas.under_replicated(),
             incomplete: replicas.incomplete(),
+            open_ends: std::mem::take(&mut replicas.ends),
             bookies: Bookies::read(catalog, replicas).await?,
             missing_since_restore: catalog.blocking_since_restore().await?,
             misplaced: misplaced.ledgers(),

@@ -268,10 +268,13 @@ pub fn answer_from_frame(frame: Frame) -> Result<Result<Answer, Error>, String> 
 /// Encodes the response to [`Request::Status`]. The release is part of the handshake instead.
 #[doc(hidden)]
 pub fn status_frame(report: MemberReport) -> Frame {
-    let MemberReport { status, not_ready, certificate, rack, .. } = report;
+    let MemberReport { status, not_ready, certificate, rack, capacity_bytes, free_bytes, .. } =
+        report;
     let body = AnswerBody::Status(proto::Status {
         not_ready,
         rack,
+        capacity_bytes,
+        free_bytes,
         certificate_renew_at_ms: certificate.as_ref().and_then(|it| it.renew_at_ms),
         certificate_rejected: certificate.and_then(|it| it.rejected),
         ..status.into()
@@ -298,6 +301,8 @@ pub(crate) fn status_from_frame(frame: Frame) -> Result<MemberReport, String> {
         not_ready: message.not_ready,
         certificate,
         rack: message.rack,
+        capacity_bytes: message.capacity_bytes,
+        free_bytes: message.free_bytes,
     })
 }
 

@@ -336,6 +336,12 @@ pub struct Status {
     /// The rack of the member, if it has a label.
     #[prost(string, optional, tag = "15")]
     pub rack: ::core::option::Option<::prost::alloc::string::String>,
+    /// The size of the member's file system, in bytes. Earlier releases omit it.
+    #[prost(uint64, optional, tag = "16")]
+    pub capacity_bytes: ::core::option::Option<u64>,
+    /// The free space on it. Earlier releases omit it.
+    #[prost(uint64, optional, tag = "17")]
+    pub free_bytes: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Member {

@@ -55,6 +55,10 @@ pub struct MemberReport {
     pub certificate: Option<CertificateState>,
     /// The member's rack, if it has a label.
     pub rack: Option<String>,
+    /// The size of the member's file system. Earlier releases do not report it.
+    pub capacity_bytes: Option<u64>,
+    /// The free space on it.
+    pub free_bytes: Option<u64>,
 }
 
 /// A member of a metastore.

@@ -7,7 +7,7 @@ use inkfast_metastore::Transaction;
 use crate::harness::{Cli, Cluster, Library, Process, lines, write_config};
 
 /// Returns a client with a certificate of its own.
-fn client(cluster: &Cluster, name: &str) -> Cli {
+pub(crate) fn client(cluster: &Cluster, name: &str) -> Cli {
     let create = ["certs", "create", "--dir", "certs", "--name", name];
     Process::start(cluster.home(), None, &create).wait().expect_success();
     let file = format!("{name}.toml");

@@ -1,4 +1,4 @@
-//! The console in a real browser.
+//! The console of each daemon in a real browser. `tests/console` tests the interaction with its pages.
 
 use std::path::Path;
 use std::process::Command;
@@ -49,8 +49,11 @@ fn the_console_shows_the_cluster_and_names_as_text() {
     write.wait().expect_success();
 
     // On a busy machine, a bookie may not answer in time.
-    let mut overviews = (0..5).map(|_| page(home.path(), &format!("http://{http}/")));
-    let overview = overviews.find(|page| page.contains("Healthy")).expect("a healthy page");
+    let mut overview = String::new();
+    wait_until("the page shows a healthy cluster with the log", || {
+        overview = page(home.path(), &format!("http://{http}/"));
+        overview.contains("Healthy") && overview.contains("#log=")
+    });
     assert!(overview.contains("3 of 3 writable"), "{overview}");
     assert!(overview.contains("&lt;img src=x") && !overview.contains("<img"), "{overview}");
 
@@ -86,7 +89,7 @@ fn the_console_of_each_daemon_works_behind_a_proxy_with_a_prefix() {
         });
         // Without the trailing slash.
         let log = page(cluster.home(), &format!("{url}#log=orders"));
-        assert!(log.contains("1 records") && log.contains(records), "{log}");
+        assert!(log.contains("positions 0 to 0") && log.contains(records), "{log}");
         assert_eq!(log.contains("secret"), records == "secret", "{log}");
     }
 }

@@ -21,6 +21,7 @@ mod bench;
 mod certs;
 mod client_limit;
 mod console;
+mod console_data;
 mod copied_directories;
 mod copies;
 mod deployment;

@@ -54,6 +54,21 @@ impl Catalog {
         self.entries(Kind::Cursor.within(&log)).map(|found| of_cursor(&found?)).try_collect().await
     }
 
+    /// Returns the position of the slowest cursor of each log that has one, by the id of the log.
+    pub async fn slowest_cursors(&self) -> Result<BTreeMap<LedgerId, u64>, CatalogError> {
+        let mut slowest = BTreeMap::new();
+        let mut visit = |found: &KeyValue| {
+            if let Key::Cursor(log, _) = Key::of(found)? {
+                let position = u64::of(found)?;
+                let known = slowest.entry(log).or_insert(position);
+                *known = position.min(*known);
+            }
+            Ok(())
+        };
+        self.for_each_under(Kind::Cursor.prefix(), &mut visit).await?;
+        Ok(slowest)
+    }
+
     /// Returns the clients that own the cursors of a log, by the names of the cursors. A cursor has no owner until
     /// a client has moved it.
     pub async fn cursor_owners(

@@ -10,7 +10,8 @@ use uuid::Uuid;
 use crate::CatalogError;
 use crate::proto::{
     AnnouncedLeader, ClientAccess, CloseTimes, Cookie, CursorOwner, DirectoryState, LogRetention,
-    MissingEntries, Registration, RepairSettings, RollRequest, StoredOptions, StoredProperties,
+    MissingEntries, RebalanceProgress, Registration, RepairSettings, RollRequest, StoredOptions,
+    StoredProperties,
 };
 use crate::value::Value;
 
@@ -150,6 +151,8 @@ keys! {
     Access(client: String) = "access/" => ClientAccess, All, No, No;
     /// the settings of re-replication.
     RepairSettings = "settings/repair" => RepairSettings, All, No, No;
+    /// the progress of a running rebalance, under its lease.
+    Rebalance(run: Uuid) = "rebalances/" => RebalanceProgress, All, No, No;
     /// the first ledger id since the metastore was [restored](crate::restored).
     FirstLedger = "restored/first-ledger" => LedgerId, All, No, No;
     /// exists from a restore until an admin resumes retention.
@@ -384,6 +387,7 @@ mod tests {
             (Key::Decommissioned(bookie), "decommissioned/UUID"),
             (Key::Access("*".into()), "access/*"),
             (Key::RepairSettings, "settings/repair"),
+            (Key::Rebalance(uuid), "rebalances/UUID"),
             (Key::FirstLedger, "restored/first-ledger"),
             (Key::RetentionPaused, "restored/retention-paused"),
         ];

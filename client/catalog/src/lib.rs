@@ -57,6 +57,7 @@ pub mod processes;
 #[rustfmt::skip]
 #[expect(unreachable_pub, reason = "it is generated")]
 mod proto;
+pub mod rebalances;
 pub mod repair;
 pub mod replication_status;
 pub mod restore;

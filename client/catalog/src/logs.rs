@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use futures::stream::{StreamExt, TryStreamExt};
 use inkfast_metastore::{Condition, KeyValue, Transaction, Version};
-use inkfast_protocol::log::{LedgerChange, LogTransaction, VersionedLedger, VersionedLog};
+use inkfast_protocol::log::{
+    LedgerChange, LogMetadata, LogTransaction, VersionedLedger, VersionedLog,
+};
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{BookieId, LedgerId};
 use prost::Message;
@@ -91,6 +93,15 @@ impl Catalog {
             _ => Ok(None),
         };
         self.entries(Kind::Log.prefix()).try_filter_map(name).boxed()
+    }
+
+    /// Lists all logs in the order of their keys, except those that are being deleted or cannot be decoded.
+    pub fn live_logs(&self) -> Listing<(String, LogMetadata)> {
+        let live = async |found: KeyValue| {
+            let Some(Key::Log(name)) = Key::parse(&found.key) else { return Ok(None) };
+            Ok(LogMetadata::of(&found).ok().filter(|log| !log.deleting).map(|log| (name, log)))
+        };
+        self.entries(Kind::Log.prefix()).try_filter_map(live).boxed()
     }
 
     /// Changes a log and its ledgers.

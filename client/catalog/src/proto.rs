@@ -249,3 +249,13 @@ pub struct Property {
     #[prost(bytes = "bytes", tag = "2")]
     pub value: ::prost::bytes::Bytes,
 }
+/// How far a running rebalance has got.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RebalanceProgress {
+    /// The size of all planned moves.
+    #[prost(uint64, tag = "1")]
+    pub planned_bytes: u64,
+    /// The size of the moves that have ended.
+    #[prost(uint64, tag = "2")]
+    pub finished_bytes: u64,
+}

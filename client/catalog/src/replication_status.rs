@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast_protocol::log::VersionedLedger;
-use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, Refusal};
+use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, Refusal};
 
 use crate::CatalogError;
 use crate::incomplete::{Holding, IncompleteCopies, MissingEntries, copy_bytes};
@@ -19,6 +19,8 @@ const BOOKIES_IN_FLIGHT_MAX: usize = 16;
 pub struct ReplicationStatus {
     /// Every bookie that was ever formatted, except those that were removed.
     pub bookies: BTreeMap<BookieId, BookieCopies>,
+    /// For each open ledger whose bookies were asked, an entry above all that were confirmed before.
+    pub ends: BTreeMap<LedgerId, EntryId>,
 }
 
 /// The replicas on a bookie.
@@ -62,7 +64,7 @@ impl Catalog {
         };
         let bookies = stream::iter(self.bookies().await?).map(read);
         let bookies = bookies.buffer_unordered(BOOKIES_IN_FLIGHT_MAX).try_collect().await?;
-        Ok(ReplicationStatus { bookies })
+        Ok(ReplicationStatus { bookies, ends: BTreeMap::new() })
     }
 
     /// Returns the ledgers with replicas that neither a mark nor a record decides, each with the bookies to ask.

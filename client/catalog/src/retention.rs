@@ -190,12 +190,10 @@ impl Catalog {
         &self,
         count: usize,
     ) -> Result<Vec<(String, usize)>, CatalogError> {
-        let long = async |found: KeyValue| {
-            let Some(Key::Log(name)) = Key::parse(&found.key) else { return Ok(None) };
-            let log = LogMetadata::of(&found).ok().filter(|log| !log.deleting);
-            Ok(log.map(|log| (name, log.segments.len())).filter(|(_, found)| *found >= count))
+        let long = async |(name, log): (String, LogMetadata)| {
+            Ok((log.segments.len() >= count).then_some((name, log.segments.len())))
         };
-        self.entries(Kind::Log.prefix()).try_filter_map(long).try_collect().await
+        self.live_logs().try_filter_map(long).try_collect().await
     }
 }
 

@@ -8,7 +8,8 @@ use prost::Message;
 use crate::CatalogError;
 use crate::proto::{
     AnnouncedLeader, ClientAccess, CloseTimes, Cookie, CursorOwner, DirectoryState, LogRetention,
-    MissingEntries, Registration, RepairSettings, RollRequest, StoredOptions, StoredProperties,
+    MissingEntries, RebalanceProgress, Registration, RepairSettings, RollRequest, StoredOptions,
+    StoredProperties,
 };
 
 /// A value in the metastore.
@@ -47,7 +48,7 @@ macro_rules! messages {
 }
 
 messages!(AnnouncedLeader, ClientAccess, CloseTimes, Cookie, CursorOwner, DirectoryState);
-messages!(LogRetention, MissingEntries, RepairSettings, RollRequest);
+messages!(LogRetention, MissingEntries, RebalanceProgress, RepairSettings, RollRequest);
 messages!(StoredOptions, StoredProperties);
 
 impl Value for LedgerMetadata {

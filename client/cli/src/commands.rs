@@ -14,7 +14,7 @@ pub(crate) use bench::stage_layer;
 
 mod access;
 mod bench;
-mod bookie;
+pub(crate) mod bookie;
 mod can_stop;
 mod certs;
 mod checkup;
@@ -23,7 +23,7 @@ mod doctor;
 pub(crate) mod ledger;
 pub(crate) mod log;
 mod manual;
-mod metastore;
+pub(crate) mod metastore;
 mod start;
 pub(crate) mod status;
 
@@ -55,7 +55,7 @@ pub(crate) enum LogFormat {
 #[derive(Subcommand)]
 enum Command {
     /// Demonstrates a failover: writes a file to a log, drops the writer, takes over the log and
-    /// verifies it
+    /// verifies it. With --console, shows failovers and repairs in the web console
     Demo(demo::DemoArgs),
     /// Starts servers, which run until SIGTERM or Ctrl-C
     #[command(subcommand)]
@@ -138,7 +138,7 @@ impl Arguments {
             Command::Log(log) => {
                 log.check()?;
                 let client = config::connect(User::Client, config).await?;
-                ignore_closed_output(Box::pin(log.run(&client)).await)
+                ignore_closed_output(Box::pin(log.run(&client, config)).await)
             }
             Command::Ledger(ledger) => {
                 ledger.check()?;

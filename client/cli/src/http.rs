@@ -2,7 +2,7 @@
 //! are read-only.
 //!
 //! [`listener`] handles connections, [`routes`] maps requests to responses, [`cluster`] reads the state of the
-//! cluster, and [`metrics`] holds the process's recorder.
+//! cluster, [`monitor`] samples it for the [`console`], and [`metrics`] holds the process's recorder.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -18,15 +18,19 @@ use crate::error::CommandError;
 use self::metrics::Metrics;
 use cluster::Cluster;
 pub(crate) use hosts::Hosts;
+pub(crate) use monitor::Sampling;
 pub(crate) use routes::RecordAccess;
 use routes::Routes;
 
 mod cluster;
+mod cluster_gauges;
 mod console;
+mod deadline;
 mod gauges;
 mod hosts;
 mod listener;
 mod metrics;
+mod monitor;
 mod routes;
 
 /// Where a server listens, and what it serves.
@@ -68,20 +72,18 @@ impl HttpServer {
     }
 
     /// Notes that the daemon has started. From now on, the server checks its readiness, serves the state of this
-    /// metastore's cluster, and with `watch_cluster` exports the cluster metrics.
+    /// metastore's cluster, and samples it.
     pub(crate) fn on_ready(
         &mut self,
         metastore: Vec<String>,
         identity: &Identity,
         readiness: Readiness,
-        watch_cluster: bool,
+        sampling: Sampling,
     ) -> Result<(), CommandError> {
-        let cluster = Arc::new(Cluster::new(metastore, identity)?);
+        let cluster = Arc::new(Cluster::new(metastore, identity, sampling)?);
         self.routes.set_cluster(Arc::clone(&cluster));
         self.tasks.spawn(Arc::clone(&cluster).check_readiness(readiness));
-        if watch_cluster {
-            self.tasks.spawn(cluster.measure_cluster());
-        }
+        self.tasks.spawn(cluster.monitor());
         Ok(())
     }
 }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io::{self, Write};
 use std::pin::pin;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
 use time::OffsetDateTime;
@@ -77,6 +78,12 @@ pub(crate) fn date(unix_time_ms: u64) -> String {
         Ok(time) => format!("{} {:02}:{:02}", time.date(), time.hour(), time.minute()),
         Err(_) => "after the year 9999".to_owned(),
     }
+}
+
+/// Returns a time as Unix time in milliseconds.
+pub(crate) fn to_unix_ms(time: SystemTime) -> u64 {
+    u64::try_from(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis())
+        .unwrap_or(u64::MAX)
 }
 
 /// Awaits `work`, and prints `what` on standard error if it takes longer than 2 s.

@@ -79,14 +79,17 @@ use std::time::Duration;
 use crate::{LedgerId, Refusal};
 
 pub use crate::proto::{
-    CheckReplicas, Ends, Fence, FenceStatus, FragmentDescriptor, GetEnds, GetLoad, Holding,
-    Holdings, Inspect, Inspection, LedgerEnd, LedgerLabel, ListHoldings, Load, Missing,
+    CheckReplicas, DirectoryLoad, Ends, Fence, FenceStatus, FragmentDescriptor, GetEnds, GetLoad,
+    Holding, Holdings, Inspect, Inspection, LedgerEnd, LedgerLabel, ListHoldings, Load, Missing,
     OpenSession, OpenTail, Probe, ProbeResult, Read, ReadMirror, Refused, ReplicaProgress,
     ReplicaSpan, ReplicaSpans, ReplicasProgress, SegmentLabel, SessionRefused, Survey,
     SurveyResult,
 };
 pub use append::{Added, SESSIONS_MAX, decode_session, encode_session};
 pub use read::{ENDS_MAX, READ_ENTRIES_MAX};
+
+/// How many buckets of a [`DirectoryLoad`]'s histograms span a doubling of the latency.
+pub const BUCKETS_PER_DOUBLING: f64 = 4.0;
 
 mod append;
 mod label;

@@ -309,6 +309,34 @@ pub struct Load {
     /// The bookie's clock, as Unix time in milliseconds. Earlier releases omit it.
     #[prost(uint64, optional, tag = "7")]
     pub time_ms: ::core::option::Option<u64>,
+    /// The open data directories. Earlier releases omit them.
+    #[prost(message, repeated, tag = "8")]
+    pub directories: ::prost::alloc::vec::Vec<DirectoryLoad>,
+}
+/// The state and the latencies of a data directory.
+///
+/// A histogram has cumulative counts. Bucket i counts latencies from 2^(i/4) to 2^((i+1)/4) microseconds. Empty
+/// buckets at the end are omitted.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DirectoryLoad {
+    /// The directory's path.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// The size of its file system, in bytes, if that was measured recently.
+    #[prost(uint64, optional, tag = "2")]
+    pub capacity_bytes: ::core::option::Option<u64>,
+    /// The free space on it.
+    #[prost(uint64, optional, tag = "3")]
+    pub free_bytes: ::core::option::Option<u64>,
+    /// Whether the directory accepts writes.
+    #[prost(bool, tag = "4")]
+    pub is_writable: bool,
+    /// The histogram of the time from the arrival of a batch of entries to its response.
+    #[prost(uint64, repeated, tag = "5")]
+    pub add_histogram: ::prost::alloc::vec::Vec<u64>,
+    /// The histogram of the time to write and fsync a journal batch.
+    #[prost(uint64, repeated, tag = "6")]
+    pub journal_histogram: ::prost::alloc::vec::Vec<u64>,
 }
 /// Asks how complete some of the bookie's replicas are. The bookie responds with ReplicasProgress.
 #[derive(Clone, PartialEq, ::prost::Message)]

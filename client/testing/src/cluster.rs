@@ -60,6 +60,7 @@ pub struct Options {
 /// A metastore, running or stopped.
 struct MetastoreSlot {
     config: inkfast_metastore_server::Config,
+    rack: Option<&'static str>,
     address: SocketAddr,
     server: Option<Hosted<MetastoreServer>>,
 }
@@ -82,7 +83,12 @@ impl Cluster {
     ///
     /// An existing cluster can grow, but not shrink.
     pub async fn start_with(options: Options) -> Result<Self, Error> {
-        Box::pin(Self::start_servers(options)).await
+        Self::start_in_racks(options, &[]).await
+    }
+
+    /// Like [`start_with`](Self::start_with), and assigns the bookies, and the members, to these racks in turn.
+    pub async fn start_in_racks(options: Options, racks: &[&'static str]) -> Result<Self, Error> {
+        Box::pin(Self::start_servers(options, racks)).await
     }
 
     /// Connects a new client with its own connections.
@@ -150,7 +156,8 @@ impl Cluster {
     pub async fn start_metastore(&mut self, index: usize) -> Result<(), Error> {
         let slot = &mut self.metastores[index];
         if slot.server.is_none() {
-            slot.server = Some(Hosted::start(start_metastore(slot.config.clone())).await?);
+            slot.server =
+                Some(Hosted::start(start_metastore(slot.config.clone(), slot.rack)).await?);
         }
         Ok(())
     }
@@ -211,7 +218,10 @@ impl Cluster {
         join_all(metastores.map(|server| server.stop(MetastoreServer::stop))).await;
     }
 
-    async fn start_servers(Options { dir, bookies, metastores }: Options) -> Result<Self, Error> {
+    async fn start_servers(
+        Options { dir, bookies, metastores }: Options,
+        racks: &[&'static str],
+    ) -> Result<Self, Error> {
         let (dir, temporary) = match dir {
             Some(dir) => (dir, None),
             None => {
@@ -229,11 +239,11 @@ impl Cluster {
         let authority = CertificateAuthority::open_or_create(&dir, NAME)?;
         Role::ALL.into_iter().try_for_each(|role| authority.issue(role, None))?;
 
-        let metastores = start_metastores(&dir, metastores).await?;
+        let metastores = start_metastores(&dir, metastores, racks).await?;
         let addresses: Vec<_> = metastores.iter().map(|slot| slot.address.to_string()).collect();
         let config =
             inkfast::Config::new(addresses.clone(), Identity::load(&dir, Role::Client, None)?);
-        let starting = start_bookies(dir.clone(), bookies, addresses);
+        let starting = start_bookies(dir.clone(), bookies, addresses, racks);
         let admin = Identity::load(&dir, Role::Admin, None)?;
         let mut cluster =
             Self { metastores, bookies: Vec::new(), config, admin, dir, _temporary: temporary };
@@ -254,13 +264,18 @@ impl Cluster {
 /// Starts a metastore as the `inkfast` command does, with authorization by role.
 fn start_metastore(
     config: inkfast_metastore_server::Config,
+    rack: Option<&'static str>,
 ) -> BoxFuture<'static, Result<MetastoreServer, inkfast_metastore_server::Error>> {
     let options = inkfast_metastore_server::Options::default().with_guard(&CatalogGuard);
-    MetastoreServer::start_with(config, options)
+    MetastoreServer::start_with(config, rack.map_or(options, |rack| options.with_rack(rack)))
 }
 
 /// Starts the members one at a time: the first bootstraps the cluster, and the others join it.
-async fn start_metastores(dir: &Path, listen: Vec<String>) -> Result<Vec<MetastoreSlot>, Error> {
+async fn start_metastores(
+    dir: &Path,
+    listen: Vec<String>,
+    racks: &[&'static str],
+) -> Result<Vec<MetastoreSlot>, Error> {
     let identity = Identity::load(dir, Role::Metastore, None)?;
     let mut slots = Vec::<MetastoreSlot>::new();
     for (index, listen) in listen.into_iter().enumerate() {
@@ -278,10 +293,11 @@ async fn start_metastores(dir: &Path, listen: Vec<String>) -> Result<Vec<Metasto
             disks: Disks::Os,
             log_limits: LogLimits::default(),
         };
-        let server = Hosted::start(start_metastore(config.clone())).await?;
+        let rack = in_turn(racks, index);
+        let server = Hosted::start(start_metastore(config.clone(), rack)).await?;
         let address = server.server.address();
         config.listen = address.to_string();
-        slots.push(MetastoreSlot { config, address, server: Some(server) });
+        slots.push(MetastoreSlot { config, rack, address, server: Some(server) });
     }
     Ok(slots)
 }
@@ -290,6 +306,7 @@ async fn start_bookies(
     dir: PathBuf,
     listen: Vec<String>,
     metastore: Vec<String>,
+    racks: &[&'static str],
 ) -> Result<Vec<BookieSlot>, Error> {
     let identity = Identity::load(&dir, Role::Bookie, None)?;
     let starting = listen.into_iter().enumerate().map(async |(index, listen)| {
@@ -303,7 +320,7 @@ async fn start_bookies(
             advertise: Vec::new(),
             metastore: metastore.clone(),
             identity: identity.clone(),
-            rack: None,
+            rack: in_turn(racks, index).map(str::to_owned),
             net: Net::Os,
             disks: Disks::Os,
         };
@@ -313,6 +330,10 @@ async fn start_bookies(
         Ok(BookieSlot { config, id: server.server.id(), address, server: Some(server) })
     });
     try_join_all(starting).await
+}
+
+fn in_turn(racks: &[&'static str], index: usize) -> Option<&'static str> {
+    index.checked_rem(racks.len()).map(|turn| racks[turn])
 }
 
 /// Returns the address that each metastore listens at, known or new.

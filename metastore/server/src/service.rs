@@ -244,12 +244,15 @@ impl MetastoreService {
     fn report(&self, status: MemberStatus) -> MemberReport {
         let certificate = self.local.certificate.as_ref().map(|it| it.certificate_state());
         let not_ready = self.disk_fault.lock().clone().or_else(|| self.consensus.not_ready());
+        let space = self.store.space().last();
         MemberReport {
             status,
             release: None,
             not_ready,
             certificate,
             rack: self.rack.map(str::to_owned),
+            capacity_bytes: space.map(|space| space.capacity_bytes),
+            free_bytes: space.map(|space| space.free_bytes),
         }
     }
 

@@ -13,6 +13,9 @@ use crate::error::CommandError;
 use crate::input::InputEntries;
 use crate::output::print_line;
 
+mod console;
+mod workload;
+
 const LOG: &str = "demo";
 const SAMPLE_LINES: u64 = 50_000;
 
@@ -20,10 +23,20 @@ const SAMPLE_LINES: u64 = 50_000;
 pub(crate) struct DemoArgs {
     /// The file to write [default: a generated sample]
     file: Option<PathBuf>,
+    /// Runs a cluster with busy logs and a web console until Ctrl-C, and keeps killing and restarting a bookie and
+    /// a writer
+    #[arg(long, conflicts_with = "file")]
+    console: bool,
+    /// The address of that console
+    #[arg(long, value_name = "ADDR", requires = "console", default_value = "127.0.0.1:0")]
+    http: String,
 }
 
 impl DemoArgs {
     pub(crate) async fn run(self) -> Result<(), CommandError> {
+        if self.console {
+            return console::run(self.http).await;
+        }
         if let Some(file) = &self.file {
             // Reports a bad file before the cluster starts.
             open(file).await?;

@@ -1,5 +1,6 @@
 //! `inkfast log`: commands for named logs.
 
+use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use inkfast::config::parse_duration;
@@ -11,14 +12,17 @@ use crate::error::CommandError;
 use crate::input::confirm;
 use crate::output::{Format, Output, note, print_line, say_if_long};
 use print::Printer;
+use takeovers::TakeoversView;
 use trim::Before;
 use view::{ListedLog, LogOrder, LogView, all_logs, log_table};
 
-mod cursors;
-mod options;
+pub(crate) mod cursors;
+pub(crate) mod options;
 mod policy;
 pub(crate) mod print;
 mod retain;
+mod stats;
+pub(crate) mod takeovers;
 mod trim;
 pub(crate) mod view;
 mod write;
@@ -87,6 +91,17 @@ pub(crate) enum LogCommand {
     },
     /// Prints the size, the retention policy and the last writer of a log
     Show {
+        /// The name of the log
+        name: String,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Lists logs with their write rate, their cursor lag and the health of their replicas, as the web console does
+    ///
+    /// Surveys the cluster twice, like `inkfast status`. A question mark is a figure that no bookie has reported.
+    Stats(stats::StatsArgs),
+    /// Lists the takeovers of a log, as far as its segments are retained
+    Takeovers {
         /// The name of the log
         name: String,
         #[command(flatten)]
@@ -163,7 +178,11 @@ impl LogCommand {
         }
     }
 
-    pub(crate) async fn run(self, client: &Client) -> Result<(), CommandError> {
+    pub(crate) async fn run(
+        self,
+        client: &Client,
+        config: Option<&Path>,
+    ) -> Result<(), CommandError> {
         match self {
             Self::Write(write) => write.run(client).await,
             Self::Read(read) => read.run(client).await,
@@ -190,6 +209,10 @@ impl LogCommand {
             }
             Self::Show { name, output } => {
                 Ok(output.print(&LogView::read(&client.log(&name)).await?)?)
+            }
+            Self::Stats(args) => args.run(client, config).await,
+            Self::Takeovers { name, output } => {
+                Ok(output.print(&TakeoversView::new(&client.log(&name).segments().await?))?)
             }
             Self::Delete { name, yes } => delete(client, &name, yes).await,
         }

@@ -13,7 +13,7 @@ use super::reject_config;
 use crate::config::{self, User};
 use crate::error::CommandError;
 use crate::output::{Output, print_line};
-pub(super) use view::StatusView;
+pub(crate) use view::StatusView;
 
 pub(super) mod backup;
 mod restore;

@@ -115,14 +115,14 @@ fn print_ready(line: fmt::Arguments<'_>) -> Result<(), CommandError> {
 }
 
 /// The signals that stop a server: SIGTERM and SIGINT.
-struct StopSignals {
+pub(super) struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
 }
 
 impl StopSignals {
     /// Installs the handlers: from now on, the signals do not terminate the process.
-    fn new() -> Result<Self, CommandError> {
+    pub(super) fn new() -> Result<Self, CommandError> {
         let listen = |kind| {
             signal(kind).map_err(|error| {
                 CommandError::Failed(format!("cannot install a signal handler: {error}"))
@@ -135,7 +135,7 @@ impl StopSignals {
     }
 
     /// Waits for a signal.
-    async fn received(&mut self) {
+    pub(super) async fn received(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}
             _ = self.interrupt.recv() => {}

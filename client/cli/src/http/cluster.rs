@@ -1,29 +1,25 @@
 //! Reads the state of the cluster, with the daemon's certificate.
 
-use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use inkfast::health::{Health, Readiness, Severity};
+use inkfast::health::{Health, Readiness};
 use inkfast::{Budgets, Client, Deadlines};
 use inkfast_catalog::Catalog;
 use inkfast_metastore::{DEFAULT_TIMEOUT, RemoteMetastore};
 use inkfast_wire::{Backoff, Endpoint, Identity, Net};
-use metrics::gauge;
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
-use super::console::{Parameters, Query};
+use super::console::{Parameters, Query, QueryError};
+use super::deadline::{HEALTH_TIMEOUT, timed_out, within};
+use super::monitor::{Monitor, Sampling};
 use crate::commands::status::ClusterView;
 use crate::error::CommandError;
 
-/// The timeout of a health evaluation, which may wait for an election and then for a disk that hangs.
-const HEALTH_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a daemon that is ready is checked again.
 const READY_INTERVAL: Duration = Duration::from_secs(2);
-/// How often the metrics of the whole cluster are updated.
-const CLUSTER_INTERVAL: Duration = Duration::from_secs(15);
 /// The timeout of a query of the console. A list waits less for each log, so one log cannot fail it.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// How many queries of the console run at once. The others wait, each on its own connection.
@@ -42,11 +38,16 @@ pub(super) struct Cluster {
     /// Why the daemon is not ready.
     readiness: watch::Sender<Result<(), String>>,
     queries: Semaphore,
+    monitor: Monitor,
 }
 
 impl Cluster {
     /// `metastore` lists some of the members. The others are discovered through them.
-    pub(super) fn new(metastore: Vec<String>, identity: &Identity) -> Result<Self, CommandError> {
+    pub(super) fn new(
+        metastore: Vec<String>,
+        identity: &Identity,
+        sampling: Sampling,
+    ) -> Result<Self, CommandError> {
         let endpoint = Endpoint::client(&Net::Os, identity, Uuid::new_v4(), None)
             .map_err(|error| CommandError::Failed(error.to_string()))?;
         let metastore = Arc::new(RemoteMetastore::new(&endpoint, metastore, DEFAULT_TIMEOUT));
@@ -60,6 +61,7 @@ impl Cluster {
             health: Mutex::default(),
             readiness: watch::Sender::new(Err("the first check is running".to_owned())),
             queries: Semaphore::new(QUERIES_MAX),
+            monitor: Monitor::new(sampling),
         })
     }
 
@@ -93,21 +95,9 @@ impl Cluster {
         }
     }
 
-    /// Updates the metrics of the whole cluster, until it is dropped.
-    pub(super) async fn measure_cluster(self: Arc<Self>) {
-        loop {
-            let next = sleep(CLUSTER_INTERVAL);
-            match self.health().await {
-                Ok(health) => publish(&health),
-                Err(error) => {
-                    tracing::debug!(%error, "cannot update the cluster metrics");
-                    // The other gauges expire.
-                    gauge!("inkfast_cluster_problems").set(1.0);
-                    gauge!("inkfast_cluster_unhealthy").set(1.0);
-                }
-            }
-            next.await;
-        }
+    /// Samples the cluster for the console and for the cluster metrics, until it is dropped.
+    pub(super) async fn monitor(self: Arc<Self>) {
+        self.monitor.run(&self.client, &self.metastore).await;
     }
 
     /// Returns an evaluation that began after this call. Concurrent callers share one.
@@ -127,35 +117,16 @@ impl Cluster {
         &self,
         query: Query,
         parameters: &Parameters,
-    ) -> Result<String, String> {
-        within(QUERY_TIMEOUT, async {
+    ) -> Result<String, QueryError> {
+        let run = async {
+            if query.reads_samples() {
+                self.monitor.visit().await;
+            }
             // The semaphore is never closed.
             let _permit = self.queries.acquire().await;
-            query.run(&self.client, parameters).await
-        })
-        .await
+            query.run(&self.client, &self.monitor, parameters).await
+        };
+        let timed_out = |_| QueryError::Unavailable(timed_out(QUERY_TIMEOUT));
+        timeout(QUERY_TIMEOUT, run).await.map_err(timed_out)?
     }
-}
-
-fn publish(health: &Health) {
-    let count =
-        |severity| health.findings.iter().filter(|it| it.severity == severity).count() as f64;
-    let [unhealthy, certificate, warning] =
-        [Severity::Unhealthy, Severity::Certificate, Severity::Warning].map(count);
-    gauge!("inkfast_cluster_unhealthy").set(unhealthy);
-    gauge!("inkfast_cluster_warnings").set(certificate + warning);
-    gauge!("inkfast_cluster_problems").set(unhealthy + certificate);
-    gauge!("inkfast_cluster_bookies").set(health.bookies.in_use().count() as f64);
-    gauge!("inkfast_cluster_writable_bookies").set(health.bookies.writable().count() as f64);
-    gauge!("inkfast_cluster_ledgers_lacking_copies").set(health.under_replicated.len() as f64);
-    gauge!("inkfast_cluster_misplaced_ledgers").set(health.misplaced.len() as f64);
-    gauge!("inkfast_cluster_missing_bytes").set(health.incomplete.values().sum::<u64>() as f64);
-}
-
-async fn within<T>(
-    limit: Duration,
-    read: impl Future<Output = Result<T, impl Display>>,
-) -> Result<T, String> {
-    let timed_out = |_| format!("the cluster did not respond within {limit:?}");
-    timeout(limit, read).await.map_err(timed_out)?.map_err(|error| error.to_string())
 }

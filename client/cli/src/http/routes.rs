@@ -12,7 +12,7 @@ use inkfast_wire::CertificateState;
 use metrics::gauge;
 
 use super::cluster::Cluster;
-use super::console::{self, Query};
+use super::console::{self, Parameters, Query, QueryError};
 use super::hosts::Hosts;
 use super::metrics::Metrics;
 
@@ -94,8 +94,8 @@ impl Routes {
             }
         }
         let path = request.uri().path();
-        if let Some((_, kind, file)) = console::FILES.iter().find(|(name, ..)| *name == path) {
-            return with_type(text(StatusCode::OK, *file), kind);
+        if let Some((kind, file)) = console::file(path) {
+            return with_type(text(StatusCode::OK, file), kind);
         }
         let query = Query::at(path);
         if query.is_none() && path != "/status" {
@@ -105,15 +105,17 @@ impl Routes {
             return text(StatusCode::FORBIDDEN, why);
         }
         let Some(cluster) = self.cluster.get() else { return unavailable(STARTING) };
-        let parameters = request.uri().query().unwrap_or_default();
-        let parameters = form_urlencoded::parse(parameters.as_bytes()).into_owned().collect();
+        let parameters = Parameters::parse(request.uri().query().unwrap_or_default());
         let json = match query {
             Some(query) => cluster.query(query, &parameters).await,
-            None => cluster.status().await,
+            None => cluster.status().await.map_err(QueryError::Unavailable),
         };
-        json.map_or_else(unavailable, |json| {
-            with_type(text(StatusCode::OK, json), "application/json")
-        })
+        match json {
+            Ok(json) => with_type(text(StatusCode::OK, json), "application/json"),
+            Err(QueryError::BadRequest(why)) => text(StatusCode::BAD_REQUEST, why + "\n"),
+            Err(QueryError::NotFound(why)) => text(StatusCode::NOT_FOUND, why + "\n"),
+            Err(QueryError::Unavailable(why)) => unavailable(why),
+        }
     }
 }
 

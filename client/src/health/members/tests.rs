@@ -31,8 +31,15 @@ fn responses(states: &str) -> Vec<(String, Result<MemberReport, String>)> {
             certificate_ends_at_ms: None,
         };
         let not_ready = "bl".contains(state).then(|| "catching up".to_owned());
-        let report =
-            MemberReport { status, release: None, not_ready, certificate: None, rack: None };
+        let report = MemberReport {
+            status,
+            release: None,
+            not_ready,
+            certificate: None,
+            rack: None,
+            capacity_bytes: None,
+            free_bytes: None,
+        };
         (format!("m:{number}"), if state == 'd' { Err("timed out".to_owned()) } else { Ok(report) })
     };
     states.char_indices().map(response).collect()

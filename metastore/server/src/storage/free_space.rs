@@ -52,6 +52,11 @@ impl SpaceGauge {
         (last.level.next(free_bytes, last.watermarks()), free_bytes)
     }
 
+    /// Returns the last measurement, if there is one.
+    pub(crate) fn last(&self) -> Option<Space> {
+        Some(self.0.lock().space).filter(|space| *space != Space::default())
+    }
+
     /// Returns whether the log should be purged early, and the state be synced early, to free their pages.
     pub(crate) fn is_low(&self) -> bool {
         self.level().0 > SpaceLevel::Plenty

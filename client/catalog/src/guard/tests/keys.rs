@@ -89,6 +89,7 @@ fn row(kind: Kind, name: &str, keys: &Keys) -> Row {
         Kind::Decommissioned => (Key::Decommissioned(BOOKIE), empty, ALL, ADMIN),
         Kind::Access => (Key::Access("other".into()), empty, ALL, ADMIN),
         Kind::RepairSettings => (Key::RepairSettings, empty, ALL, ADMIN),
+        Kind::Rebalance => (Key::Rebalance(uuid), empty, ALL, ADMIN),
         Kind::RetentionPaused => (Key::RetentionPaused, empty, ALL, ADMIN),
         Kind::FirstLedger => (Key::FirstLedger, number, ALL, ADMIN),
     }

@@ -1,14 +1,17 @@
 //! `inkfast bookie rebalance`.
 
+use std::convert::Infallible;
 use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use inkfast::Client;
 use inkfast::health::{Bookies, counted, megabytes};
 use inkfast::placement::balance::Plan;
+use inkfast_catalog::rebalances::{RebalanceProgress, RebalanceReporter};
 use serde::Serialize;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::CommandError;
 use crate::output::{Output, Progress, note};
@@ -17,6 +20,8 @@ use crate::output::{Output, Progress, note};
 const LEDGERS_MAX: usize = 32;
 /// How often the progress is printed if there is no terminal.
 const NOTE_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the progress is published in the metastore.
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// How many failed moves are printed.
 const FAILURES_MAX: usize = 5;
 
@@ -60,10 +65,28 @@ impl RebalanceArgs {
         if self.dry_run || plan.moves.is_empty() {
             return Ok(());
         }
-        let repairer = client.repairer();
+        let mut reporter = RebalanceReporter::new(client.catalog());
+        let finished_bytes = AtomicU64::new(0);
+        let moved = tokio::select! {
+            moved = Self::move_all(client, &plan, &finished_bytes) => moved,
+            never = report(&mut reporter, view.bytes, &finished_bytes) => match never {},
+        };
+        // The report also expires.
+        let _ = timeout(REPORT_INTERVAL, reporter.finish()).await;
+        moved
+    }
+
+    async fn move_all(
+        client: &Client,
+        plan: &Plan,
+        finished_bytes: &AtomicU64,
+    ) -> Result<(), CommandError> {
+        let (repairer, ledgers) = (client.repairer(), plan.moves.len());
         repairer.set_rate(client.catalog().repair_settings().await?.rate());
         let transfers = stream::iter(&plan.moves).map(async |(ledger, planned)| {
-            repairer.transfer(*ledger, &planned.targets).await.map(|()| planned.bytes)
+            let moved = repairer.transfer(*ledger, &planned.targets).await;
+            finished_bytes.fetch_add(planned.bytes, Relaxed);
+            moved.map(|()| planned.bytes)
         });
         let mut transfers = transfers.buffer_unordered(LEDGERS_MAX);
         let (progress, mut noted_at) = (Progress::bar("moving ledgers"), Instant::now());
@@ -78,12 +101,12 @@ impl RebalanceArgs {
                     }
                 }
             }
-            progress.set(moved + failed, view.ledgers);
-            let is_last = moved + failed == view.ledgers;
+            progress.set(moved + failed, ledgers);
+            let is_last = moved + failed == ledgers;
             if is_last || !progress.replaces_lines() && noted_at.elapsed() >= NOTE_INTERVAL {
                 note(format_args!(
                     "moved {moved} of {} ({})",
-                    counted(view.ledgers, "ledger"),
+                    counted(ledgers, "ledger"),
                     megabytes(bytes)
                 ));
                 noted_at = Instant::now();
@@ -96,6 +119,22 @@ impl RebalanceArgs {
                 counted(failed, "ledger")
             ))),
         }
+    }
+}
+
+/// Publishes the progress for the web console, until it is dropped.
+async fn report(
+    reporter: &mut RebalanceReporter,
+    planned_bytes: u64,
+    finished_bytes: &AtomicU64,
+) -> Infallible {
+    loop {
+        let progress =
+            RebalanceProgress { planned_bytes, finished_bytes: finished_bytes.load(Relaxed) };
+        if let Err(error) = reporter.report(progress).await {
+            tracing::debug!(%error, "cannot publish the progress of the rebalance");
+        }
+        sleep(REPORT_INTERVAL).await;
     }
 }
 

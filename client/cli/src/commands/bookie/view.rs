@@ -14,7 +14,7 @@ pub(crate) struct BookiesView(Vec<BookieView>);
 #[derive(Serialize)]
 pub(crate) struct BookieView {
     id: String,
-    state: &'static str,
+    pub(crate) state: &'static str,
     /// Why the bookie is read-only. Null if it is writable or down.
     reason: Option<String>,
     /// The last known address if the bookie is down.
@@ -47,7 +47,7 @@ impl BookiesView {
 }
 
 impl BookieView {
-    fn new(bookie: &Bookie) -> Self {
+    pub(crate) fn new(bookie: &Bookie) -> Self {
         let Bookie { id, copies, place, .. } = bookie;
         let registration = copies.registration.as_ref();
         let reason = registration.and_then(|found| found.read_only.clone());

@@ -25,7 +25,7 @@ pub(crate) struct CursorsArgs {
 
 /// The printed cursors. The field names are part of the JSON output.
 #[derive(Serialize)]
-struct CursorsView(Vec<CursorView>);
+pub(crate) struct CursorsView(Vec<CursorView>);
 
 #[derive(Serialize)]
 struct CursorView {
@@ -102,7 +102,7 @@ async fn set(log: &Log, name: &str, position: u64) -> Result<(), Error> {
 }
 
 impl CursorsView {
-    async fn read(client: &Client, log: &Log, end: Option<u64>) -> Result<Self, Error> {
+    pub(crate) async fn read(client: &Client, log: &Log, end: Option<u64>) -> Result<Self, Error> {
         let catalog = client.catalog();
         let known = catalog.log(log.name()).await?;
         let known = known.ok_or_else(|| Error::LogNotFound(log.name().to_owned()))?;

@@ -61,7 +61,7 @@ pub(super) struct OptionChanges {
 
 /// The printed options. The field names are part of the JSON output.
 #[derive(Serialize)]
-struct OptionsView {
+pub(crate) struct OptionsView {
     ensemble: usize,
     write_quorum: usize,
     ack_quorum: usize,
@@ -70,6 +70,21 @@ struct OptionsView {
     group: Option<String>,
     segment_bytes: u64,
     segment_age_ms: u128,
+}
+
+impl OptionsView {
+    pub(crate) fn new(options: &LogOptions) -> Self {
+        Self {
+            ensemble: options.replication.ensemble(),
+            write_quorum: options.replication.write_quorum(),
+            ack_quorum: options.replication.ack_quorum(),
+            strict_racks: options.strict_racks,
+            survive_rack_loss: options.survive_rack_loss,
+            group: options.group.map(|group| group.to_string()),
+            segment_bytes: options.segment_bytes,
+            segment_age_ms: options.segment_age.as_millis(),
+        }
+    }
 }
 
 impl OptionsArgs {
@@ -91,16 +106,7 @@ impl OptionsArgs {
                 ));
             }
         }
-        Ok(self.output.print(&OptionsView {
-            ensemble: options.replication.ensemble(),
-            write_quorum: options.replication.write_quorum(),
-            ack_quorum: options.replication.ack_quorum(),
-            strict_racks: options.strict_racks,
-            survive_rack_loss: options.survive_rack_loss,
-            group: options.group.map(|group| group.to_string()),
-            segment_bytes: options.segment_bytes,
-            segment_age_ms: options.segment_age.as_millis(),
-        })?)
+        Ok(self.output.print(&OptionsView::new(&options))?)
     }
 }
 

@@ -24,7 +24,7 @@ pub(crate) struct LogView {
     /// The first position that is left.
     first: u64,
     /// The position of the next record.
-    next: u64,
+    pub(crate) next: u64,
     segments: usize,
     /// Segments whose ledgers were deleted, with all of their records.
     deleted_segments: usize,

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 /// The printed status. The field names are part of the JSON output.
 #[derive(Debug, Serialize)]
-pub(in crate::commands) struct StatusView {
+pub(crate) struct StatusView {
     cluster: UuidText,
     /// Null if no reachable member leads.
     leader: Option<UuidText>,
@@ -35,6 +35,11 @@ struct MemberView {
     certificate_ends_at_ms: Option<u64>,
     /// Also null for releases before 0.1.3.
     version: Option<String>,
+    /// Also null without a label.
+    rack: Option<String>,
+    /// The size of the member's file system, and the free space on it. Also null for releases before 0.1.3.
+    capacity_bytes: Option<u64>,
+    free_bytes: Option<u64>,
 }
 
 /// A UUID that is serialized as text.
@@ -42,7 +47,7 @@ struct MemberView {
 struct UuidText(Uuid);
 
 impl StatusView {
-    pub(in crate::commands) fn new(members: &Members) -> Self {
+    pub(crate) fn new(members: &Members) -> Self {
         let view = |Member { id, address, is_voter, report }: &Member| {
             let report = report.as_ref().ok();
             let status = report.map(|report| &report.status);
@@ -60,6 +65,9 @@ impl StatusView {
                 applied: status.and_then(|status| status.applied),
                 certificate_ends_at_ms: status.and_then(|status| status.certificate_ends_at_ms),
                 version: report.and_then(|report| report.release.clone()),
+                rack: report.and_then(|report| report.rack.clone()),
+                capacity_bytes: report.and_then(|report| report.capacity_bytes),
+                free_bytes: report.and_then(|report| report.free_bytes),
             }
         };
         Self {

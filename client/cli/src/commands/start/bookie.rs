@@ -18,6 +18,7 @@ use super::{StopSignals, http_config, name_or_names, print_ready, required, serv
 use crate::commands::{addresses, check_text};
 use crate::config::{load_identity, read};
 use crate::error::CommandError;
+use crate::http::Sampling;
 
 /// A shorter lease would often expire while the bookie is running.
 const LEASE_MIN: Duration = Duration::from_secs(1);
@@ -172,7 +173,12 @@ impl BookieSettings {
             }
         };
         if let Some(http) = &mut http {
-            http.on_ready(metastore, &identity, Readiness::of_bookie(bookie.id()), false)?;
+            http.on_ready(
+                metastore,
+                &identity,
+                Readiness::of_bookie(bookie.id()),
+                Sampling::WhileVisited,
+            )?;
         }
         print_ready(format_args!("ready bookie {} {}", bookie.address(), bookie.id()))?;
         tokio::select! {

@@ -8,7 +8,7 @@ use inkfast_testing::{Cluster, Options};
 
 use super::{StopSignals, print_ready};
 use crate::error::CommandError;
-use crate::http::{Hosts, HttpConfig, HttpServer, RecordAccess};
+use crate::http::{Hosts, HttpConfig, HttpServer, RecordAccess, Sampling};
 use crate::output::print_line;
 
 #[derive(clap::Args)]
@@ -47,7 +47,7 @@ impl ClusterArgs {
         };
         let inkfast::Config { metastore, identity, .. } = cluster.config();
         let readiness = Readiness::of_member(metastore.first().cloned().unwrap_or_default());
-        http.on_ready(metastore, &identity, readiness, true)?;
+        http.on_ready(metastore, &identity, readiness, Sampling::Continuous)?;
         print_usage(&cluster, is_temporary, http.address())?;
         tokio::select! {
             error = cluster.failed() => return Err(error.into()),

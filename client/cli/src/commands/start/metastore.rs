@@ -22,6 +22,7 @@ use super::{StopSignals, http_config, name_or_names, print_ready, required, serv
 use crate::commands::{addresses, check_text};
 use crate::config::{load_identity, read};
 use crate::error::CommandError;
+use crate::http::Sampling;
 
 /// The settings of a metastore member: flags, and the keys of its configuration file.
 #[derive(clap::Args, Default, Deserialize)]
@@ -153,7 +154,7 @@ impl MetastoreSettings {
             backups.spawn(schedule.run(store, address.clone()));
         }
         if let Some(http) = &mut http {
-            http.on_ready(members, &identity, Readiness::of_member(address), true)?;
+            http.on_ready(members, &identity, Readiness::of_member(address), Sampling::Continuous)?;
         }
         print_ready(format_args!("ready metastore {}", metastore.address()))?;
         tokio::select! {

@@ -1,0 +1,145 @@
+//! The writers and consumers of the demo's logs.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+use inkfast::{Client, Config, Error, Log, LogOptions, LogWriter, Retention, Start};
+use serde_json::json;
+use tokio::sync::Notify;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+
+use crate::error::CommandError;
+
+/// Short segments and a short retention keep the demo below about 200 MB.
+const SEGMENT_AGE: Duration = Duration::from_secs(20);
+const RETENTION_AGE: Duration = Duration::from_secs(180);
+/// How often a writer appends the records that are due.
+const TICK: Duration = Duration::from_millis(50);
+/// How long a standby waits before it takes over, and a consumer before it retries.
+const FAILOVER_DELAY: Duration = Duration::from_secs(1);
+
+pub(super) static WORKLOADS: [Workload; 4] = [
+    Workload {
+        log: "orders",
+        rate: 120.0,
+        record: order,
+        consumers: &[("billing", 1), ("warehouse", 20)],
+    },
+    Workload { log: "payments", rate: 45.0, record: payment, consumers: &[("fraud-check", 3)] },
+    Workload { log: "clickstream", rate: 300.0, record: click, consumers: &[("analytics", 10)] },
+    Workload { log: "audit", rate: 5.0, record: audit, consumers: &[] },
+];
+
+pub(super) struct Workload {
+    pub(super) log: &'static str,
+    /// The mean number of records per second.
+    rate: f64,
+    /// Makes the record for a position.
+    record: fn(u64) -> String,
+    /// The names of the cursors, each with the seconds between its commits.
+    consumers: &'static [(&'static str, u64)],
+}
+
+impl Workload {
+    pub(super) async fn create(&self, client: &Client) -> Result<(), Error> {
+        let log = client.log(self.log);
+        log.take_over().await?.close().await?;
+        log.set_options(LogOptions::default().with_segment_age(SEGMENT_AGE)).await?;
+        log.set_retention(Retention::default().with_age(RETENTION_AGE)).await
+    }
+
+    /// Writes and consumes the log. `crash` drops the writer and its client, without closing the log.
+    pub(super) async fn run(
+        &self,
+        config: &Config,
+        reader: &Client,
+        crash: &Notify,
+    ) -> Result<Infallible, CommandError> {
+        let log = reader.log(self.log);
+        let consumers =
+            self.consumers.iter().map(|(cursor, seconds)| consume(&log, cursor, *seconds));
+        let writers = async {
+            for instance in (1..=2).cycle() {
+                tokio::select! {
+                    Err(error) = self.write(config, instance) => {
+                        tracing::warn!(log = self.log, %error, "the demo's writer has failed");
+                    }
+                    () = crash.notified() => {}
+                }
+                sleep(FAILOVER_DELAY).await;
+            }
+        };
+        join(writers, join_all(consumers)).await;
+        Err(CommandError::Failed(format!("the workload of log {} has ended", self.log)))
+    }
+
+    async fn write(&self, config: &Config, instance: u32) -> Result<Infallible, Error> {
+        let log = Client::connect(config.clone()).await?.log(self.log);
+        let writer = log.take_over().announce(format!("{}-service-{instance}", self.log)).await?;
+        self.append(&writer).await
+    }
+
+    async fn append(&self, writer: &LogWriter) -> Result<Infallible, Error> {
+        let (mut ticks, since, mut due) = (interval(TICK), Instant::now(), 0.0);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
+        let mut position = writer.flush().await?;
+        loop {
+            ticks.tick().await;
+            let wave = (since.elapsed().as_secs_f64() / 9.0 + self.rate).sin();
+            due += self.rate * TICK.as_secs_f64() * 0.25_f64.mul_add(wave, 1.0);
+            while due >= 1.0 {
+                // A failure also fails the next append.
+                drop(writer.append((self.record)(position) + "\n").await?);
+                (position, due) = (position + 1, due - 1.0);
+            }
+        }
+    }
+}
+
+/// Reads a log forever, and commits its cursor at an interval.
+async fn consume(log: &Log, cursor: &str, commit_seconds: u64) {
+    let follow = async || -> Result<(), Error> {
+        let mut consumer = log.consumer(cursor, Start::Beginning).await?;
+        let mut committed_at = Instant::now();
+        while consumer.next().await.transpose()?.is_some() {
+            if committed_at.elapsed().as_secs() >= commit_seconds {
+                consumer.commit().await?;
+                committed_at = Instant::now();
+            }
+        }
+        Ok(())
+    };
+    loop {
+        if let Err(error) = follow().await {
+            tracing::warn!(log = log.name(), cursor, %error, "the demo's consumer has failed");
+        }
+        sleep(FAILOVER_DELAY).await;
+    }
+}
+
+fn pick(choices: &[&'static str]) -> &'static str {
+    choices[fastrand::usize(..choices.len())]
+}
+
+fn order(position: u64) -> String {
+    let item =
+        json!({"sku": pick(&["ink", "nib", "paper", "quill"]), "quantity": fastrand::u32(1..9)});
+    json!({"order": position, "customer": fastrand::u32(1000..9999), "items": [item], "express": fastrand::bool()}).to_string()
+}
+
+fn payment(position: u64) -> String {
+    json!({"payment": position, "cents": fastrand::u32(100..50_000), "currency": pick(&["EUR", "USD", "JPY"])}).to_string()
+}
+
+fn click(_: u64) -> String {
+    json!({"session": format!("{:08x}", fastrand::u32(..)), "path": pick(&["/", "/cart", "/search", "/checkout"])}).to_string()
+}
+
+fn audit(_: u64) -> String {
+    format!(
+        "user {} {}",
+        fastrand::u32(1000..9999),
+        pick(&["signed in", "signed out", "changed the password"])
+    )
+}

@@ -1,0 +1,103 @@
+//! `inkfast log stats`.
+
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use inkfast::config::parse_duration;
+use inkfast::{Client, Role};
+use inkfast_catalog::access::{Right, Subject};
+use serde::Serialize;
+use tokio::time::sleep_until;
+
+use crate::config::{self, User};
+use crate::error::CommandError;
+use crate::output::{Output, counted, note, table};
+use crate::survey::{Census, LogStats, StatsOrder};
+
+#[derive(clap::Args)]
+pub(crate) struct StatsArgs {
+    /// Lists only the logs whose names contain this text
+    #[arg(value_name = "TEXT")]
+    find: Option<String>,
+    /// The sort order
+    #[arg(long, value_enum, default_value_t = StatsOrder::Name)]
+    sort: StatsOrder,
+    /// The maximum number of logs to print
+    #[arg(short = 'n', long, value_name = "N")]
+    limit: Option<usize>,
+    /// The time over which the rates are measured, from 1s to 1h
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_interval)]
+    interval: Duration,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Serialize)]
+struct StatsView<'a>(Vec<&'a LogStats>);
+
+impl StatsArgs {
+    pub(super) async fn run(
+        self,
+        client: &Client,
+        config: Option<&Path>,
+    ) -> Result<(), CommandError> {
+        let store = config::metastore(User::Client, config)?;
+        let first = Census::read(client, &store).await?.complete(client, None).await?;
+        sleep_until(first.taken_at + self.interval).await;
+        let survey =
+            Census::read(client, &store).await?.complete(client, Some(Arc::new(first))).await?;
+
+        // The metastore checks no permission for scans.
+        let (rules, caller) = (client.catalog().access_rules().await?, client.certificate_name());
+        let may_read = |it: &&LogStats| {
+            caller.role != Role::Client
+                || rules.check(&caller.name, Right::Read, &Subject::Log(it.log.clone())).is_ok()
+        };
+        let find = self.find.unwrap_or_default();
+        let found = survey.logs.iter().filter(|it| it.log.contains(&find));
+        let (logs, denied): (Vec<_>, Vec<_>) = found.partition(may_read);
+        if !denied.is_empty() {
+            let denied = counted(denied.len(), "log");
+            note(format_args!(
+                "warning: {denied} omitted: client '{}' has no read permission",
+                caller.name
+            ));
+        }
+        let logs = self.sort.page(logs, 0, self.limit.unwrap_or(usize::MAX));
+        Ok(self.output.print(&StatsView(logs))?)
+    }
+}
+
+impl fmt::Display for StatsView<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let count = |it: Option<u64>| it.map_or_else(|| "?".to_owned(), |it| it.to_string());
+        let rate = |it: Option<f64>| it.map_or_else(|| "?".to_owned(), |it| format!("{it:.1}"));
+        let row = |log: &&LogStats| {
+            let replicas = match (log.under_replicated_segments, log.misplaced_segments) {
+                (0, 0) => "ok",
+                (_, 0) => "under-replicated",
+                (0, _) => "misplaced",
+                _ => "under-replicated,misplaced",
+            };
+            [
+                count(log.next.map(|next| next.saturating_sub(log.first))),
+                count(log.bytes),
+                rate(log.records_per_second),
+                rate(log.bytes_per_second),
+                log.slowest_cursor.map_or_else(|| "-".to_owned(), |_| count(log.lag)),
+                replicas.to_owned(),
+                log.log.clone(),
+            ]
+        };
+        let heads = ["RECORDS", "BYTES", "RECORDS/S", "BYTES/S", "LAG", "REPLICAS", "LOG"];
+        f.write_str(&table(heads, 5, &self.0.iter().map(row).collect::<Vec<_>>()))
+    }
+}
+
+fn parse_interval(text: &str) -> Result<Duration, String> {
+    let allowed = Duration::from_secs(1)..=Duration::from_secs(3600);
+    let interval = Some(parse_duration(text)?).filter(|interval| allowed.contains(interval));
+    interval.ok_or_else(|| "specify an interval from 1s to 1h".to_owned())
+}

@@ -1,0 +1,26 @@
+//! The metrics of the whole cluster.
+
+use inkfast::health::{Health, Severity};
+use metrics::gauge;
+
+/// Sets the gauges. Without a health, the evaluation has failed.
+pub(super) fn publish(health: Option<&Health>) {
+    let Some(health) = health else {
+        // The other gauges expire.
+        gauge!("inkfast_cluster_problems").set(1.0);
+        gauge!("inkfast_cluster_unhealthy").set(1.0);
+        return;
+    };
+    let count =
+        |severity| health.findings.iter().filter(|it| it.severity == severity).count() as f64;
+    let [unhealthy, certificate, warning] =
+        [Severity::Unhealthy, Severity::Certificate, Severity::Warning].map(count);
+    gauge!("inkfast_cluster_unhealthy").set(unhealthy);
+    gauge!("inkfast_cluster_warnings").set(certificate + warning);
+    gauge!("inkfast_cluster_problems").set(unhealthy + certificate);
+    gauge!("inkfast_cluster_bookies").set(health.bookies.in_use().count() as f64);
+    gauge!("inkfast_cluster_writable_bookies").set(health.bookies.writable().count() as f64);
+    gauge!("inkfast_cluster_ledgers_lacking_copies").set(health.under_replicated.len() as f64);
+    gauge!("inkfast_cluster_misplaced_ledgers").set(health.misplaced.len() as f64);
+    gauge!("inkfast_cluster_missing_bytes").set(health.incomplete.values().sum::<u64>() as f64);
+}

@@ -1,0 +1,114 @@
+//! The details of a bookie, and the counters of all.
+
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
+use inkfast::{BookieId, Client, LedgerId, LedgerState};
+use serde::Serialize;
+
+use super::{Json, PAGE, Parameters, QueryError, json, survey};
+use crate::http::monitor::Monitor;
+use crate::http::monitor::loads::{self, BookieLoad, Sample};
+
+/// How a bookie of an earlier release refuses a metastore member's connection.
+const ROLE_REFUSED: &str = "the role metastore may not connect";
+
+#[derive(Serialize)]
+struct BookieDetails<'a> {
+    /// The name in the bookie's certificate, and when that is due for renewal.
+    certificate: Option<&'a str>,
+    certificate_renew_at_ms: Option<u64>,
+    /// Null if the bookie has not responded.
+    load: Option<BookieLoad>,
+    ledger_count: usize,
+    /// A page of the ledgers, the newest first.
+    ledgers: Vec<ReplicaView<'a>>,
+}
+
+#[derive(Serialize)]
+struct ReplicaView<'a> {
+    ledger: u64,
+    log: Option<&'a str>,
+    open: bool,
+    /// The payload bytes of a complete replica.
+    bytes: Option<u64>,
+    /// Whether this bookie's replica is unavailable or incomplete.
+    missing: bool,
+    under_replicated: bool,
+    misplaced: bool,
+}
+
+/// The response of a bookie to a request for its load.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum LoadView {
+    /// Its response time, and its counters since its start.
+    Counters {
+        answer_ms: f64,
+        added_entries: u64,
+        added_bytes: u64,
+        adds: u64,
+        add_micros: u64,
+        read_bytes: u64,
+    },
+    /// The bookie is up, but does not admit this daemon's role.
+    Refused { refused: String },
+}
+
+/// Describes the bookie `id`, with its ledgers from number `from` on.
+pub(super) fn bookie(monitor: &Monitor, parameters: &Parameters) -> Json {
+    let missing = || QueryError::BadRequest("the parameter `id` is missing".to_owned());
+    let id = BookieId(parameters.get("id", "the id of a bookie")?.ok_or_else(missing)?);
+    let survey = survey(monitor)?;
+    let health = &survey.health;
+    let unknown = || {
+        QueryError::NotFound(format!(
+            "the cluster has no bookie {id}: it may have been decommissioned"
+        ))
+    };
+    let bookie = health.bookies.0.iter().find(|it| it.id == id).ok_or_else(unknown)?;
+    let replica = |ledger: &LedgerId| {
+        let (known, lacking) = (survey.ledgers.get(ledger)?, health.under_replicated.get(ledger));
+        Some(ReplicaView {
+            ledger: ledger.get(),
+            log: known.log.as_deref(),
+            open: !matches!(known.state, LedgerState::Closed { .. }),
+            bytes: known.size.map(|_| known.bytes_on(id)),
+            missing: lacking.is_some_and(|bookies| bookies.contains(&id)),
+            under_replicated: lacking.is_some(),
+            misplaced: health.misplaced.contains_key(ledger),
+        })
+    };
+    let page = bookie.copies.ledgers.iter().rev().skip(parameters.from()).take(PAGE);
+    let load = monitor.state().loads.bookies.get(&id).cloned();
+    json(&BookieDetails {
+        certificate: bookie.place.certificate.as_deref(),
+        certificate_renew_at_ms: bookie.place.certificate_renew_at_ms,
+        load,
+        ledger_count: bookie.copies.ledgers.len(),
+        ledgers: page.filter_map(replica).collect(),
+    })
+}
+
+/// Queries all running bookies concurrently. Those that do not respond are null.
+pub(super) async fn loads(client: &Client) -> Json {
+    let bookies = client.catalog().registrations().await?;
+    let asking = bookies.iter().map(async |(bookie, _)| {
+        let view = match loads::sample(client, *bookie).await {
+            Some(Ok(Sample { load, response_time, .. })) => Some(LoadView::Counters {
+                answer_ms: response_time.as_secs_f64() * 1000.0,
+                added_entries: load.added_entries,
+                added_bytes: load.added_bytes,
+                adds: load.adds,
+                add_micros: load.add_micros,
+                read_bytes: load.read_bytes,
+            }),
+            Some(Err(refusal)) if refusal.to_string().contains(ROLE_REFUSED) => {
+                Some(LoadView::Refused { refused: refusal.to_string() })
+            }
+            _ => None,
+        };
+        (bookie.to_string(), view)
+    });
+    json(&join_all(asking).await.into_iter().collect::<BTreeMap<_, _>>())
+}

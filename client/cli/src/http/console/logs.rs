@@ -1,0 +1,160 @@
+//! Lists of logs, the details of a log, and its records.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use clap::ValueEnum;
+use inkfast::{Client, Error, SegmentInfo};
+use serde::Serialize;
+
+use super::{Json, PAGE, Parameters, QueryError, invalid, json, off_thread, survey};
+use crate::commands::ledger::view::LedgerView;
+use crate::commands::log::cursors::CursorsView;
+use crate::commands::log::options::OptionsView;
+use crate::commands::log::print::RecordView;
+use crate::commands::log::takeovers::TakeoversView;
+use crate::commands::log::view::{LogView, read_logs};
+use crate::http::monitor::Monitor;
+use crate::output::to_unix_ms;
+use crate::survey::{LogStats, StatsOrder, Survey};
+
+/// How many segments of a log are shown, the newest ones.
+const SEGMENTS_MAX: usize = 100;
+/// The most bytes of a record that are shown.
+const SHOWN_BYTES_MAX: usize = 4096;
+
+#[derive(Serialize)]
+struct LogsView<T> {
+    /// How many logs match.
+    count: usize,
+    logs: Vec<T>,
+}
+
+#[derive(Serialize)]
+struct LogDetails<'a> {
+    log: LogView,
+    /// From the last survey. Null if the log is newer.
+    stats: Option<&'a LogStats>,
+    options: OptionsView,
+    cursors: CursorsView,
+    takeovers: TakeoversView,
+    /// How many segments are before those that are shown.
+    earlier_segments: usize,
+    segments: Vec<SegmentView<'a>>,
+}
+
+#[derive(Serialize)]
+struct SegmentView<'a> {
+    /// The position of its first record.
+    first: u64,
+    epoch: u64,
+    created_at_ms: u64,
+    /// Null if the ledger was deleted.
+    ledger: Option<LedgerView<'a>>,
+    /// The bookies whose replicas were unavailable or incomplete in the last survey.
+    missing_on: Vec<String>,
+    misplaced: bool,
+}
+
+#[derive(Serialize)]
+struct ShownRecord<'a> {
+    #[serde(flatten)]
+    record: RecordView<'a>,
+    /// The size of the whole record.
+    bytes: usize,
+    truncated: bool,
+}
+
+/// Lists the figures of the logs whose names contain `find`, in the order `sort`, from number `from` on.
+pub(super) async fn stats(monitor: &Monitor, parameters: &Parameters) -> Json {
+    let sort = parameters.text("sort").unwrap_or("name");
+    let order = StatsOrder::from_str(sort, false)
+        .map_err(|_| invalid("sort", sort, "name, size, rate or lag"))?;
+    let is_wanted: fn(&LogStats) -> bool = match parameters.text("only").unwrap_or_default() {
+        "" => |_| true,
+        "under-replicated" => |log| log.under_replicated_segments > 0,
+        "misplaced" => |log| log.misplaced_segments > 0,
+        other => return Err(invalid("only", other, "under-replicated or misplaced")),
+    };
+    let (find, from) = (parameters.text("find").unwrap_or_default().to_owned(), parameters.from());
+    let survey = survey(monitor)?;
+    off_thread(move || {
+        let logs: Vec<_> =
+            survey.logs.iter().filter(|it| is_wanted(it) && it.log.contains(&find)).collect();
+        json(&LogsView { count: logs.len(), logs: order.page(logs, from, PAGE) })
+    })
+    .await?
+}
+
+/// Reads the logs whose names contain `find`, from number `from` on.
+pub(super) async fn list(client: &Client, parameters: &Parameters) -> Json {
+    let find = parameters.text("find").unwrap_or_default();
+    let mut names = client.list_logs().await?;
+    names.retain(|name| name.contains(find));
+    let count = names.len();
+    let page = names.into_iter().skip(parameters.from()).take(PAGE);
+    json(&LogsView { count, logs: read_logs(client, page.collect()).await })
+}
+
+/// Describes the log `name`.
+pub(super) async fn log(client: &Client, monitor: &Monitor, parameters: &Parameters) -> Json {
+    let log = client.log(name(parameters)?);
+    let (view, segments, options) =
+        tokio::try_join!(LogView::read(&log), log.segments(), log.options())?;
+    let cursors = CursorsView::read(client, &log, Some(view.next)).await?;
+    let survey = monitor.state().survey.clone();
+    let earlier_segments = segments.len().saturating_sub(SEGMENTS_MAX);
+    let shown = segments[earlier_segments..].iter();
+    json(&LogDetails {
+        log: view,
+        stats: survey.as_ref().and_then(|survey| survey.log(log.name())),
+        options: OptionsView::new(&options),
+        cursors,
+        takeovers: TakeoversView::new(&segments),
+        earlier_segments,
+        segments: shown.map(|segment| SegmentView::new(segment, survey.as_deref())).collect(),
+    })
+}
+
+/// Returns up to `limit` records of the log `name`, from the position `from` or the time `time_ms` on.
+pub(super) async fn records(client: &Client, parameters: &Parameters) -> Json {
+    let log = client.log(name(parameters)?);
+    let limit = parameters.get("limit", "a number of records")?.unwrap_or(PAGE).min(PAGE);
+    let time_ms: Option<u64> = parameters.get("time_ms", "a Unix time in milliseconds")?;
+    let from = match time_ms.and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms))) {
+        Some(time) => log.position_at(time).await?,
+        None => parameters.from(),
+    };
+    let mut records = log.read(from..from.saturating_add(limit as u64));
+    let mut shown = Vec::new();
+    while let Some(record) = records.next().await {
+        let mut record = record?;
+        let bytes = record.bytes.len();
+        // Text is cut between characters, so that it stays text.
+        let text = std::str::from_utf8(&record.bytes);
+        let end = text.map_or(SHOWN_BYTES_MAX, |text| text.floor_char_boundary(SHOWN_BYTES_MAX));
+        record.bytes.truncate(end);
+        let view = ShownRecord { record: RecordView::new(&record), bytes, truncated: bytes > end };
+        shown.push(serde_json::to_value(view).unwrap_or_default());
+    }
+    json(&shown)
+}
+
+impl<'a> SegmentView<'a> {
+    fn new(segment: &'a SegmentInfo, survey: Option<&Survey>) -> Self {
+        let health = survey.map(|survey| &survey.health);
+        let missing_on = health.and_then(|health| health.under_replicated.get(&segment.ledger));
+        Self {
+            first: segment.first,
+            epoch: segment.epoch,
+            created_at_ms: to_unix_ms(segment.created_at),
+            ledger: segment.metadata.as_ref().map(LedgerView::new),
+            missing_on: missing_on.into_iter().flatten().map(ToString::to_string).collect(),
+            misplaced: health.is_some_and(|health| health.misplaced.contains_key(&segment.ledger)),
+        }
+    }
+}
+
+fn name(parameters: &Parameters) -> Result<&str, QueryError> {
+    let missing = || Error::Invalid("the parameter `name` is missing".to_owned()).into();
+    parameters.text("name").ok_or_else(missing)
+}

@@ -1,0 +1,95 @@
+// The read-only web console. Chooses the page for the URL, and refreshes it while it is visible.
+/** @import {Overview, Page, Tone} from './types' */
+import {describe, read} from './api.js';
+import {bookiePage} from './bookie-page.js';
+import {update} from './dom.js';
+import {clock, DOT} from './format.js';
+import {route} from './links.js';
+import {logPage} from './log-page.js';
+import {logsPage} from './logs-page.js';
+import {overviewPage} from './overview-page.js';
+import {health, problem, problems} from './problems.js';
+
+const INTERVAL_MIN_MS = 1000;
+const INTERVAL_MAX_MS = 5000;
+
+const byId = (/** @type {string} */ id) => /** @type {HTMLElement} */ (document.getElementById(id));
+
+/** @type {{key: string, page: Page} | null} */
+let current = null;
+/** @type {Overview | null} */
+let overview = null;
+/** @type {string | null} Why the last refresh of the page has failed. */
+let pageError = null;
+let refreshing = new AbortController();
+let timer = 0;
+
+/** Returns the page for the URL. A change of its parameters keeps the page. */
+function currentPage() {
+  const [log, bookie, isList] = [route().get('log'), route().get('bookie'), route().has('logs')];
+  const key = JSON.stringify([log, bookie, isList]);
+  if (current?.key === key) return current.page;
+  const page = log !== null ? logPage(log) : bookie !== null ? bookiePage(bookie) : isList ? logsPage() : overviewPage();
+  byId('page').replaceChildren(page.element);
+  if (current) {
+    byId('page').focus({preventScroll: true});
+    scrollTo(0, 0);
+  }
+  document.title = `${page.title}${DOT}Inkfast`;
+  const isOfLogs = log !== null || isList;
+  byId('to-logs').ariaCurrent = isOfLogs ? 'page' : null;
+  byId('to-cluster').ariaCurrent = isOfLogs ? null : 'page';
+  [current, pageError] = [{key, page}, null];
+  return page;
+}
+
+/** @type {(tone: Tone, text: string) => void} */
+function showHealth(tone, text) {
+  byId('health').className = `tag ${tone}`;
+  update(byId('health'), text);
+}
+
+/** @param {Overview} known */
+function showStatus(known) {
+  showHealth(...health(known));
+  update(byId('problems'), pageError !== null && problem('bad', `Cannot show this page: ${pageError}`), ...problems(known));
+  update(byId('updated'), known.metastore && `Cluster ${known.metastore.cluster.slice(0, 8)}${DOT}`, `updated ${clock(known.surveyed_at_ms)} UTC`);
+}
+
+/**
+ * @param {boolean} isNavigation Whether the last overview will do.
+ * @param {AbortSignal} signal
+ */
+async function show(isNavigation, signal) {
+  const page = currentPage();
+  if (!overview || !isNavigation) overview = await read('overview', {}, signal);
+  showStatus(overview);
+  const error = await page.refresh(overview, signal).then(() => null, describe);
+  signal.throwIfAborted();
+  if (error === pageError) return;
+  pageError = error;
+  showStatus(overview);
+}
+
+/** @param {boolean} isNavigation */
+async function refresh(isNavigation) {
+  clearTimeout(timer);
+  refreshing.abort();
+  refreshing = new AbortController();
+  const {signal} = refreshing;
+  try {
+    await show(isNavigation, signal);
+  } catch (error) {
+    if (signal.aborted) return;
+    overview = null;
+    showHealth('bad', 'No connection');
+    update(byId('problems'), problem('bad', `The daemon of this console does not respond (${describe(error)}). Retrying; the figures below are outdated.`));
+  }
+  const interval = Math.min(Math.max((overview?.survey_interval_ms ?? 0) / 2, INTERVAL_MIN_MS), INTERVAL_MAX_MS);
+  // A hidden page sends no requests, so the daemon slows down too.
+  if (!document.hidden) timer = setTimeout(() => refresh(false), interval);
+}
+
+addEventListener('hashchange', () => refresh(true));
+document.addEventListener('visibilitychange', () => document.hidden || refresh(false));
+refresh(false);

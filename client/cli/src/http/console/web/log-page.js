@@ -1,0 +1,79 @@
+// The page of one log.
+/** @import {LogDetails, Page} from './types' */
+import {read} from './api.js';
+import {html, update} from './dom.js';
+import {byteRate, bytes, counted, DOT, duration, short, whole} from './format.js';
+import {replicaTags} from './log-table.js';
+import {recordBrowser} from './records.js';
+import {segmentCard} from './segments.js';
+import {takeoverCard} from './takeovers.js';
+import {bar, card, facts, figures, note, table, tag} from './widgets.js';
+
+/**
+ * @param {string} name
+ * @returns {Page}
+ */
+export function logPage(name) {
+  const [top, records] = [html('div', {class: 'stack'}), recordBrowser(name)];
+  /** @type {{details: LogDetails, surveyedAt: number | null} | null} */
+  let known = null;
+  return {
+    title: name,
+    element: html('div', {class: 'stack'}, top, records.element),
+    async refresh(overview, signal) {
+      // The daemon reads the log for each request, so the page asks no more often than the cluster is surveyed.
+      if (!known || known.surveyedAt !== overview.surveyed_at_ms || records.isFollowing()) {
+        known = {details: await read('log', {name}, signal), surveyedAt: overview.surveyed_at_ms};
+      }
+      const {details} = known;
+      update(top,
+        html('div', {class: 'title'}, html('h1', {}, name), details.log.sealed && tag('plain', 'sealed'), ...replicaTags(details.stats)),
+        summary(details),
+        html('div', {class: 'columns'}, cursors(details), policy(details)),
+        takeoverCard(details.takeovers, overview.now_ms),
+        segmentCard(details, overview.bookies));
+      await records.refresh(details.log, signal);
+    },
+  };
+}
+
+/** @param {LogDetails} details */
+function summary({log, stats}) {
+  const leader = log.open ? log.announcement || log.writer : 'none';
+  const writer = log.open ? `client ${log.writer}` : `last written by ${log.writer}`;
+  return figures([
+    ['Leader', html('span', {title: leader}, leader), `epoch ${log.epoch}${DOT}${writer}`],
+    ['Records', whole(log.next - log.first), log.next > log.first && `positions ${whole(log.first)} to ${whole(log.next - 1)}`],
+    ['Size', bytes(log.bytes), counted(log.segments, 'segment')],
+    ['Records written/s', short(stats?.records_per_second), byteRate(stats?.bytes_per_second)],
+  ]);
+}
+
+/** @param {LogDetails} details */
+function cursors({cursors: all, log}) {
+  if (all.length === 0) return card('Cursors', null, note('No consumer has stored a position.'));
+  const slowestFirst = all.toSorted((one, other) => one.position - other.position);
+  return card('Cursors', 'slowest first', table('Cursors', [
+    {head: 'Cursor', kind: 'name', cell: (it) => [it.cursor, it.holds_retention && tag('warn', 'holds retention')]},
+    {head: 'Owner', kind: 'wide quiet clipped', cell: (it) => it.owner},
+    {head: 'Consumed', kind: 'wide gauge', cell: (it) => bar(Math.max(0, it.position - log.first) / (log.next - log.first))},
+    {head: 'Position', kind: 'number', cell: (it) => whole(it.position)},
+    {head: 'Lag', kind: 'number', cell: (it) => whole(it.lag)},
+  ], slowestFirst));
+}
+
+/** @param {LogDetails} details */
+function policy({log: {retention}, options}) {
+  const limits = retention && [
+    retention.age_ms !== null && `for ${duration(retention.age_ms)}`,
+    retention.bytes !== null && `up to ${bytes(retention.bytes)}`,
+  ].filter(Boolean).join(' and ');
+  const rules = [options.strict_racks && 'strict racks', options.survive_rack_loss && 'survives the loss of a rack',
+    options.group && `group ${options.group}`];
+  return card('Policy', null, facts([
+    ['Retention', retention ? `${limits}, ${retention.ignores_cursors ? 'ignores cursors' : 'waits for cursors'}` : 'forever'],
+    ['Replication', `ensemble ${options.ensemble}, write quorum ${options.write_quorum}, ack quorum ${options.ack_quorum}`],
+    ['Placement', rules.filter(Boolean).join(', ') || 'across racks where possible'],
+    ['Segments', `up to ${bytes(options.segment_bytes)} or ${duration(options.segment_age_ms)}`],
+  ]));
+}

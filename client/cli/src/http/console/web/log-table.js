@@ -1,0 +1,39 @@
+// The table of logs.
+/** @import {Column} from './widgets.js' */
+/** @import {LogStats} from './types' */
+import {html} from './dom.js';
+import {byteRate, bytes, short, UNKNOWN, whole} from './format.js';
+import {changed, logLink} from './links.js';
+import {table, tag} from './widgets.js';
+
+/** @param {LogStats | null} log */
+export const replicaTags = (log) => [
+  Boolean(log?.under_replicated_segments) && tag('bad', 'under-replicated'),
+  Boolean(log?.misplaced_segments) && tag('warn', 'misplaced'),
+];
+
+/**
+ * @param {LogStats[]} logs
+ * @param {string | null} sort The current order. Null for a short table that cannot be sorted.
+ */
+export function logTable(logs, sort) {
+  /** @type {(text: string, order: string) => Pick<Column<LogStats>, 'head' | 'sorted'>} */
+  const sortable = (text, order) => ({
+    head: sort === null ? text : html('a', {href: changed({sort: order, from: null}), 'data-key': order}, text),
+    sorted: sort !== order ? null : order === 'name' ? 'ascending' : 'descending',
+  });
+  /** @type {Column<LogStats>[]} */
+  const columns = [
+    {...sortable('Log', 'name'), kind: 'name', cell: (log) => [logLink(log.log), ...replicaTags(log)]},
+    {head: 'Writer', kind: 'wide quiet clipped', cell: writer},
+    {head: 'Records', kind: 'wide number', cell: (log) => whole(log.next === null ? null : log.next - log.first)},
+    {...sortable('Size', 'size'), kind: 'number', cell: (log) => bytes(log.bytes)},
+    {...sortable('Records/s', 'rate'), kind: 'number', cell: (log) => short(log.records_per_second)},
+    {head: 'Bytes/s', kind: 'wide number', cell: (log) => byteRate(log.bytes_per_second)},
+    {...sortable('Lag', 'lag'), kind: 'number', cell: (log) => log.slowest_cursor !== null && whole(log.lag)},
+  ];
+  return table('Logs', columns.filter(({kind}) => sort !== null || !kind?.includes('wide')), logs);
+}
+
+/** @param {LogStats} log */
+const writer = (log) => (log.sealed ? 'sealed' : `${log.writer ?? UNKNOWN}${log.open ? '' : ' (closed)'}`);

@@ -1,0 +1,44 @@
+// The front page: charts, running tasks, racks, the busiest logs and recent events.
+/** @import {ChartOptions} from './chart.js' */
+/** @import {Page} from './types' */
+import {chartRow, latencyChart} from './charts.js';
+import {html, update} from './dom.js';
+import {eventList} from './events.js';
+import {byteRate, bytes, counted, short} from './format.js';
+import {link, route} from './links.js';
+import {logTable} from './log-table.js';
+import {racks} from './racks.js';
+import {progress} from './tasks.js';
+import {card, note} from './widgets.js';
+
+/** @type {ChartOptions[]} */
+const CHARTS = [
+  {title: 'Records written/s', format: short, lines: [{series: 'records_per_second', color: 'first'}]},
+  {title: 'Bytes written/s', format: byteRate, isBytes: true, lines: [{series: 'bytes_per_second', color: 'second'}]},
+  latencyChart('Write latency at the bookies', 'write'),
+  {title: 'Under-replicated', format: bytes, isBytes: true, lines: [{series: 'under_replicated_bytes', color: 'alert', keepsPeaks: true}]},
+];
+
+/** @returns {Page} */
+export function overviewPage() {
+  const charts = chartRow('Activity', CHARTS, null);
+  const [tasks, picture, lists] = [html('div', {class: 'tasks'}), html('section'), html('div', {class: 'columns'})];
+  /** @type {string | null} The member that the page has scrolled to. */
+  let shownMember = null;
+  return {
+    title: 'Cluster',
+    element: html('div', {class: 'stack'}, html('h1', {class: 'unseen'}, 'Cluster'), charts.element, tasks, picture, lists),
+    async refresh(overview, signal) {
+      const {totals, bookies} = overview;
+      update(tasks, ...overview.tasks.map((task) => progress(task, bookies)));
+      update(picture, ...racks(overview));
+      update(lists,
+        totals && card('Busiest logs', totals.logs > 0 && link('#logs', totals.logs > 1 ? `All ${counted(totals.logs, 'log')}` : 'All logs'),
+          totals.logs > 0 ? logTable(totals.busiest_logs, null) : note('No logs yet. Create one with ', html('code', {}, 'inkfast log write NAME'), '.')),
+        card('Recent events', 'UTC', eventList(overview.events)));
+      if (route().get('member') !== shownMember) picture.querySelector('[aria-current]')?.scrollIntoView({block: 'center'});
+      shownMember = route().get('member');
+      await charts.refresh(overview, signal);
+    },
+  };
+}

@@ -1,0 +1,66 @@
+// The daemon's findings, with links to the bookies, members and logs that they name.
+/** @import {Child, Finding, Overview, Tone} from './types' */
+import {html} from './dom.js';
+import {clock, counted} from './format.js';
+import {bookieAddress, bookieName, link, logLink, memberAddress, MISPLACED_LOGS, UNDER_REPLICATED_LOGS} from './links.js';
+
+/**
+ * Sums up the findings. The page adds no judgement of its own.
+ * @param {Overview} overview
+ * @returns {[Tone, string]}
+ */
+export function health({findings, error}) {
+  const problems = findings.filter(({severity}) => severity === 'unhealthy').length;
+  if (error !== null) return ['bad', 'Unavailable'];
+  if (problems > 0) return ['bad', counted(problems, 'problem')];
+  return findings.length > 0 ? ['warn', `Healthy, ${counted(findings.length, 'warning')}`] : ['good', 'Healthy'];
+}
+
+/**
+ * @param {Tone} tone
+ * @param {Child[]} text
+ */
+export const problem = (tone, ...text) => html('li', {class: tone}, ...text);
+
+/** @param {Overview} overview */
+export function problems({findings, error, surveyed_at_ms: surveyedAt, bookies, metastore}) {
+  const daemons = new Map([
+    ...(metastore?.members ?? []).map(({address}) => pair(address, memberAddress(address))),
+    ...bookies.flatMap((it) => [pair(it.id, bookieAddress(it.id)), pair(bookieName(it), bookieAddress(it.id))]),
+  ]);
+  const stale = surveyedAt === null ? '' : `. Bookies and logs are shown as of ${clock(surveyedAt)} UTC.`;
+  return [
+    ...findings.map((it) => problem(it.severity === 'unhealthy' ? 'bad' : 'warn', ...linked(it, daemons))),
+    error !== null && problem('bad', `Cannot read the state of the cluster: ${error}${stale}`),
+  ];
+}
+
+/** @type {(name: string, href: string) => [string, string]} */
+const pair = (name, href) => [name, href];
+
+/**
+ * @param {Finding} finding
+ * @param {Map<string, string>} daemons The pages of daemons, by their names.
+ * @returns {Child[]}
+ */
+function linked({text, logs}, daemons) {
+  const names = logs.toSorted((one, other) => other.length - one.length).map((it) => it.replace(/[\\^$.*+?()[\]{}|/]/g, '\\$&'));
+  const parts = [
+    ...(names.length > 0 ? [`(?<=\\blog )(?:${names.join('|')})`] : []),
+    '`[^`]+`',
+    '\\d+ under-replicated ledgers?',
+    '(?<=entries of |violated for |exists for )\\d+ ledgers?',
+    // An address or an id, without the punctuation after it.
+    '[\\w[][\\w.:\\]-]*\\w',
+  ];
+  const pieces = text.split(new RegExp(`(${parts.join('|')})`));
+  return pieces.map((part, index) => {
+    const before = pieces.slice(Math.max(0, index - 2), index).join('');
+    const href = daemons.get(part);
+    if (logs.includes(part) && before.endsWith('log ')) return logLink(part);
+    if (href) return link(href, part);
+    if (/^`.+`$/.test(part)) return html('code', {}, part.slice(1, -1));
+    if (/^\d+ .*ledgers?$/.test(part)) return link(before.endsWith('for ') ? MISPLACED_LOGS : UNDER_REPLICATED_LOGS, part);
+    return index <= 1 && !before ? part.charAt(0).toUpperCase() + part.slice(1) : part;
+  });
+}

@@ -1,0 +1,111 @@
+// The cluster as a picture: racks with their bookies and metastore members.
+/** @import {Bookie, Child, Daemon, Member, Overview, Rates, Tone} from './types' */
+import {html} from './dom.js';
+import {byteRate, bytes, counted, DOT, latency, short, UNKNOWN} from './format.js';
+import {bookieAddress, bookieName, route} from './links.js';
+import {bar, diskUsage, heading, tag} from './widgets.js';
+
+/** With more bookies, each has a single line. */
+const TILES_MAX = 24;
+/** A bookie is slow if a latency exceeds both this multiple of the cluster's median and SLOW_MS. */
+const SLOW_TIMES = 5;
+const SLOW_MS = 50;
+/** @type {((load: Rates) => number | null)[]} */
+const LATENCIES = [(load) => load.write_latency.p50_ms, (load) => load.response_ms];
+
+const ORDER = new Intl.Collator('en', {numeric: true});
+/** @type {Map<string, string | null>} A member that is down cannot report its rack. */
+const memberRacks = new Map();
+
+/**
+ * Returns a function that names the state of a bookie.
+ * @param {Bookie[]} bookies
+ * @returns {(bookie: Bookie) => [Tone, string]}
+ */
+export function bookieStates(bookies) {
+  const limits = LATENCIES.map((of) => {
+    const sorted = bookies.flatMap(({load}) => (load && of(load)) ?? []).sort((one, other) => one - other);
+    return Math.max(SLOW_MS, SLOW_TIMES * (sorted[Math.floor(sorted.length / 2)] ?? 0));
+  });
+  return ({down, state, load, warnings, incomplete_ledgers: incomplete}) => {
+    if (down) return ['bad', 'down'];
+    if (warnings.length > 0) return ['bad', state === 'running' ? 'faulty' : state];
+    if (state !== 'running') return [state === 'read-only' ? 'warn' : 'info', state];
+    if (incomplete > 0) return ['warn', 'catching up'];
+    return load && LATENCIES.some((of, index) => (of(load) ?? 0) > limits[index]) ? ['warn', 'slow'] : ['good', state];
+  };
+}
+
+/** @param {Overview} overview */
+export function racks({bookies, metastore, member_loads: memberLoads}) {
+  const members = metastore?.members ?? [];
+  members.filter((it) => it.reachable).forEach((it) => memberRacks.set(it.id, it.rack));
+  const rackOf = (/** @type {Member} */ member) => memberRacks.get(member.id) ?? null;
+  const names = [...new Set([...bookies.map((it) => it.rack), ...members.map(rackOf)])];
+  names.sort((one, other) => Number(one === null) - Number(other === null) || ORDER.compare(one ?? '', other ?? ''));
+  const stateOf = bookieStates(bookies);
+  const busiest = Math.max(0, ...bookies.map((it) => it.load?.bytes_per_second ?? 0));
+  const rack = (/** @type {string | null} */ name) => {
+    const own = bookies.filter((it) => it.rack === name).sort((one, other) => ORDER.compare(bookieName(one), bookieName(other)));
+    const stored = own.reduce((sum, it) => sum + it.stored_bytes, 0);
+    return html('section', {class: 'rack'},
+      html('div', {class: 'heading'}, html('h3', {}, name ?? 'No rack'),
+        html('span', {class: 'quiet'}, own.length > 0 && `${counted(own.length, 'bookie')}${DOT}${bytes(stored)}`)),
+      html('div', {class: 'daemons'},
+        ...own.map((it) => bookieTile(it, stateOf(it), busiest)),
+        ...members.filter((it) => rackOf(it) === name).map((it) => memberTile(it, memberLoads[it.id]))));
+  };
+  const writable = bookies.filter((it) => it.state === 'running').length;
+  const reachable = `${members.filter((it) => it.reachable).length} of ${members.length} members reachable`;
+  return [
+    heading('Racks', `Bookies: ${writable} of ${bookies.length} writable${metastore ? `${DOT}Metastore: ${reachable}, term ${metastore.term}` : ''}`),
+    html('div', {class: bookies.length > TILES_MAX ? 'racks dense' : 'racks'}, ...names.map(rack)),
+  ];
+}
+
+/**
+ * @param {Bookie} bookie
+ * @param {[Tone, string]} state
+ * @param {number} busiest The highest write rate of a bookie.
+ */
+function bookieTile(bookie, [tone, state], busiest) {
+  const rate = bookie.load?.bytes_per_second ?? null;
+  const p99 = bookie.load?.write_latency.p99_ms ?? null;
+  const details = [counted(bookie.ledgers, 'ledger'), bytes(bookie.stored_bytes), p99 !== null && `p99 ${latency(p99)}`,
+    bookie.group && `group ${bookie.group}`];
+  return html('a', {class: `daemon ${tone}`, href: bookieAddress(bookie.id), title: bookie.reason},
+    ...tileParts(bookie, bookieName(bookie), tag(tone, state)),
+    meter('load', 'Writes', bar(rate && rate / busiest), byteRate(rate)),
+    html('span', {class: 'details'}, details.filter(Boolean).join(DOT)));
+}
+
+/**
+ * @param {Member} member
+ * @param {number | undefined} load
+ */
+function memberTile(member, load) {
+  const tone = member.reachable ? 'info' : 'bad';
+  const attributes = {class: `daemon member ${tone}`, 'aria-current': route().get('member') === member.address && 'true'};
+  const state = member.reachable ? tag(member.role === 'leader' ? 'info' : 'plain', member.role) : tag('bad', 'unreachable');
+  return html('div', attributes, ...tileParts(member, member.address, state),
+    html('span', {class: 'details'}, `Metastore${member.reachable && load !== undefined ? `${DOT}${short(load)} Raft entries/s` : ''}`));
+}
+
+/**
+ * @param {Daemon} daemon
+ * @param {string} name
+ * @param {Child} state
+ */
+function tileParts(daemon, name, state) {
+  const disk = diskUsage(daemon);
+  return [
+    html('span', {class: 'name', title: name}, name),
+    state,
+    meter('disk', 'Disk', disk.bar, disk.short),
+    html('span', {class: 'version'}, daemon.version === null ? UNKNOWN : `v${daemon.version}`),
+  ];
+}
+
+/** @type {(kind: string, label: string, bar: Child, text: string) => HTMLElement} */
+const meter = (kind, label, filled, text) =>
+  html('span', {class: `meter ${kind}`}, html('span', {class: 'label'}, label), filled, html('span', {}, text));

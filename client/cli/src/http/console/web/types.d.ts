@@ -1,0 +1,225 @@
+// The JSON of the console's endpoints, for the type checker. Null means unknown.
+
+export interface Overview {
+  now_ms: number;
+  surveyed_at_ms: number | null;
+  survey_interval_ms: number;
+  continuous: boolean;
+  error: string | null;
+  findings: Finding[];
+  metastore: {cluster: string; term: number; members: Member[]} | null;
+  member_loads: Record<string, number>;
+  bookies: Bookie[];
+  write_latency: Latency;
+  totals: Totals | null;
+  tasks: Task[];
+  events: ClusterEvent[];
+}
+
+export interface Finding {
+  severity: 'unhealthy' | 'warning';
+  text: string;
+  logs: string[];
+}
+
+export interface Daemon {
+  id: string;
+  rack: string | null;
+  version: string | null;
+  capacity_bytes: number | null;
+  free_bytes: number | null;
+  certificate_ends_at_ms: number | null;
+}
+
+export interface Member extends Daemon {
+  address: string;
+  role: string;
+  reachable: boolean;
+}
+
+export interface Bookie extends Daemon {
+  address: string | null;
+  state: string;
+  down: boolean;
+  reason: string | null;
+  group: string | null;
+  ledgers: number;
+  incomplete_ledgers: number;
+  stored_bytes: number;
+  warnings: string[];
+  load: Rates | null;
+}
+
+export interface Latency {
+  p50_ms: number | null;
+  p99_ms: number | null;
+}
+
+export interface Rates {
+  entries_per_second: number | null;
+  bytes_per_second: number | null;
+  read_bytes_per_second: number | null;
+  write_latency: Latency;
+  journal_latency: Latency;
+  response_ms: number;
+}
+
+export interface Totals {
+  logs: number;
+  ledgers: number;
+  records_per_second: number | null;
+  bytes_per_second: number | null;
+  under_replicated_bytes: number;
+  under_replicated_logs: number;
+  misplaced_logs: number;
+  busiest_logs: LogStats[];
+}
+
+export interface Task {
+  kind: 'repair' | 'drain' | 'placement' | 'rebalance';
+  bookie: string | null;
+  remaining_bytes: number;
+  remaining_ledgers: number | null;
+  progress: number;
+  seconds_left: number | null;
+}
+
+export type ClusterEvent = {time_ms: number} & (
+  | {kind: 'bookie'; id: string; name: string; state: string}
+  | {kind: 'member'; address: string; reachable: boolean}
+  | {kind: 'election'; address: string; term: number}
+  | {kind: 'takeover'; log: string; epoch: number}
+  | {kind: 'repaired'}
+);
+
+/** A Unix time in milliseconds, and a value. */
+export type Point = [number, number | null];
+
+export interface Directory {
+  path: string;
+  capacity_bytes: number | null;
+  free_bytes: number | null;
+  writable: boolean;
+  journal_latency: Latency;
+}
+
+export interface Replica {
+  ledger: number;
+  log: string | null;
+  open: boolean;
+  bytes: number | null;
+  missing: boolean;
+  under_replicated: boolean;
+  misplaced: boolean;
+}
+
+export interface BookieDetails {
+  certificate: string | null;
+  certificate_renew_at_ms: number | null;
+  load: (Rates & {directories: Directory[] | null; clients: string[] | null}) | null;
+  ledger_count: number;
+  ledgers: Replica[];
+}
+
+export interface LogStats {
+  log: string;
+  first: number;
+  next: number | null;
+  bytes: number | null;
+  records_per_second: number | null;
+  bytes_per_second: number | null;
+  slowest_cursor: number | null;
+  lag: number | null;
+  writer: string | null;
+  open: boolean;
+  sealed: boolean;
+  under_replicated_segments: number;
+  misplaced_segments: number;
+}
+
+export interface Log {
+  log: string;
+  first: number;
+  next: number;
+  bytes: number;
+  segments: number;
+  epoch: number;
+  writer: string;
+  announcement: string | null;
+  open: boolean;
+  sealed: boolean;
+  retention: {age_ms: number | null; bytes: number | null; ignores_cursors: boolean} | null;
+}
+
+export interface Replication {
+  ensemble: number;
+  write_quorum: number;
+  ack_quorum: number;
+  strict_racks: boolean;
+  survive_rack_loss: boolean;
+  group: string | null;
+}
+
+export interface Ledger extends Replication {
+  ledger: number;
+  state: string;
+  last_entry: number | null;
+  length_bytes: number | null;
+  fragments: {first_entry: number; bookies: string[]}[];
+}
+
+export interface Segment {
+  first: number;
+  epoch: number;
+  created_at_ms: number;
+  ledger: Ledger | null;
+  missing_on: string[];
+  misplaced: boolean;
+}
+
+export interface Takeover {
+  epoch: number;
+  position: number;
+  time_ms: number;
+  trimmed: boolean;
+  writer: string | null;
+}
+
+export interface LogDetails {
+  log: Log;
+  stats: LogStats | null;
+  options: Replication & {segment_bytes: number; segment_age_ms: number};
+  cursors: {cursor: string; position: number; lag: number | null; owner: string | null; holds_retention: boolean}[];
+  takeovers: Takeover[];
+  earlier_segments: number;
+  segments: Segment[];
+}
+
+export interface LogRecord {
+  position: number;
+  epoch: number;
+  time_ms: number;
+  text?: string;
+  base64?: string;
+  bytes: number;
+  truncated: boolean;
+}
+
+export interface Endpoints {
+  overview: Overview;
+  history: Record<string, Point[]>;
+  bookie: BookieDetails;
+  'log-stats': {count: number; logs: LogStats[]};
+  log: LogDetails;
+  records: LogRecord[];
+}
+
+export interface Page {
+  title: string;
+  element: HTMLElement;
+  /** Shows the latest state. The signal aborts when a newer refresh begins. */
+  refresh(overview: Overview, signal: AbortSignal): Promise<void>;
+}
+
+export type Child = Node | string | null | false;
+export type Tone = 'good' | 'warn' | 'bad' | 'info' | 'plain';

@@ -1,0 +1,189 @@
+//! Samples the cluster in the background, and keeps the last hour. Pages read these samples, so the load on the
+//! cluster does not depend on the number of open pages.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use inkfast::Client;
+use inkfast::health::Members;
+use inkfast_metastore::RemoteMetastore;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::cluster_gauges;
+use super::deadline::{HEALTH_TIMEOUT, within};
+use crate::output::to_unix_ms;
+use crate::survey::{Census, Survey};
+
+use events::Events;
+use history::History;
+use loads::{LoadReader, Loads};
+use pace::Pace;
+use tasks::Tasks;
+
+pub(crate) use pace::Sampling;
+
+pub(super) mod events;
+pub(super) mod history;
+pub(super) mod loads;
+mod pace;
+pub(super) mod tasks;
+
+/// The shortest interval between samples.
+const INTERVAL_MIN: Duration = Duration::from_secs(2);
+/// What each bookie and each ledger add to the interval between surveys.
+const SURVEY_COST_PER_BOOKIE: Duration = Duration::from_millis(50);
+const SURVEY_COST_PER_LEDGER: Duration = Duration::from_millis(1);
+/// What each bookie adds to the interval between requests for the loads.
+const LOAD_COST_PER_BOOKIE: Duration = Duration::from_millis(20);
+/// How long the members may take to respond after a survey has failed.
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) struct Monitor {
+    pace: Pace,
+    state: Mutex<State>,
+    /// Whether a survey has succeeded or failed since sampling began.
+    has_result: watch::Sender<bool>,
+}
+
+/// The samples.
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) survey: Option<Arc<Survey>>,
+    /// Why the attempt after that survey has failed.
+    pub(super) failure: Option<Failure>,
+    /// The Raft entries that each member has applied per second, by its id.
+    pub(super) member_loads: loads::MemberLoads,
+    pub(super) loads: Loads,
+    pub(super) history: History,
+    pub(super) events: Events,
+    pub(super) tasks: Tasks,
+}
+
+pub(super) struct Failure {
+    pub(super) error: String,
+    /// The members, if any has responded.
+    pub(super) members: Option<Members>,
+}
+
+impl Monitor {
+    pub(super) fn new(sampling: Sampling) -> Self {
+        Self {
+            pace: Pace::new(sampling),
+            state: Mutex::default(),
+            has_result: watch::Sender::new(false),
+        }
+    }
+
+    /// Notes that a page is open, and waits until there is something to show.
+    pub(super) async fn visit(&self) {
+        self.pace.on_visit();
+        // The sender is in `self`.
+        let _ = self.has_result.subscribe().wait_for(|has_result| *has_result).await;
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+
+    /// Returns whether samples are also taken while no page is open.
+    pub(super) fn is_continuous(&self) -> bool {
+        self.pace.is_continuous()
+    }
+
+    /// Returns the interval between surveys while a page is open.
+    pub(super) fn survey_interval(&self, survey: Option<&Survey>) -> Duration {
+        let (bookies, ledgers) =
+            survey.map_or((0, 0), |it| (it.health.bookies.0.len(), it.ledgers.len()));
+        let cost = times(SURVEY_COST_PER_BOOKIE, bookies) + times(SURVEY_COST_PER_LEDGER, ledgers);
+        self.pace.limit(cost.max(INTERVAL_MIN))
+    }
+
+    /// Samples until it is dropped.
+    pub(super) async fn run(&self, client: &Client, store: &RemoteMetastore) {
+        tokio::join!(self.take_surveys(client, store), self.take_loads(client));
+    }
+
+    async fn take_surveys(&self, client: &Client, store: &RemoteMetastore) {
+        loop {
+            let began = self.pace.next_round().await;
+            let previous = self.state().survey.clone();
+            match self.survey(client, store, previous).await {
+                Ok(survey) => self.state().on_survey(survey),
+                Err(error) => {
+                    tracing::debug!(%error, "cannot survey the cluster");
+                    let members = timeout(MEMBERS_TIMEOUT, Members::read(store)).await;
+                    let mut state = self.state();
+                    state.failure =
+                        Some(Failure { error, members: members.ok().and_then(Result::ok) });
+                    state.history.interrupt_surveys(to_unix_ms(SystemTime::now()));
+                }
+            }
+            self.has_result.send_replace(true);
+            let interval = self.survey_interval(self.state().survey.as_deref());
+            self.pace.pause(began, interval).await;
+            if self.pace.is_idle() {
+                self.has_result.send_replace(false);
+                self.state().on_idle();
+            }
+        }
+    }
+
+    async fn survey(
+        &self,
+        client: &Client,
+        store: &RemoteMetastore,
+        previous: Option<Arc<Survey>>,
+    ) -> Result<Survey, String> {
+        let census = within(HEALTH_TIMEOUT, Census::read(client, store)).await;
+        if self.is_continuous() {
+            cluster_gauges::publish(census.as_ref().ok().map(|census| &census.health));
+        }
+        within(HEALTH_TIMEOUT, census?.complete(client, previous)).await
+    }
+
+    /// Runs apart from the surveys, which wait for bookies that are down.
+    async fn take_loads(&self, client: &Client) {
+        let mut reader = LoadReader::default();
+        loop {
+            let began = self.pace.next_round().await;
+            let loads = reader.read(client).await;
+            let cost = times(LOAD_COST_PER_BOOKIE, loads.bookies.len());
+            self.state().on_loads(loads);
+            self.pace.pause(began, self.pace.limit(cost.max(INTERVAL_MIN))).await;
+            if self.pace.is_idle() {
+                reader = LoadReader::default();
+                self.state().on_loads(Loads::default());
+            }
+        }
+    }
+}
+
+impl State {
+    fn on_survey(&mut self, survey: Survey) {
+        if let Some(previous) = &self.survey {
+            self.events.compare(previous, &survey);
+            self.member_loads = loads::of_members(previous, &survey);
+        }
+        self.history.add_survey(&survey);
+        self.tasks.update(&survey);
+        self.failure = None;
+        self.survey = Some(Arc::new(survey));
+    }
+
+    fn on_loads(&mut self, loads: Loads) {
+        self.history.add_loads(to_unix_ms(SystemTime::now()), &loads);
+        self.loads = loads;
+    }
+
+    /// Forgets what would be outdated at the next visit.
+    fn on_idle(&mut self) {
+        self.history.interrupt_surveys(to_unix_ms(SystemTime::now()));
+        (self.survey, self.failure, self.member_loads, self.tasks) = Default::default();
+    }
+}
+
+fn times(cost: Duration, count: usize) -> Duration {
+    cost.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX))
+}

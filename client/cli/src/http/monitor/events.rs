@@ -1,0 +1,95 @@
+//! Recent changes in the cluster, found by comparing consecutive surveys.
+
+use std::collections::{HashMap, VecDeque};
+
+use inkfast::health::{Bookie, Member};
+use serde::Serialize;
+
+use crate::commands::bookie::view::BookieView;
+use crate::survey::Survey;
+
+/// How many events are kept.
+const EVENTS_MAX: usize = 50;
+/// How many takeovers of one survey are kept, so that they do not displace all other events.
+const TAKEOVERS_MAX: usize = 5;
+
+/// The newest first.
+#[derive(Default, Serialize)]
+pub(in crate::http) struct Events(VecDeque<Event>);
+
+#[derive(Serialize)]
+struct Event {
+    /// The time of the survey that found it.
+    time_ms: u64,
+    #[serde(flatten)]
+    change: Change,
+}
+
+#[derive(Serialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+enum Change {
+    Bookie {
+        id: String,
+        name: String,
+        state: &'static str,
+    },
+    Member {
+        address: String,
+        reachable: bool,
+    },
+    Election {
+        address: String,
+        term: u64,
+    },
+    Takeover {
+        log: String,
+        epoch: u64,
+    },
+    /// No ledger is under-replicated any more.
+    Repaired,
+}
+
+impl Events {
+    pub(super) fn compare(&mut self, previous: &Survey, survey: &Survey) {
+        let takeovers = survey
+            .logs
+            .iter()
+            .filter(|log| previous.log(&log.log).is_some_and(|it| it.epoch != log.epoch));
+        let takeovers =
+            takeovers.map(|log| Change::Takeover { log: log.log.clone(), epoch: log.epoch });
+        let [was_whole, is_whole] =
+            [previous, survey].map(|it| it.health.under_replicated.is_empty());
+        let changes = takeovers
+            .take(TAKEOVERS_MAX)
+            .chain(of_members(previous, survey))
+            .chain(of_bookies(previous, survey))
+            .chain((is_whole && !was_whole).then_some(Change::Repaired));
+        changes.for_each(|change| self.0.push_front(Event { time_ms: survey.time_ms, change }));
+        self.0.truncate(EVENTS_MAX);
+    }
+}
+
+fn of_bookies(previous: &Survey, survey: &Survey) -> Vec<Change> {
+    let state = |bookie: &Bookie| BookieView::new(bookie).state;
+    let before: HashMap<_, _> =
+        previous.health.bookies.0.iter().map(|it| (it.id, state(it))).collect();
+    let changed =
+        survey.health.bookies.0.iter().filter(|it| before.get(&it.id) != Some(&state(it)));
+    changed
+        .map(|it| Change::Bookie { id: it.id.to_string(), name: it.name(), state: state(it) })
+        .collect()
+}
+
+fn of_members(previous: &Survey, survey: &Survey) -> Vec<Change> {
+    let (before, now) = (&previous.health.members, &survey.health.members);
+    let mut changes = Vec::new();
+    for Member { id, address, report, .. } in &now.all {
+        if !before.all.iter().any(|it| it.id == *id && it.report.is_ok() == report.is_ok()) {
+            changes.push(Change::Member { address: address.clone(), reachable: report.is_ok() });
+        }
+        if now.leader == Some(*id) && before.leader != now.leader {
+            changes.push(Change::Election { address: address.clone(), term: now.term });
+        }
+    }
+    changes
+}

@@ -1,0 +1,251 @@
+//! Derives rates and latencies from the counters of the bookies.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+use inkfast::{BookieId, Client};
+use inkfast_protocol::Refusal;
+use inkfast_protocol::messages::{BUCKETS_PER_DOUBLING, DirectoryLoad, Load};
+use serde::Serialize;
+use tokio::time::{Instant, timeout};
+use uuid::Uuid;
+
+use crate::survey::Survey;
+
+/// How long a bookie may take to report its load, and the metastore to list the bookies.
+const DEADLINE: Duration = Duration::from_secs(1);
+
+pub(in crate::http) type MemberLoads = BTreeMap<Uuid, f64>;
+
+#[derive(Default)]
+pub(in crate::http) struct Loads {
+    /// The bookies that have responded.
+    pub(in crate::http) bookies: BTreeMap<BookieId, BookieLoad>,
+    /// The write latency over all of them.
+    pub(in crate::http) latency: Latency,
+}
+
+#[derive(Clone, Serialize)]
+pub(in crate::http) struct BookieLoad {
+    #[serde(flatten)]
+    pub(in crate::http) rates: Rates,
+    /// Null for releases before 0.1.3.
+    directories: Option<Vec<Directory>>,
+    clients: Option<Vec<String>>,
+}
+
+/// The load between two samples. Null after a start, and where an earlier release does not report a figure.
+#[derive(Clone, Copy, Default, Serialize)]
+pub(in crate::http) struct Rates {
+    pub(in crate::http) entries_per_second: Option<f64>,
+    pub(in crate::http) bytes_per_second: Option<f64>,
+    pub(in crate::http) read_bytes_per_second: Option<f64>,
+    pub(in crate::http) write_latency: Latency,
+    pub(in crate::http) journal_latency: Latency,
+    response_ms: f64,
+}
+
+#[derive(Clone, Serialize)]
+struct Directory {
+    path: String,
+    capacity_bytes: Option<u64>,
+    free_bytes: Option<u64>,
+    writable: bool,
+    journal_latency: Latency,
+}
+
+/// Null without a write.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+pub(in crate::http) struct Latency {
+    pub(in crate::http) p50_ms: Option<f64>,
+    pub(in crate::http) p99_ms: Option<f64>,
+}
+
+/// A bookie's counters.
+pub(in crate::http) struct Sample {
+    pub(in crate::http) load: Load,
+    pub(in crate::http) response_time: Duration,
+    at: Instant,
+}
+
+/// Keeps the previous samples.
+#[derive(Default)]
+pub(super) struct LoadReader {
+    bookies: Vec<BookieId>,
+    previous: BTreeMap<BookieId, Sample>,
+}
+
+/// Counts of latencies, in the buckets of [`DirectoryLoad`].
+#[derive(Default)]
+struct Histogram(Vec<u64>);
+
+/// Asks a bookie for its counters. Returns `None` after the deadline.
+pub(in crate::http) async fn sample(
+    client: &Client,
+    bookie: BookieId,
+) -> Option<Result<Sample, Refusal>> {
+    let since = Instant::now();
+    let load = timeout(DEADLINE, client.bookie_load(bookie)).await.ok()?;
+    Some(load.map(|load| Sample { load, response_time: since.elapsed(), at: Instant::now() }))
+}
+
+/// Returns how many Raft entries each member has applied per second.
+pub(super) fn of_members(previous: &Survey, survey: &Survey) -> MemberLoads {
+    let applied = |survey: &Survey, id| {
+        let member = survey.health.members.all.iter().find(|member| member.id == id)?;
+        member.report.as_ref().ok()?.status.applied
+    };
+    let seconds = (survey.taken_at - previous.taken_at).as_secs_f64();
+    let load =
+        |id| Some((id, applied(survey, id)?.checked_sub(applied(previous, id)?)? as f64 / seconds));
+    survey.health.members.all.iter().filter_map(|member| load(member.id)).collect()
+}
+
+impl LoadReader {
+    pub(super) async fn read(&mut self, client: &Client) -> Loads {
+        // Writes continue without the metastore, and so do their charts.
+        if let Ok(Ok(running)) = timeout(DEADLINE, client.catalog().registrations()).await {
+            self.bookies = running.into_iter().map(|(bookie, _)| bookie).collect();
+        }
+        let ask = async |bookie: BookieId| Some((bookie, sample(client, bookie).await?.ok()?));
+        let asking: Vec<_> = self.bookies.iter().copied().map(ask).collect();
+        self.compare(join_all(asking).await.into_iter().flatten().collect())
+    }
+
+    fn compare(&mut self, samples: BTreeMap<BookieId, Sample>) -> Loads {
+        let (mut bookies, mut all) = (BTreeMap::new(), Histogram::default());
+        for (bookie, now) in &samples {
+            // The counters begin at zero in a new process.
+            let is_same = |it: &&Sample| {
+                it.load.adds <= now.load.adds && it.load.read_bytes <= now.load.read_bytes
+            };
+            let before = self.previous.get(bookie).filter(is_same);
+            bookies.insert(*bookie, BookieLoad::between(before, now, &mut all));
+        }
+        self.previous = samples;
+        Loads { bookies, latency: all.latency() }
+    }
+}
+
+impl BookieLoad {
+    /// Also adds the bookie's write latencies to `all`.
+    fn between(before: Option<&Sample>, now: &Sample, all: &mut Histogram) -> Self {
+        let rate = |counter: fn(&Load) -> u64| {
+            let growth = counter(&now.load).checked_sub(counter(&before?.load))?;
+            Some(growth as f64 / (now.at - before?.at).as_secs_f64())
+        };
+        let (mut writes, mut journals) = (Histogram::default(), Histogram::default());
+        let directory = |now: &DirectoryLoad| {
+            let mut journal = Histogram::default();
+            if let Some(before) =
+                before.and_then(|it| it.load.directories.iter().find(|it| it.path == now.path))
+            {
+                for sum in [&mut writes, &mut *all] {
+                    sum.add_growth(&before.add_histogram, &now.add_histogram);
+                }
+                for sum in [&mut journal, &mut journals] {
+                    sum.add_growth(&before.journal_histogram, &now.journal_histogram);
+                }
+            }
+            Directory {
+                path: now.path.clone(),
+                capacity_bytes: now.capacity_bytes,
+                free_bytes: now.free_bytes,
+                writable: now.is_writable,
+                journal_latency: journal.latency(),
+            }
+        };
+        let directories: Vec<_> = now.load.directories.iter().map(directory).collect();
+        let rates = Rates {
+            entries_per_second: rate(|load| load.added_entries),
+            bytes_per_second: rate(|load| load.added_bytes),
+            read_bytes_per_second: rate(|load| load.read_bytes),
+            write_latency: writes.latency(),
+            journal_latency: journals.latency(),
+            response_ms: now.response_time.as_secs_f64() * 1000.0,
+        };
+        let is_recent = !directories.is_empty();
+        let clients = &now.load.clients;
+        Self {
+            rates,
+            directories: is_recent.then_some(directories),
+            clients: (is_recent || !clients.is_empty()).then(|| clients.clone()),
+        }
+    }
+}
+
+impl Histogram {
+    fn add_growth(&mut self, before: &[u64], now: &[u64]) {
+        self.0.resize(self.0.len().max(now.len()), 0);
+        for (bucket, (sum, count)) in self.0.iter_mut().zip(now).enumerate() {
+            *sum += count.saturating_sub(before.get(bucket).copied().unwrap_or_default());
+        }
+    }
+
+    fn latency(&self) -> Latency {
+        Latency { p50_ms: self.quantile_ms(0.5), p99_ms: self.quantile_ms(0.99) }
+    }
+
+    /// Interpolates within the bucket.
+    fn quantile_ms(&self, quantile: f64) -> Option<f64> {
+        let mut rank = self.0.iter().sum::<u64>() as f64 * quantile;
+        for (bucket, count) in self.0.iter().enumerate().filter(|(_, count)| **count > 0) {
+            if rank <= *count as f64 {
+                let position = bucket as f64 + rank / *count as f64;
+                return Some((position / BUCKETS_PER_DOUBLING).exp2() / 1000.0);
+            }
+            rank -= *count as f64;
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BOOKIE: BookieId = BookieId(Uuid::nil());
+
+    /// Returns the loads after a sample at each second.
+    fn after(loads: impl IntoIterator<Item = Load>) -> Loads {
+        let (mut reader, start) = (LoadReader::default(), Instant::now());
+        let compare = |(load, second)| {
+            let at = start + Duration::from_secs(second);
+            reader.compare([(BOOKIE, Sample { load, response_time: Duration::ZERO, at })].into())
+        };
+        loads.into_iter().zip(0..).map(compare).collect::<Vec<_>>().pop().unwrap()
+    }
+
+    /// A bookie with these numbers of writes of about 1 ms and about 65 ms.
+    fn load(fast: u64, slow: u64) -> Load {
+        let add_histogram = [&[0; 40][..], &[fast], &[0; 23], &[slow]].concat();
+        let directories = vec![DirectoryLoad { add_histogram, ..DirectoryLoad::default() }];
+        Load { adds: fast + slow, added_entries: fast + slow, directories, ..Load::default() }
+    }
+
+    #[test]
+    fn latencies_and_rates_are_those_between_two_samples() {
+        let loads = after([load(0, 1000), load(98, 1002)]);
+        assert_eq!(loads.bookies[&BOOKIE].rates.entries_per_second, Some(100.0));
+        let Latency { p50_ms, p99_ms } = loads.latency;
+        assert!((1.024..1.22).contains(&p50_ms.unwrap()), "{p50_ms:?}");
+        assert!((65.5..78.0).contains(&p99_ms.unwrap()), "{p99_ms:?}");
+    }
+
+    #[test]
+    fn unknown_figures_are_not_zero() {
+        for loads in [after([load(5, 5)]), after([load(50, 50), load(5, 5)])] {
+            assert_eq!(loads.bookies[&BOOKIE].rates.entries_per_second, None);
+            assert_eq!(loads.latency, Latency::default());
+        }
+        let earlier = |adds| Load { adds, added_entries: adds, ..Load::default() };
+        let loads = after([earlier(1), earlier(4)]);
+        let BookieLoad { rates, directories, clients } = &loads.bookies[&BOOKIE];
+        assert_eq!(
+            (rates.entries_per_second, rates.write_latency),
+            (Some(3.0), Latency::default())
+        );
+        assert!(directories.is_none() && clients.is_none());
+    }
+}

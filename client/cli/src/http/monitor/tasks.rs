@@ -1,0 +1,164 @@
+//! The progress of repairs, drains, placement corrections and rebalances.
+//!
+//! Only a rebalance knows its total. For the others, the work done is the sum of all decreases of the remaining work.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use inkfast::BookieId;
+use serde::Serialize;
+use tokio::time::Instant;
+
+use crate::survey::Survey;
+
+/// The work for a ledger besides its entries, in bytes. So empty ledgers also make progress.
+const LEDGER_BYTES: u64 = 4096;
+/// The time over which the speed is measured.
+const WINDOW: Duration = Duration::from_secs(300);
+
+#[derive(Default)]
+pub(in crate::http) struct Tasks(BTreeMap<Kind, Task>);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    Repair,
+    Drain(BookieId),
+    Placement,
+    Rebalance,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Work {
+    bytes: u64,
+    /// Unknown for a rebalance.
+    ledgers: Option<usize>,
+    /// The work done, if the task reports it.
+    done: Option<u64>,
+}
+
+#[derive(Default)]
+struct Task {
+    remaining: Work,
+    /// The work done at each survey, beginning with the last one before any progress.
+    done: VecDeque<(Instant, u64)>,
+}
+
+#[derive(Serialize)]
+pub(in crate::http) struct TaskView {
+    kind: &'static str,
+    /// The bookie that is being drained.
+    bookie: Option<String>,
+    remaining_bytes: u64,
+    remaining_ledgers: Option<usize>,
+    /// From 0 to 1.
+    progress: f64,
+    /// Null without recent progress.
+    seconds_left: Option<f64>,
+}
+
+impl Tasks {
+    pub(super) fn update(&mut self, survey: &Survey) {
+        let mut known = std::mem::take(&mut self.0);
+        for (kind, work) in remaining(survey) {
+            let mut task = known.remove(&kind).unwrap_or_default();
+            task.update(survey.taken_at, work);
+            self.0.insert(kind, task);
+        }
+    }
+
+    pub(in crate::http) fn views(&self) -> Vec<TaskView> {
+        let view = |(kind, task): (&Kind, &Task)| {
+            let (kind, bookie) = match kind {
+                Kind::Repair => ("repair", None),
+                Kind::Drain(bookie) => ("drain", Some(bookie.to_string())),
+                Kind::Placement => ("placement", None),
+                Kind::Rebalance => ("rebalance", None),
+            };
+            TaskView {
+                kind,
+                bookie,
+                remaining_bytes: task.remaining.bytes,
+                remaining_ledgers: task.remaining.ledgers,
+                progress: task.progress(),
+                seconds_left: task.seconds_left(),
+            }
+        };
+        self.0.iter().map(view).collect()
+    }
+}
+
+/// Returns the tasks that have work left.
+fn remaining(survey: &Survey) -> Vec<(Kind, Work)> {
+    let Survey { health, ledgers, rebalances, .. } = survey;
+    let work = |bytes, ledgers| Work { bytes, ledgers: Some(ledgers), done: None };
+    let mut all =
+        vec![(Kind::Repair, work(survey.under_replicated_bytes(), health.under_replicated.len()))];
+    for bookie in health.bookies.0.iter().filter(|bookie| bookie.is_drained) {
+        let own = &bookie.copies.ledgers;
+        let bytes = own.iter().filter_map(|id| Some(ledgers.get(id)?.bytes_on(bookie.id))).sum();
+        all.push((Kind::Drain(bookie.id), work(bytes, own.len())));
+    }
+    let misplaced = health.misplaced.keys().filter_map(|id| Some(ledgers.get(id)?.size?.bytes));
+    all.push((
+        Kind::Placement,
+        work(misplaced.fold(0, u64::saturating_add), health.misplaced.len()),
+    ));
+    let bytes =
+        rebalances.iter().map(|it| it.planned_bytes.saturating_sub(it.finished_bytes)).sum();
+    let done = Some(rebalances.iter().map(|it| it.finished_bytes).sum());
+    all.push((Kind::Rebalance, Work { bytes, ledgers: None, done }));
+    all.retain(|(_, work)| work.total() > 0);
+    all
+}
+
+impl Work {
+    fn total(self) -> u64 {
+        self.bytes.saturating_add(self.ledgers.unwrap_or_default() as u64 * LEDGER_BYTES)
+    }
+}
+
+impl Task {
+    fn update(&mut self, now: Instant, remaining: Work) {
+        let decrease = self.remaining.total().saturating_sub(remaining.total());
+        let done = remaining.done.unwrap_or_else(|| self.done().saturating_add(decrease));
+        // The wait for the beginning says nothing about the speed.
+        self.done.retain(|(at, _)| done > 0 && now - *at <= WINDOW);
+        self.done.push_back((now, done));
+        self.remaining = remaining;
+    }
+
+    fn done(&self) -> u64 {
+        self.done.back().map_or(0, |(_, done)| *done)
+    }
+
+    fn progress(&self) -> f64 {
+        self.done() as f64 / (self.done() as f64 + self.remaining.total() as f64)
+    }
+
+    fn seconds_left(&self) -> Option<f64> {
+        let ((since, first), (now, last)) = (*self.done.front()?, *self.done.back()?);
+        let speed =
+            last.checked_sub(first).filter(|done| *done > 0)? as f64 / (now - since).as_secs_f64();
+        Some(self.remaining.total() as f64 / speed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_estimate_is_the_remaining_work_at_the_recent_speed() {
+        let (mut task, start) = (Task::default(), Instant::now());
+        let mut after = |seconds, bytes| {
+            task.update(start + Duration::from_secs(seconds), Work { bytes, ..Work::default() });
+            (task.progress(), task.seconds_left())
+        };
+        assert_eq!(after(0, 1000), (0.0, None));
+        assert_eq!(after(60, 1000), (0.0, None));
+        assert_eq!(after(70, 750), (0.25, Some(30.0)));
+        // Another bookie fails.
+        assert_eq!(after(80, 2250), (0.1, Some(180.0)));
+        assert_eq!(after(375, 2250), (0.1, None), "no progress for five minutes");
+    }
+}

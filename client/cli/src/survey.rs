@@ -1,0 +1,104 @@
+//! A survey of a whole cluster: its health, and the size, write rate and lag of every log. The console and
+//! `inkfast log stats` both report from it.
+//!
+//! A survey adds little to the health evaluation, which reads all ledgers anyway. Rates are the growth of the ledgers
+//! since the previous survey, so a record counts once, however many replicas it has.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use futures::stream::TryStreamExt;
+use inkfast::health::Health;
+use inkfast::{Client, Error, LedgerId, LedgerMetadata};
+use inkfast_catalog::rebalances::RebalanceProgress;
+use inkfast_metastore::RemoteMetastore;
+use inkfast_protocol::log::LogMetadata;
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+
+use crate::output::to_unix_ms;
+
+pub(crate) use ledgers::{Ledger, Ledgers, Rate};
+pub(crate) use logs::{LogStats, StatsOrder};
+
+mod ledgers;
+mod logs;
+mod sizes;
+
+/// The first stage of a survey: the health, and the metadata.
+pub(crate) struct Census {
+    pub(crate) health: Health,
+    ledgers: Ledgers,
+    logs: Vec<(String, LogMetadata)>,
+}
+
+/// The state of a cluster.
+pub(crate) struct Survey {
+    pub(crate) health: Health,
+    /// When the sizes were read.
+    pub(crate) taken_at: Instant,
+    /// The same as Unix time.
+    pub(crate) time_ms: u64,
+    pub(crate) ledgers: Ledgers,
+    /// Sorted by name.
+    pub(crate) logs: Vec<LogStats>,
+    /// The writes to all ledgers. None in the first survey, and if a bookie's release cannot tell.
+    pub(crate) rate: Option<Rate>,
+    pub(crate) rebalances: Vec<RebalanceProgress>,
+}
+
+impl Census {
+    pub(crate) async fn read(client: &Client, store: &RemoteMetastore) -> Result<Self, Error> {
+        // The logs first, so that each of their ledgers is found unless it was deleted.
+        let logs = client.catalog().live_logs().try_collect().await?;
+        let mut ledgers = BTreeMap::new();
+        let mut observe = |it: &LedgerMetadata| drop(ledgers.insert(it.ledger, Ledger::new(it)));
+        let health = Health::read_observing(client, store, &mut observe).await?;
+        Ok(Self { health, ledgers, logs })
+    }
+
+    /// Adds the sizes of open ledgers, the cursors, and the rates since a previous survey.
+    pub(crate) async fn complete(
+        self,
+        client: &Client,
+        previous: Option<Arc<Survey>>,
+    ) -> Result<Survey, Error> {
+        let Self { health, mut ledgers, logs } = self;
+        let (taken_at, time_ms, catalog) =
+            (Instant::now(), to_unix_ms(SystemTime::now()), client.catalog());
+        let before = previous.as_ref().map(|previous| &previous.ledgers);
+        let ((), cursors, rebalances) = tokio::join!(
+            sizes::read(client, &health, &mut ledgers, before),
+            catalog.slowest_cursors(),
+            catalog.rebalances(),
+        );
+        let (cursors, rebalances) = (cursors?, rebalances?);
+        // A daemon may have a single worker thread, which must not pause for 100,000 logs.
+        let summarize = move || {
+            let rate = previous.and_then(|previous| {
+                let elapsed = taken_at - previous.taken_at;
+                ledgers::set_rates(&mut ledgers, &previous.ledgers, elapsed, &health)
+            });
+            let logs = logs::summarize(logs, &ledgers, &cursors, &health);
+            Survey { health, taken_at, time_ms, ledgers, logs, rate, rebalances }
+        };
+        let ended = |error| Error::Invalid(format!("the survey was interrupted: {error}"));
+        spawn_blocking(summarize).await.map_err(ended)
+    }
+}
+
+impl Survey {
+    pub(crate) fn log(&self, name: &str) -> Option<&LogStats> {
+        self.logs.binary_search_by(|log| log.log.as_str().cmp(name)).ok().map(|at| &self.logs[at])
+    }
+
+    /// Returns about how many payload bytes the missing replicas have.
+    pub(crate) fn under_replicated_bytes(&self) -> u64 {
+        let missing = |(id, bookies): (&LedgerId, &BTreeSet<_>)| {
+            let ledger = self.ledgers.get(id)?;
+            Some(bookies.iter().map(|bookie| ledger.bytes_on(*bookie)).sum::<u64>())
+        };
+        self.health.under_replicated.iter().filter_map(missing).sum()
+    }
+}

@@ -1,0 +1,52 @@
+// Starts real clusters and Chromium.
+import assert from 'node:assert/strict';
+import {execFileSync, spawn} from 'node:child_process';
+import {once} from 'node:events';
+import {createInterface} from 'node:readline';
+import {fileURLToPath} from 'node:url';
+import {chromium} from 'playwright-core';
+
+const COMMAND = process.env.INKFAST_COMMAND ?? fileURLToPath(new URL('../../target/debug/inkfast', import.meta.url));
+/** How long anything may take on a busy machine. */
+export const TIMEOUT_MS = 180_000;
+
+/** Runs `inkfast start cluster` or `inkfast demo --console`, and waits until it has printed its address. */
+export async function startCluster(...args) {
+  const child = spawn(COMMAND, args, {stdio: ['ignore', 'pipe', 'inherit'], env: {...process.env, RUST_LOG: 'off'}});
+  const exited = once(child, 'exit');
+  process.on('exit', () => child.kill());
+  let [url, config] = [];
+  for await (const line of createInterface({input: child.stdout, signal: AbortSignal.timeout(TIMEOUT_MS)})) {
+    url ??= line.match(/Web console: (\S+)/)?.[1];
+    config ??= line.match(/INKFAST_CONFIG=(\S+)/)?.[1];
+    if (url && config) break;
+  }
+  assert(url && config, `inkfast ${args.join(' ')} has printed no address`);
+  child.stdout.resume();
+  return {
+    url,
+    config,
+    /** Runs a command against the cluster, and returns its output. */
+    run: (command, input = '') =>
+      execFileSync(COMMAND, ['--config', config, ...command], {input, encoding: 'utf8', stdio: 'pipe', timeout: TIMEOUT_MS}),
+    /** Interrupts the process, and returns its exit status. */
+    stop: async () => {
+      child.kill('SIGINT');
+      return (await exited)[0];
+    },
+  };
+}
+
+export const startBrowser = () =>
+  chromium.launch({executablePath: execFileSync('sh', ['-c', 'command -v chromium'], {encoding: 'utf8'}).trim()});
+
+/** Opens a page. Its list `errors` gets uncaught exceptions and violations of the content security policy. */
+export async function open(browser, url, options = {}) {
+  const page = await browser.newPage({viewport: {width: 1360, height: 900}, ...options});
+  page.setDefaultTimeout(TIMEOUT_MS);
+  page.errors = [];
+  page.on('pageerror', (error) => page.errors.push(error.message));
+  page.on('console', (message) => /Content.Security.Policy/i.test(message.text()) && page.errors.push(message.text()));
+  await page.goto(url);
+  return page;
+}

@@ -1,0 +1,128 @@
+// The pages of a healthy cluster.
+import assert from 'node:assert/strict';
+import {after, afterEach, before, test} from 'node:test';
+
+import {open, startBrowser, startCluster} from './harness.js';
+
+const HOSTILE = '<img src=x onerror=alert(1)> & #a=b+c';
+const lines = (count, line) => Array.from({length: count}, (_, index) => `${line(index)}\n`).join('');
+
+let cluster, browser, page;
+
+before(async () => {
+  [cluster, browser] = await Promise.all([startCluster('start', 'cluster'), startBrowser()]);
+  cluster.run(['log', 'write', 'orders'], lines(100, (index) => `{"order":${index},"id":12345678901234567890}`));
+  cluster.run(['log', 'write', 'orders'], lines(50, (index) => `second writer ${index}`));
+  cluster.run(['log', 'cursors', 'orders', '--set', 'billing', '140']);
+  cluster.run(['log', 'retain', 'orders', '--age', '7d']);
+  cluster.run(['log', 'write', 'wide'], lines(3, () => 'x'.repeat(9000)));
+  cluster.run(['log', 'write', HOSTILE], lines(30, () => '{"<b>key</b>":"<script>alert(1)</script>"}'));
+  cluster.run(['log', 'cursors', HOSTILE, '--set', '<i>cursor</i>', '0']);
+});
+afterEach(async () => {
+  assert.deepEqual(page.errors, []);
+  await page.close();
+});
+after(() => Promise.all([browser?.close(), cluster?.stop()]));
+
+/** Waits until the elements have these texts, in this order. */
+const shows = (selector, texts) => page.waitForFunction(([all, wanted]) =>
+  JSON.stringify([...document.querySelectorAll(all)].map((it) => it.textContent)) === JSON.stringify(wanted), [selector, texts]);
+const firstRecord = (position) => shows('.records li:first-child strong', [String(position)]);
+
+test('logs are sorted and found by keyboard, and a refresh keeps the focus', async () => {
+  page = await open(browser, `${cluster.url}/#logs`);
+  await shows('td a', [HOSTILE, 'orders', 'wide']);
+  await page.getByRole('link', {name: 'Size'}).press('Enter');
+  await shows('td a', ['wide', 'orders', HOSTILE]);
+  await page.waitForResponse(/log-stats/);
+  await page.keyboard.press('Tab');
+  await page.keyboard.press('Tab');
+  await page.keyboard.press('Enter');
+  await shows('th[aria-sort]', ['Lag']);
+  await shows('td:last-child', ['30', '10', '']);
+  await page.getByRole('searchbox').pressSequentially('ord');
+  await shows('td a', ['orders']);
+});
+
+test('a log shows its policy, cursors and takeovers as the commands do', async () => {
+  page = await open(browser, `${cluster.url}/#log=orders`);
+  const [cursor] = JSON.parse(cluster.run(['log', 'cursors', 'orders', '-o', 'json']));
+  const takeovers = JSON.parse(cluster.run(['log', 'takeovers', 'orders', '-o', 'json']));
+  assert.deepEqual([cursor.lag, takeovers.map((it) => it.position)], [10, [0, 100]]);
+  await shows('[aria-label=Cursors] td.number', ['140', '10']);
+  await shows('.timeline > span', takeovers.map((it) => `epoch ${it.epoch}`));
+  await page.getByText('for 7 d, waits for cursors').waitFor();
+});
+
+test('records are found by position and by time, and JSON is formatted', async () => {
+  page = await open(browser, `${cluster.url}/#log=orders`, {timezoneId: 'Asia/Tokyo'});
+  await firstRecord(130);
+  await page.getByRole('spinbutton', {name: 'Position'}).fill('42');
+  await page.keyboard.press('Enter');
+  await shows('.records li:first-child pre', ['{\n  "order": 42,\n  "id": 12345678901234567890\n}']);
+
+  const {time_ms: time} = JSON.parse(cluster.run(['log', 'read', 'orders', '--from', '100', '-n', '1', '--json']));
+  await page.goto(`${cluster.url}/#log=orders&time=${time}`);
+  await firstRecord(100);
+  await shows('.records li:first-child time', [new Date(time).toISOString().slice(0, -1).replace('T', ' ')]);
+  // An hour later in UTC is hours earlier in the browser's zone.
+  const later = new Date(time + 3_600_000).toISOString().slice(0, 16);
+  await page.locator('input[type=datetime-local]').fill(later);
+  await page.getByRole('button', {name: 'Go to Time'}).click();
+  await page.getByText('The log ends before position 150').waitFor();
+});
+
+test('names and records stay text', async () => {
+  page = await open(browser, cluster.url);
+  await page.getByRole('link', {name: HOSTILE}).click();
+  await shows('h1', [HOSTILE]);
+  await shows('[aria-label=Cursors] td.name', ['<i>cursor</i>']);
+  await shows('.records li:first-child .string', ['"<script>alert(1)</script>"']);
+  assert.equal(await page.locator('main :is(img, b, i, script)').count(), 0);
+});
+
+test('a chart has axes, and shows its values by pointer and by keyboard', async () => {
+  page = await open(browser, cluster.url);
+  const chart = page.getByRole('group', {name: 'Chart of Under-replicated'});
+  await chart.locator('text', {hasText: /^\d\d:\d\d/}).first().waitFor();
+  await chart.hover();
+  assert.match(await chart.getByRole('status').innerText(), /^\d\d:\d\d:\d\d UTC\n0 B$/);
+  await chart.press('Escape');
+  assert.equal(await chart.getByRole('status').innerText(), '');
+  await chart.press('ArrowLeft');
+  assert.match(await chart.getByRole('status').innerText(), /UTC\n0 B$/);
+});
+
+test('a bookie shows its disks, ledgers and certificate', async () => {
+  page = await open(browser, cluster.url);
+  await page.locator('a.daemon').first().press('Enter');
+  await page.getByRole('region', {name: 'Disks'}).getByText(/bookie-\d$/).waitFor();
+  await shows('[aria-label=Ledgers] td a', [HOSTILE, 'wide', 'orders', 'orders']);
+  assert.match(await page.locator('.figures').innerText(), /Certificate expires in\n[\d,]+ d/);
+});
+
+test('no page is wider than a phone, and the dark theme is dark', async () => {
+  page = await open(browser, cluster.url, {viewport: {width: 360, height: 740}, colorScheme: 'dark'});
+  const bookie = await page.locator('a.daemon').first().getAttribute('href');
+  const pages = [['#', '.plot text'], [bookie, '[aria-label=Ledgers]'], ['#logs', 'td a'], ['#log=wide', '.records'],
+    [`#log=${encodeURIComponent(HOSTILE)}`, '.records .key']];
+  for (const [fragment, loaded] of pages) {
+    await page.goto(`${cluster.url}/${fragment}`);
+    await page.locator(loaded).first().waitFor();
+    assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 360, fragment);
+  }
+  const [red] = (await page.evaluate(() => getComputedStyle(document.body).backgroundColor)).match(/\d+/);
+  assert(red < 40, red);
+});
+
+test('errors say what is wrong, and the page recovers', async () => {
+  page = await open(browser, `${cluster.url}/#log=missing`);
+  await page.locator('#problems').getByText(/Cannot show this page: .*missing/).waitFor();
+  await page.context().setOffline(true);
+  await shows('#health', ['No connection']);
+  await page.context().setOffline(false);
+  await page.getByRole('link', {name: 'Cluster'}).click();
+  await shows('#health', ['Healthy']);
+  await shows('#problems li', []);
+});
