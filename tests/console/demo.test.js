@@ -13,7 +13,7 @@ test('the demo shows a takeover, a dead bookie and its repair', async (context) 
   assert.deepEqual(await page.locator('.rack h3').allInnerTexts(), ['rack-a', 'rack-b', 'rack-c']);
   assert.equal(await page.locator('.rack:has(.member)').count(), 3);
 
-  const down = await page.locator('a.daemon.bad').first().getAttribute('href');
+  const down = await page.locator('a.daemon:has(.tag:text-is("down"))').first().getAttribute('href');
   await page.locator(`#problems a[href="${down}"]`).first().waitFor();
   await page.locator('.task', {hasText: /Repairing .* to go/}).getByRole('progressbar').waitFor();
   await page.locator('td .tag', {hasText: 'under-replicated'}).first().waitFor();

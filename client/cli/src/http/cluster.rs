@@ -38,6 +38,8 @@ pub(super) struct Cluster {
     /// Why the daemon is not ready.
     readiness: watch::Sender<Result<(), String>>,
     queries: Semaphore,
+    /// For the queries that read samples, so that they never wait for the cluster.
+    sample_queries: Semaphore,
     monitor: Monitor,
 }
 
@@ -61,6 +63,7 @@ impl Cluster {
             health: Mutex::default(),
             readiness: watch::Sender::new(Err("the first check is running".to_owned())),
             queries: Semaphore::new(QUERIES_MAX),
+            sample_queries: Semaphore::new(1),
             monitor: Monitor::new(sampling),
         })
     }
@@ -119,11 +122,13 @@ impl Cluster {
         parameters: &Parameters,
     ) -> Result<String, QueryError> {
         let run = async {
+            let mut permits = &self.queries;
             if query.reads_samples() {
                 self.monitor.visit().await;
+                permits = &self.sample_queries;
             }
             // The semaphore is never closed.
-            let _permit = self.queries.acquire().await;
+            let _permit = permits.acquire().await;
             query.run(&self.client, &self.monitor, parameters).await
         };
         let timed_out = |_| QueryError::Unavailable(timed_out(QUERY_TIMEOUT));

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::fmt::Arguments;
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::future::join_all;
 use inkfast::health::Readiness;
 use inkfast::{BookieId, Client};
 use inkfast_catalog::Catalog;
@@ -55,7 +55,6 @@ async fn show(cluster: &mut Cluster, http: &mut HttpServer) -> Result<Infallible
         (Some(REPAIR_DELAY_MS), Some(REPAIR_BYTES_PER_SECOND));
     admin.catalog().set_repair_settings(&settings).await?;
     let (config, client) = (cluster.config(), cluster.client().await?);
-    try_join_all(WORKLOADS.iter().map(|workload| workload.create(&client))).await?;
 
     let readiness = Readiness::of_member(config.metastore.first().cloned().unwrap_or_default());
     http.on_ready(config.metastore.clone(), &config.identity, readiness, Sampling::Frequent)?;
@@ -73,7 +72,7 @@ async fn show(cluster: &mut Cluster, http: &mut HttpServer) -> Result<Infallible
     let running = running.map(|(workload, crash)| workload.run(&config, &client, crash));
     tokio::select! {
         failed = cause_failures(cluster, admin.catalog(), (&WORKLOADS[0], &crashes[0])) => failed,
-        Err(error) = try_join_all(running) => Err(error),
+        _ = join_all(running) => Err(CommandError::Failed("the demo's writers have ended".to_owned())),
     }
 }
 

@@ -9,9 +9,7 @@ use serde_json::json;
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use crate::error::CommandError;
-
-/// Short segments and a short retention keep the demo below about 200 MB.
+/// A short retention limits the disk usage, and the time of a repair.
 const SEGMENT_AGE: Duration = Duration::from_secs(20);
 const RETENTION_AGE: Duration = Duration::from_secs(180);
 /// How often a writer appends the records that are due.
@@ -42,20 +40,8 @@ pub(super) struct Workload {
 }
 
 impl Workload {
-    pub(super) async fn create(&self, client: &Client) -> Result<(), Error> {
-        let log = client.log(self.log);
-        log.take_over().await?.close().await?;
-        log.set_options(LogOptions::default().with_segment_age(SEGMENT_AGE)).await?;
-        log.set_retention(Retention::default().with_age(RETENTION_AGE)).await
-    }
-
-    /// Writes and consumes the log. `crash` drops the writer and its client, without closing the log.
-    pub(super) async fn run(
-        &self,
-        config: &Config,
-        reader: &Client,
-        crash: &Notify,
-    ) -> Result<Infallible, CommandError> {
+    /// Writes and consumes the log forever. `crash` drops the writer and its client, without closing the log.
+    pub(super) async fn run(&self, config: &Config, reader: &Client, crash: &Notify) {
         let log = reader.log(self.log);
         let consumers =
             self.consumers.iter().map(|(cursor, seconds)| consume(&log, cursor, *seconds));
@@ -71,12 +57,13 @@ impl Workload {
             }
         };
         join(writers, join_all(consumers)).await;
-        Err(CommandError::Failed(format!("the workload of log {} has ended", self.log)))
     }
 
     async fn write(&self, config: &Config, instance: u32) -> Result<Infallible, Error> {
-        let log = Client::connect(config.clone()).await?.log(self.log);
+        let options = LogOptions::default().with_segment_age(SEGMENT_AGE);
+        let log = Client::connect(config.clone()).await?.log(self.log).with_options(options);
         let writer = log.take_over().announce(format!("{}-service-{instance}", self.log)).await?;
+        log.set_retention(Retention::default().with_age(RETENTION_AGE)).await?;
         self.append(&writer).await
     }
 
@@ -100,6 +87,7 @@ impl Workload {
 /// Reads a log forever, and commits its cursor at an interval.
 async fn consume(log: &Log, cursor: &str, commit_seconds: u64) {
     let follow = async || -> Result<(), Error> {
+        log.created().await?;
         let mut consumer = log.consumer(cursor, Start::Beginning).await?;
         let mut committed_at = Instant::now();
         while consumer.next().await.transpose()?.is_some() {

@@ -10,9 +10,6 @@ use super::{Json, PAGE, Parameters, QueryError, json, survey};
 use crate::http::monitor::Monitor;
 use crate::http::monitor::loads::{self, BookieLoad, Sample};
 
-/// How a bookie of an earlier release refuses a metastore member's connection.
-const ROLE_REFUSED: &str = "the role metastore may not connect";
-
 #[derive(Serialize)]
 struct BookieDetails<'a> {
     /// The name in the bookie's certificate, and when that is due for renewal.
@@ -94,20 +91,17 @@ pub(super) fn bookie(monitor: &Monitor, parameters: &Parameters) -> Json {
 pub(super) async fn loads(client: &Client) -> Json {
     let bookies = client.catalog().registrations().await?;
     let asking = bookies.iter().map(async |(bookie, _)| {
-        let view = match loads::sample(client, *bookie).await {
-            Some(Ok(Sample { load, response_time, .. })) => Some(LoadView::Counters {
+        let view = loads::sample(client, *bookie).await.map(|response| match response {
+            Ok(Sample { load, response_time, .. }) => LoadView::Counters {
                 answer_ms: response_time.as_secs_f64() * 1000.0,
                 added_entries: load.added_entries,
                 added_bytes: load.added_bytes,
                 adds: load.adds,
                 add_micros: load.add_micros,
                 read_bytes: load.read_bytes,
-            }),
-            Some(Err(refusal)) if refusal.to_string().contains(ROLE_REFUSED) => {
-                Some(LoadView::Refused { refused: refusal.to_string() })
-            }
-            _ => None,
-        };
+            },
+            Err(refused) => LoadView::Refused { refused },
+        });
         (bookie.to_string(), view)
     });
     json(&join_all(asking).await.into_iter().collect::<BTreeMap<_, _>>())

@@ -13,7 +13,7 @@ use crate::commands::bookie::view::BookieView;
 use crate::commands::metastore::StatusView;
 use crate::http::monitor::Monitor;
 use crate::http::monitor::events::Events;
-use crate::http::monitor::loads::{Latency, Rates};
+use crate::http::monitor::loads::Rates;
 use crate::http::monitor::tasks::TaskView;
 use crate::output::to_unix_ms;
 use crate::survey::{LogStats, StatsOrder, Survey};
@@ -36,7 +36,6 @@ struct Overview<'a> {
     /// The Raft entries that each member applies per second.
     member_loads: BTreeMap<String, f64>,
     bookies: Vec<BookieSummary>,
-    write_latency: Latency,
     totals: Option<Totals>,
     tasks: Vec<TaskView>,
     events: &'a Events,
@@ -56,6 +55,8 @@ struct BookieSummary {
     #[serde(flatten)]
     view: BookieView,
     down: bool,
+    /// Whether the last request for its load has failed.
+    unresponsive: bool,
     capacity_bytes: Option<u64>,
     /// The payload bytes of its replicas.
     stored_bytes: u64,
@@ -95,6 +96,7 @@ pub(super) async fn overview(monitor: &Monitor) -> Json {
     let summary = |bookie: &Bookie| BookieSummary {
         view: BookieView::new(bookie),
         down: bookie.is_down(),
+        unresponsive: state.loads.unresponsive.contains(&bookie.id),
         capacity_bytes: bookie.copies.registration.as_ref().map(|it| it.capacity_bytes),
         stored_bytes: stored
             .as_ref()
@@ -113,7 +115,6 @@ pub(super) async fn overview(monitor: &Monitor) -> Json {
         metastore: members.map(StatusView::new),
         member_loads: state.member_loads.iter().map(|(id, load)| (id.to_string(), *load)).collect(),
         bookies: survey.into_iter().flat_map(expected_bookies).map(summary).collect(),
-        write_latency: state.loads.latency,
         totals,
         tasks: state.tasks.views(),
         events: &state.events,

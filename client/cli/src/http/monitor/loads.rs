@@ -1,11 +1,10 @@
 //! Derives rates and latencies from the counters of the bookies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
 use inkfast::{BookieId, Client};
-use inkfast_protocol::Refusal;
 use inkfast_protocol::messages::{BUCKETS_PER_DOUBLING, DirectoryLoad, Load};
 use serde::Serialize;
 use tokio::time::{Instant, timeout};
@@ -16,6 +15,9 @@ use crate::survey::Survey;
 /// How long a bookie may take to report its load, and the metastore to list the bookies.
 const DEADLINE: Duration = Duration::from_secs(1);
 
+/// How a bookie of an earlier release refuses a metastore member's connection.
+const ROLE_REFUSED: &str = "the role metastore may not connect";
+
 pub(in crate::http) type MemberLoads = BTreeMap<Uuid, f64>;
 
 #[derive(Default)]
@@ -24,6 +26,8 @@ pub(in crate::http) struct Loads {
     pub(in crate::http) bookies: BTreeMap<BookieId, BookieLoad>,
     /// The write latency over all of them.
     pub(in crate::http) latency: Latency,
+    /// The registered bookies that have not responded. A survey takes longer to find them.
+    pub(in crate::http) unresponsive: BTreeSet<BookieId>,
 }
 
 #[derive(Clone, Serialize)]
@@ -80,14 +84,17 @@ pub(super) struct LoadReader {
 #[derive(Default)]
 struct Histogram(Vec<u64>);
 
-/// Asks a bookie for its counters. Returns `None` after the deadline.
+/// Asks a bookie for its counters. Returns `None` if it does not respond, and an error if it is up, but does not admit
+/// this daemon's role.
 pub(in crate::http) async fn sample(
     client: &Client,
     bookie: BookieId,
-) -> Option<Result<Sample, Refusal>> {
+) -> Option<Result<Sample, String>> {
     let since = Instant::now();
-    let load = timeout(DEADLINE, client.bookie_load(bookie)).await.ok()?;
-    Some(load.map(|load| Sample { load, response_time: since.elapsed(), at: Instant::now() }))
+    match timeout(DEADLINE, client.bookie_load(bookie)).await.ok()? {
+        Ok(load) => Some(Ok(Sample { load, response_time: since.elapsed(), at: Instant::now() })),
+        Err(refusal) => Some(refusal.to_string()).filter(|why| why.contains(ROLE_REFUSED)).map(Err),
+    }
 }
 
 /// Returns how many Raft entries each member has applied per second.
@@ -108,9 +115,12 @@ impl LoadReader {
         if let Ok(Ok(running)) = timeout(DEADLINE, client.catalog().registrations()).await {
             self.bookies = running.into_iter().map(|(bookie, _)| bookie).collect();
         }
-        let ask = async |bookie: BookieId| Some((bookie, sample(client, bookie).await?.ok()?));
-        let asking: Vec<_> = self.bookies.iter().copied().map(ask).collect();
-        self.compare(join_all(asking).await.into_iter().flatten().collect())
+        let asking: Vec<_> = self.bookies.iter().map(|bookie| sample(client, *bookie)).collect();
+        let responses: Vec<_> = self.bookies.iter().copied().zip(join_all(asking).await).collect();
+        let silent = responses.iter().filter(|(_, response)| response.is_none());
+        let unresponsive = silent.map(|(bookie, _)| *bookie).collect();
+        let samples = responses.into_iter().filter_map(|(bookie, it)| Some((bookie, it?.ok()?)));
+        Loads { unresponsive, ..self.compare(samples.collect()) }
     }
 
     fn compare(&mut self, samples: BTreeMap<BookieId, Sample>) -> Loads {
@@ -124,7 +134,7 @@ impl LoadReader {
             bookies.insert(*bookie, BookieLoad::between(before, now, &mut all));
         }
         self.previous = samples;
-        Loads { bookies, latency: all.latency() }
+        Loads { bookies, latency: all.latency(), unresponsive: BTreeSet::new() }
     }
 }
 

@@ -9,6 +9,8 @@ use tokio::time::{Instant, sleep_until};
 const BACKGROUND_INTERVAL: Duration = Duration::from_secs(15);
 /// The longest interval of a daemon that samples only for a page.
 const VISITED_INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// The pause after a round that has overrun its interval. Rates over a shorter time would be noise.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// How long a page counts as open after its last request.
 const VISIT: Duration = Duration::from_secs(30);
 
@@ -61,7 +63,7 @@ impl Pace {
 
     /// Waits for the end of a round, which lasts `interval` if a page is open.
     pub(super) async fn pause(&self, began: Instant, interval: Duration) {
-        sleep_until(began + interval).await;
+        sleep_until((began + interval).max(Instant::now() + PAUSE_MIN)).await;
         if self.sampling == Sampling::Continuous {
             tokio::select! {
                 () = self.until_visited() => {}

@@ -16,6 +16,10 @@ const LEDGER_BYTES: u64 = 4096;
 /// The time over which the speed is measured.
 const WINDOW: Duration = Duration::from_secs(300);
 
+/// An estimate needs this much progress, or this much time. Small ledgers finish first.
+const ESTIMATE_PROGRESS_MIN: f64 = 0.05;
+const ESTIMATE_TIME_MIN: Duration = Duration::from_secs(30);
+
 #[derive(Default)]
 pub(in crate::http) struct Tasks(BTreeMap<Kind, Task>);
 
@@ -52,7 +56,7 @@ pub(in crate::http) struct TaskView {
     remaining_ledgers: Option<usize>,
     /// From 0 to 1.
     progress: f64,
-    /// Null without recent progress.
+    /// Null until there is enough recent progress.
     seconds_left: Option<f64>,
 }
 
@@ -139,7 +143,9 @@ impl Task {
         let ((since, first), (now, last)) = (*self.done.front()?, *self.done.back()?);
         let speed =
             last.checked_sub(first).filter(|done| *done > 0)? as f64 / (now - since).as_secs_f64();
-        Some(self.remaining.total() as f64 / speed)
+        let is_reliable =
+            self.progress() >= ESTIMATE_PROGRESS_MIN || now - since >= ESTIMATE_TIME_MIN;
+        is_reliable.then(|| self.remaining.total() as f64 / speed)
     }
 }
 
@@ -156,6 +162,7 @@ mod tests {
         };
         assert_eq!(after(0, 1000), (0.0, None));
         assert_eq!(after(60, 1000), (0.0, None));
+        assert_eq!(after(62, 990), (0.01, None));
         assert_eq!(after(70, 750), (0.25, Some(30.0)));
         // Another bookie fails.
         assert_eq!(after(80, 2250), (0.1, Some(180.0)));

@@ -15,7 +15,8 @@ import {runs, thinned, timeTicks, valueTicks} from './series.js';
 const MARGIN = {top: 8, right: 6, bottom: 20};
 const LABEL_CHARACTER_PX = 6.3;
 const POINT_PX = 2;
-const TIME_LABEL_PX = 70;
+/** The space for a label of the time axis. Short ranges have labels with seconds. */
+const timeLabelPx = (/** @type {number} */ rangeMs) => (rangeMs < 240_000 ? 64 : 44);
 
 export class Chart {
   #options;
@@ -104,7 +105,7 @@ export class Chart {
     const [right, bottom] = [width - MARGIN.right, height - MARGIN.bottom];
     const x = (/** @type {number} */ time) => round(left + ((time - from) / (to - from)) * (right - left));
     const y = (/** @type {number} */ value) => round(bottom - (value / ticks[ticks.length - 1]) * (bottom - MARGIN.top));
-    const times = timeTicks(from, to, (right - left) / TIME_LABEL_PX).filter((time) => x(time) < right - 14);
+    const times = timeTicks(from, to, (right - left) / timeLabelPx(to - from)).filter((time) => x(time) < right - timeLabelPx(to - from) / 3);
     const hasSeconds = times.some((time) => time % 60_000 !== 0);
     const at = this.#cursorIndex();
     const marked = at < 0 ? [] : this.#points.map((points) => points[at]);

@@ -46,7 +46,7 @@ export function chartRow(title, options, bookie) {
     }
     const recorded = now - Math.min(now, ...Object.values(series).map((points) => points[0]?.[0] ?? now));
     const minutes = numberInRoute('minutes');
-    const range = Math.min(Math.max(minutes ? minutes * MINUTE_MS : recorded, MINUTE_MS), HOUR_MS);
+    const range = Math.min(Math.max(minutes ? minutes * MINUTE_MS : recorded, MINUTE_MS / 2), HOUR_MS);
     charts.forEach((chart) => chart.show(series, now - range, now));
     update(head, heading(title, buttonGroup('Time range',
       button('Auto', {minutes: null}, !minutes),

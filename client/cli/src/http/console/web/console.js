@@ -83,7 +83,7 @@ async function refresh(isNavigation) {
     if (signal.aborted) return;
     overview = null;
     showHealth('bad', 'No connection');
-    update(byId('problems'), problem('bad', `The daemon of this console does not respond (${describe(error)}). Retrying; the figures below are outdated.`));
+    update(byId('problems'), problem('bad', `Cannot reach the cluster through this daemon: ${describe(error)}. The page is not up to date, and retries.`));
   }
   const interval = Math.min(Math.max((overview?.survey_interval_ms ?? 0) / 2, INTERVAL_MIN_MS), INTERVAL_MAX_MS);
   // A hidden page sends no requests, so the daemon slows down too.

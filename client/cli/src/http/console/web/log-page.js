@@ -40,7 +40,7 @@ export function logPage(name) {
 /** @param {LogDetails} details */
 function summary({log, stats}) {
   const leader = log.open ? log.announcement || log.writer : 'none';
-  const writer = log.open ? `client ${log.writer}` : `last written by ${log.writer}`;
+  const writer = `${log.open ? '' : 'last '}written by ${log.writer}`;
   return figures([
     ['Leader', html('span', {title: leader}, leader), `epoch ${log.epoch}${DOT}${writer}`],
     ['Records', whole(log.next - log.first), log.next > log.first && `positions ${whole(log.first)} to ${whole(log.next - 1)}`],

@@ -15,7 +15,7 @@ import {card, note} from './widgets.js';
 const CHARTS = [
   {title: 'Records written/s', format: short, lines: [{series: 'records_per_second', color: 'first'}]},
   {title: 'Bytes written/s', format: byteRate, isBytes: true, lines: [{series: 'bytes_per_second', color: 'second'}]},
-  latencyChart('Write latency at the bookies', 'write'),
+  latencyChart('Bookie write latency', 'write'),
   {title: 'Under-replicated', format: bytes, isBytes: true, lines: [{series: 'under_replicated_bytes', color: 'alert', keepsPeaks: true}]},
 ];
 

@@ -3,9 +3,9 @@
 import {html} from './dom.js';
 import {byteRate, bytes, counted, DOT, latency, short, UNKNOWN} from './format.js';
 import {bookieAddress, bookieName, route} from './links.js';
-import {bar, diskUsage, heading, tag} from './widgets.js';
+import {bar, button, buttonGroup, diskUsage, heading, note, tag} from './widgets.js';
 
-/** With more bookies, each has a single line. */
+/** With more bookies, the healthy ones are small cells. */
 const TILES_MAX = 24;
 /** A bookie is slow if a latency exceeds both this multiple of the cluster's median and SLOW_MS. */
 const SLOW_TIMES = 5;
@@ -27,8 +27,8 @@ export function bookieStates(bookies) {
     const sorted = bookies.flatMap(({load}) => (load && of(load)) ?? []).sort((one, other) => one - other);
     return Math.max(SLOW_MS, SLOW_TIMES * (sorted[Math.floor(sorted.length / 2)] ?? 0));
   });
-  return ({down, state, load, warnings, incomplete_ledgers: incomplete}) => {
-    if (down) return ['bad', 'down'];
+  return ({down, unresponsive, state, load, warnings, incomplete_ledgers: incomplete}) => {
+    if (down || unresponsive) return ['bad', down ? 'down' : 'unresponsive'];
     if (warnings.length > 0) return ['bad', state === 'running' ? 'faulty' : state];
     if (state !== 'running') return [state === 'read-only' ? 'warn' : 'info', state];
     if (incomplete > 0) return ['warn', 'catching up'];
@@ -45,22 +45,42 @@ export function racks({bookies, metastore, member_loads: memberLoads}) {
   names.sort((one, other) => Number(one === null) - Number(other === null) || ORDER.compare(one ?? '', other ?? ''));
   const stateOf = bookieStates(bookies);
   const busiest = Math.max(0, ...bookies.map((it) => it.load?.bytes_per_second ?? 0));
+  const isLarge = bookies.length > TILES_MAX;
+  const isCompact = isLarge && !route().has('details');
   const rack = (/** @type {string | null} */ name) => {
     const own = bookies.filter((it) => it.rack === name).sort((one, other) => ORDER.compare(bookieName(one), bookieName(other)));
-    const stored = own.reduce((sum, it) => sum + it.stored_bytes, 0);
+    const isCell = (/** @type {Bookie} */ bookie) => isCompact && stateOf(bookie)[0] === 'good';
+    const versions = new Set(own.filter((it) => isCompact && !it.down).map(version));
+    const totals = [counted(own.length, 'bookie'), bytes(own.reduce((sum, it) => sum + it.stored_bytes, 0)), ...versions];
     return html('section', {class: 'rack'},
-      html('div', {class: 'heading'}, html('h3', {}, name ?? 'No rack'),
-        html('span', {class: 'quiet'}, own.length > 0 && `${counted(own.length, 'bookie')}${DOT}${bytes(stored)}`)),
+      html('div', {class: 'heading'}, html('h3', {}, name ?? 'No rack'), html('span', {class: 'quiet'}, own.length > 0 && totals.join(DOT))),
       html('div', {class: 'daemons'},
-        ...own.map((it) => bookieTile(it, stateOf(it), busiest)),
+        own.some(isCell) && html('div', {class: 'cells'}, ...own.filter(isCell).map((it) => bookieCell(it, busiest))),
+        ...own.filter((it) => !isCell(it)).map((it) => bookieTile(it, stateOf(it), busiest)),
         ...members.filter((it) => rackOf(it) === name).map((it) => memberTile(it, memberLoads[it.id]))));
   };
   const writable = bookies.filter((it) => it.state === 'running').length;
   const reachable = `${members.filter((it) => it.reachable).length} of ${members.length} members reachable`;
   return [
-    heading('Racks', `Bookies: ${writable} of ${bookies.length} writable${metastore ? `${DOT}Metastore: ${reachable}, term ${metastore.term}` : ''}`),
-    html('div', {class: bookies.length > TILES_MAX ? 'racks dense' : 'racks'}, ...names.map(rack)),
+    heading('Racks', html('span', {class: 'controls'},
+      `Bookies: ${writable} of ${bookies.length} writable${metastore ? `${DOT}Metastore: ${reachable}, term ${metastore.term}` : ''}`,
+      isLarge && buttonGroup('View', button('Compact', {details: null}, isCompact), button('Details', {details: ''}, !isCompact)))),
+    html('div', {class: isCompact ? 'racks compact' : 'racks'}, ...names.map(rack)),
+    isCompact && note('A cell is a healthy bookie. Its upper bar is the disk usage, and its lower bar the write rate.'),
   ];
+}
+
+/** @param {Daemon} daemon */
+const version = (daemon) => (daemon.version === null ? UNKNOWN : `v${daemon.version}`);
+
+/**
+ * @param {Bookie} bookie
+ * @param {number} busiest The highest write rate of a bookie.
+ */
+function bookieCell(bookie, busiest) {
+  const [disk, rate] = [diskUsage(bookie), bookie.load?.bytes_per_second ?? null];
+  const title = [bookieName(bookie), `disk ${disk.text}`, `writes ${byteRate(rate)}`, version(bookie)].join('\n');
+  return html('a', {href: bookieAddress(bookie.id), title}, disk.bar, bar(rate && rate / busiest));
 }
 
 /**
@@ -102,7 +122,7 @@ function tileParts(daemon, name, state) {
     html('span', {class: 'name', title: name}, name),
     state,
     meter('disk', 'Disk', disk.bar, disk.short),
-    html('span', {class: 'version'}, daemon.version === null ? UNKNOWN : `v${daemon.version}`),
+    html('span', {class: 'version'}, version(daemon)),
   ];
 }
 

@@ -1,7 +1,7 @@
 // The arithmetic of charts.
 /** @import {Point} from './types' */
 
-const TIME_STEPS_MS = [15, 30, 60, 120, 300, 600, 900, 1800, 3600].map((seconds) => seconds * 1000);
+const TIME_STEPS_MS = [15, 30, 60, 120, 300, 600, 900, 1200, 1800, 3600].map((seconds) => seconds * 1000);
 
 /**
  * Returns three or four round values, from 0 to at least `most`.

@@ -10,7 +10,6 @@ export interface Overview {
   metastore: {cluster: string; term: number; members: Member[]} | null;
   member_loads: Record<string, number>;
   bookies: Bookie[];
-  write_latency: Latency;
   totals: Totals | null;
   tasks: Task[];
   events: ClusterEvent[];
@@ -41,6 +40,7 @@ export interface Bookie extends Daemon {
   address: string | null;
   state: string;
   down: boolean;
+  unresponsive: boolean;
   reason: string | null;
   group: string | null;
   ledgers: number;
