@@ -4,13 +4,13 @@
 //! A survey adds little to the health evaluation, which reads all ledgers anyway. Rates are the growth of the ledgers
 //! since the previous survey, so a record counts once, however many replicas it has.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use futures::stream::TryStreamExt;
 use inkfast::health::Health;
-use inkfast::{Client, Error, LedgerId, LedgerMetadata};
+use inkfast::{Client, Error, LedgerMetadata};
 use inkfast_catalog::rebalances::RebalanceProgress;
 use inkfast_metastore::RemoteMetastore;
 use inkfast_protocol::log::LogMetadata;
@@ -19,12 +19,14 @@ use tokio::time::Instant;
 
 use crate::output::to_unix_ms;
 
-pub(crate) use ledgers::{Ledger, Ledgers, Rate};
+use ledgers::{Ledger, Ledgers};
 pub(crate) use logs::{LogStats, StatsOrder};
+pub(crate) use totals::Totals;
 
 mod ledgers;
 mod logs;
 mod sizes;
+mod totals;
 
 /// The first stage of a survey: the health, and the metadata.
 pub(crate) struct Census {
@@ -43,8 +45,7 @@ pub(crate) struct Survey {
     pub(crate) ledgers: Ledgers,
     /// Sorted by name.
     pub(crate) logs: Vec<LogStats>,
-    /// The writes to all ledgers. None in the first survey, and if a bookie's release cannot tell.
-    pub(crate) rate: Option<Rate>,
+    pub(crate) totals: Totals,
     pub(crate) rebalances: Vec<RebalanceProgress>,
 }
 
@@ -81,7 +82,8 @@ impl Census {
                 ledgers::set_rates(&mut ledgers, &previous.ledgers, elapsed, &health)
             });
             let logs = logs::summarize(logs, &ledgers, &cursors, &health);
-            Survey { health, taken_at, time_ms, ledgers, logs, rate, rebalances }
+            let totals = Totals::new(&health, &ledgers, &logs, rate);
+            Survey { health, taken_at, time_ms, ledgers, logs, totals, rebalances }
         };
         let ended = |error| Error::Invalid(format!("the survey was interrupted: {error}"));
         spawn_blocking(summarize).await.map_err(ended)
@@ -91,14 +93,5 @@ impl Census {
 impl Survey {
     pub(crate) fn log(&self, name: &str) -> Option<&LogStats> {
         self.logs.binary_search_by(|log| log.log.as_str().cmp(name)).ok().map(|at| &self.logs[at])
-    }
-
-    /// Returns about how many payload bytes the missing replicas have.
-    pub(crate) fn under_replicated_bytes(&self) -> u64 {
-        let missing = |(id, bookies): (&LedgerId, &BTreeSet<_>)| {
-            let ledger = self.ledgers.get(id)?;
-            Some(bookies.iter().map(|bookie| ledger.bytes_on(*bookie)).sum::<u64>())
-        };
-        self.health.under_replicated.iter().filter_map(missing).sum()
     }
 }

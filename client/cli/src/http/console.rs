@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use inkfast::{Client, Error};
 use serde::Serialize;
-use tokio::task::spawn_blocking;
 
 use super::monitor::Monitor;
 use crate::survey::Survey;
@@ -77,7 +76,7 @@ impl Query {
         parameters: &Parameters,
     ) -> Json {
         match self {
-            Self::Overview => overview::overview(monitor).await,
+            Self::Overview => overview::overview(monitor),
             Self::History => overview::history(monitor, parameters),
             Self::Bookie => bookies::bookie(monitor, parameters),
             Self::LogStats => logs::stats(monitor, parameters).await,
@@ -131,13 +130,6 @@ fn survey(monitor: &Monitor) -> Result<Arc<Survey>, QueryError> {
     let state = monitor.state();
     let why = state.failure.as_ref().map_or("the first survey is running", |it| &it.error);
     state.survey.clone().ok_or_else(|| QueryError::Unavailable(why.to_owned()))
-}
-
-/// Runs work that grows with the number of logs, without pausing the daemon's worker threads.
-async fn off_thread<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, QueryError> {
-    spawn_blocking(work).await.map_err(|error| QueryError::Unavailable(error.to_string()))
 }
 
 fn json(value: &impl Serialize) -> Json {

@@ -1,6 +1,7 @@
 //! Samples the cluster in the background, and keeps the last hour. Pages read these samples, so the load on the
 //! cluster does not depend on the number of open pages.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -37,6 +38,10 @@ const SURVEY_COST_PER_BOOKIE: Duration = Duration::from_millis(50);
 const SURVEY_COST_PER_LEDGER: Duration = Duration::from_millis(1);
 /// What each bookie adds to the interval between requests for the loads.
 const LOAD_COST_PER_BOOKIE: Duration = Duration::from_millis(20);
+/// The timeout of each stage of a survey. An unavailable metastore fails it much sooner.
+const STAGE_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a request waits for the first survey.
+const FIRST_SURVEY_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long the members may take to respond after a survey has failed.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -76,11 +81,12 @@ impl Monitor {
         }
     }
 
-    /// Notes that a page is open, and waits until there is something to show.
+    /// Notes that a page is open, and waits a moment if there is nothing to show yet.
     pub(super) async fn visit(&self) {
         self.pace.on_visit();
-        // The sender is in `self`.
-        let _ = self.has_result.subscribe().wait_for(|has_result| *has_result).await;
+        let mut has_result = self.has_result.subscribe();
+        // After the timeout, the response says that there is no survey yet.
+        let _ = timeout(FIRST_SURVEY_TIMEOUT, has_result.wait_for(|has_result| *has_result)).await;
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
@@ -136,11 +142,20 @@ impl Monitor {
         store: &RemoteMetastore,
         previous: Option<Arc<Survey>>,
     ) -> Result<Survey, String> {
-        let census = within(HEALTH_TIMEOUT, Census::read(client, store)).await;
-        if self.is_continuous() {
-            cluster_gauges::publish(census.as_ref().ok().map(|census| &census.health));
-        }
-        within(HEALTH_TIMEOUT, census?.complete(client, previous)).await
+        let mut reading = pin!(within(STAGE_TIMEOUT, Census::read(client, store)));
+        let census = loop {
+            // A slow evaluation counts as a failed one in the metrics. The console still gets its result.
+            let census = timeout(HEALTH_TIMEOUT, &mut reading).await.ok();
+            if self.is_continuous() {
+                cluster_gauges::publish(
+                    census.iter().flatten().next().map(|census| &census.health),
+                );
+            }
+            if let Some(census) = census {
+                break census?;
+            }
+        };
+        within(STAGE_TIMEOUT, census.complete(client, previous)).await
     }
 
     /// Runs apart from the surveys, which wait for bookies that are down.

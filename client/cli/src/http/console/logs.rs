@@ -5,8 +5,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use clap::ValueEnum;
 use inkfast::{Client, Error, SegmentInfo};
 use serde::Serialize;
+use tokio::task::spawn_blocking;
 
-use super::{Json, PAGE, Parameters, QueryError, invalid, json, off_thread, survey};
+use super::{Json, PAGE, Parameters, QueryError, invalid, json, survey};
 use crate::commands::ledger::view::LedgerView;
 use crate::commands::log::cursors::CursorsView;
 use crate::commands::log::options::OptionsView;
@@ -77,12 +78,14 @@ pub(super) async fn stats(monitor: &Monitor, parameters: &Parameters) -> Json {
     };
     let (find, from) = (parameters.text("find").unwrap_or_default().to_owned(), parameters.from());
     let survey = survey(monitor)?;
-    off_thread(move || {
+    // The daemon's worker threads must not pause for 100,000 logs.
+    spawn_blocking(move || {
         let logs: Vec<_> =
             survey.logs.iter().filter(|it| is_wanted(it) && it.log.contains(&find)).collect();
         json(&LogsView { count: logs.len(), logs: order.page(logs, from, PAGE) })
     })
-    .await?
+    .await
+    .map_err(|error| QueryError::Unavailable(error.to_string()))?
 }
 
 /// Reads the logs whose names contain `find`, from number `from` on.

@@ -1,14 +1,13 @@
 //! The state of the whole cluster, and its history.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use inkfast::health::{Bookie, Finding, Severity};
 use inkfast::{BookieId, LedgerId};
 use serde::Serialize;
 
-use super::{Json, Parameters, json, off_thread};
+use super::{Json, Parameters, json};
 use crate::commands::bookie::view::BookieView;
 use crate::commands::metastore::StatusView;
 use crate::http::monitor::Monitor;
@@ -16,10 +15,7 @@ use crate::http::monitor::events::Events;
 use crate::http::monitor::loads::Rates;
 use crate::http::monitor::tasks::TaskView;
 use crate::output::to_unix_ms;
-use crate::survey::{LogStats, StatsOrder, Survey};
-
-/// How many of the busiest logs are listed.
-const BUSIEST_MAX: usize = 5;
+use crate::survey::{Survey, Totals};
 
 #[derive(Serialize)]
 struct Overview<'a> {
@@ -36,7 +32,7 @@ struct Overview<'a> {
     /// The Raft entries that each member applies per second.
     member_loads: BTreeMap<String, f64>,
     bookies: Vec<BookieSummary>,
-    totals: Option<Totals>,
+    totals: Option<&'a Totals>,
     tasks: Vec<TaskView>,
     events: &'a Events,
 }
@@ -63,28 +59,9 @@ struct BookieSummary {
     load: Option<Rates>,
 }
 
-#[derive(Serialize)]
-struct Totals {
-    logs: usize,
-    ledgers: usize,
-    records_per_second: Option<f64>,
-    bytes_per_second: Option<f64>,
-    under_replicated_bytes: u64,
-    under_replicated_logs: usize,
-    misplaced_logs: usize,
-    busiest_logs: Vec<LogStats>,
-}
-
-pub(super) async fn overview(monitor: &Monitor) -> Json {
-    let survey = monitor.state().survey.clone();
-    let summarize =
-        |survey: Arc<Survey>| off_thread(move || (Totals::new(&survey), stored_bytes(&survey)));
-    let (totals, stored) = match survey.clone() {
-        Some(survey) => Some(summarize(survey).await?),
-        None => None,
-    }
-    .unzip();
-    let (survey, state) = (survey.as_deref(), monitor.state());
+pub(super) fn overview(monitor: &Monitor) -> Json {
+    let state = monitor.state();
+    let survey = state.survey.as_deref();
     let members = match &state.failure {
         Some(failure) => failure.members.as_ref(),
         None => survey.map(|survey| &survey.health.members),
@@ -98,11 +75,7 @@ pub(super) async fn overview(monitor: &Monitor) -> Json {
         down: bookie.is_down(),
         unresponsive: state.loads.unresponsive.contains(&bookie.id),
         capacity_bytes: bookie.copies.registration.as_ref().map(|it| it.capacity_bytes),
-        stored_bytes: stored
-            .as_ref()
-            .and_then(|it| it.get(&bookie.id))
-            .copied()
-            .unwrap_or_default(),
+        stored_bytes: survey.map_or(0, |survey| survey.totals.stored_bytes(bookie.id)),
         load: state.loads.bookies.get(&bookie.id).map(|load| load.rates),
     };
     json(&Overview {
@@ -115,7 +88,7 @@ pub(super) async fn overview(monitor: &Monitor) -> Json {
         metastore: members.map(StatusView::new),
         member_loads: state.member_loads.iter().map(|(id, load)| (id.to_string(), *load)).collect(),
         bookies: survey.into_iter().flat_map(expected_bookies).map(summary).collect(),
-        totals,
+        totals: survey.map(|survey| &survey.totals),
         tasks: state.tasks.views(),
         events: &state.events,
     })
@@ -139,31 +112,6 @@ fn expected_bookies(survey: &Survey) -> impl Iterator<Item = &Bookie> {
         let mut in_use = bookies.in_use().filter(at_address).peekable();
         in_use.peek().is_none() || in_use.any(|it| it.id == bookie.id)
     })
-}
-
-fn stored_bytes(survey: &Survey) -> HashMap<BookieId, u64> {
-    let mut stored = HashMap::new();
-    for ledger in survey.ledgers.values() {
-        ledger.bookies().for_each(|it| *stored.entry(it).or_default() += ledger.bytes_on(it));
-    }
-    stored
-}
-
-impl Totals {
-    fn new(survey: &Survey) -> Self {
-        let count = |of: fn(&LogStats) -> usize| survey.logs.iter().filter(|it| of(it) > 0).count();
-        let busiest = StatsOrder::Rate.page(survey.logs.iter().collect(), 0, BUSIEST_MAX);
-        Self {
-            logs: survey.logs.len(),
-            ledgers: survey.ledgers.len(),
-            records_per_second: survey.rate.map(|rate| rate.records),
-            bytes_per_second: survey.rate.map(|rate| rate.bytes),
-            under_replicated_bytes: survey.under_replicated_bytes(),
-            under_replicated_logs: count(|log| log.under_replicated_segments),
-            misplaced_logs: count(|log| log.misplaced_segments),
-            busiest_logs: busiest.into_iter().cloned().collect(),
-        }
-    }
 }
 
 impl FindingView {

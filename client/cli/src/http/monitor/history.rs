@@ -30,9 +30,12 @@ struct Ring<const N: usize>(VecDeque<(u64, [Option<f32>; N])>);
 
 impl History {
     pub(super) fn add_survey(&mut self, survey: &Survey) {
-        let (records, bytes) = survey.rate.map(|rate| (rate.records, rate.bytes)).unzip();
-        let under_replicated = Some(survey.under_replicated_bytes() as f64);
-        self.surveys.push(survey.time_ms, [records, bytes, under_replicated]);
+        let totals = &survey.totals;
+        let under_replicated = totals.under_replicated_bytes.map(|bytes| bytes as f64);
+        self.surveys.push(
+            survey.time_ms,
+            [totals.records_per_second, totals.bytes_per_second, under_replicated],
+        );
     }
 
     /// Begins a gap.

@@ -93,14 +93,17 @@ impl Tasks {
 
 /// Returns the tasks that have work left.
 fn remaining(survey: &Survey) -> Vec<(Kind, Work)> {
-    let Survey { health, ledgers, rebalances, .. } = survey;
+    let Survey { health, ledgers, rebalances, totals, .. } = survey;
     let work = |bytes, ledgers| Work { bytes, ledgers: Some(ledgers), done: None };
-    let mut all =
-        vec![(Kind::Repair, work(survey.under_replicated_bytes(), health.under_replicated.len()))];
+    let mut all = vec![(
+        Kind::Repair,
+        work(totals.under_replicated_bytes.unwrap_or_default(), health.under_replicated.len()),
+    )];
     for bookie in health.bookies.0.iter().filter(|bookie| bookie.is_drained) {
-        let own = &bookie.copies.ledgers;
-        let bytes = own.iter().filter_map(|id| Some(ledgers.get(id)?.bytes_on(bookie.id))).sum();
-        all.push((Kind::Drain(bookie.id), work(bytes, own.len())));
+        all.push((
+            Kind::Drain(bookie.id),
+            work(totals.stored_bytes(bookie.id), bookie.copies.ledgers.len()),
+        ));
     }
     let misplaced = health.misplaced.keys().filter_map(|id| Some(ledgers.get(id)?.size?.bytes));
     all.push((

@@ -9,9 +9,10 @@ import {bookieAddress, bookieName, link, logLink, memberAddress, MISPLACED_LOGS,
  * @param {Overview} overview
  * @returns {[Tone, string]}
  */
-export function health({findings, error}) {
+export function health({findings, error, surveyed_at_ms: surveyedAt}) {
   const problems = findings.filter(({severity}) => severity === 'unhealthy').length;
   if (error !== null) return ['bad', 'Unavailable'];
+  if (surveyedAt === null) return ['plain', 'Loading'];
   if (problems > 0) return ['bad', counted(problems, 'problem')];
   return findings.length > 0 ? ['warn', `Healthy, ${counted(findings.length, 'warning')}`] : ['good', 'Healthy'];
 }
@@ -31,6 +32,7 @@ export function problems({findings, error, surveyed_at_ms: surveyedAt, bookies, 
   const stale = surveyedAt === null ? '' : `. Bookies and logs are shown as of ${clock(surveyedAt)} UTC.`;
   return [
     ...findings.map((it) => problem(it.severity === 'unhealthy' ? 'bad' : 'warn', ...linked(it, daemons))),
+    error === null && surveyedAt === null && problem('info', 'The first survey of the cluster is running.'),
     error !== null && problem('bad', `Cannot read the state of the cluster: ${error}${stale}`),
   ];
 }

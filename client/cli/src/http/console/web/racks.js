@@ -37,7 +37,7 @@ export function bookieStates(bookies) {
 }
 
 /** @param {Overview} overview */
-export function racks({bookies, metastore, member_loads: memberLoads}) {
+export function racks({bookies, metastore, member_loads: memberLoads, surveyed_at_ms: surveyedAt}) {
   const members = metastore?.members ?? [];
   members.filter((it) => it.reachable).forEach((it) => memberRacks.set(it.id, it.rack));
   const rackOf = (/** @type {Member} */ member) => memberRacks.get(member.id) ?? null;
@@ -63,7 +63,7 @@ export function racks({bookies, metastore, member_loads: memberLoads}) {
   const reachable = `${members.filter((it) => it.reachable).length} of ${members.length} members reachable`;
   return [
     heading('Racks', html('span', {class: 'controls'},
-      `Bookies: ${writable} of ${bookies.length} writable${metastore ? `${DOT}Metastore: ${reachable}, term ${metastore.term}` : ''}`,
+      [surveyedAt !== null && `Bookies: ${writable} of ${bookies.length} writable`, metastore && `Metastore: ${reachable}, term ${metastore.term}`].filter(Boolean).join(DOT),
       isLarge && buttonGroup('View', button('Compact', {details: null}, isCompact), button('Details', {details: ''}, !isCompact)))),
     html('div', {class: isCompact ? 'racks compact' : 'racks'}, ...names.map(rack)),
     isCompact && note('A cell is a healthy bookie. Its upper bar is the disk usage, and its lower bar the write rate.'),

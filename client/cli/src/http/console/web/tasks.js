@@ -11,12 +11,12 @@ import {bar} from './widgets.js';
  */
 export function progress(task, bookies) {
   const {remaining_ledgers: ledgers, seconds_left: seconds} = task;
-  const left = `${bytes(task.remaining_bytes)}${ledgers === null ? '' : ` in ${counted(ledgers, 'ledger')}`} to go`;
+  const left = [task.remaining_bytes > 0 && bytes(task.remaining_bytes), ledgers !== null && counted(ledgers, 'ledger')];
   const idle = task.progress > 0 ? 'no estimate yet' : 'waiting for the first ledger';
   const estimate = seconds === null ? idle : `about ${duration(Math.ceil(seconds) * 1000)} left`;
   return html('div', {class: 'card task'},
     html('strong', {}, ...title(task, bookies)),
-    html('span', {class: 'quiet'}, `${left}${DOT}${estimate}`),
+    html('span', {class: 'quiet'}, `${left.filter(Boolean).join(' in ')} to go${DOT}${estimate}`),
     html('span', {role: 'progressbar', 'aria-label': task.kind, 'aria-valuenow': Math.floor(task.progress * 100)},
       bar(task.progress, task.kind === 'repair' ? 'warn' : 'info'), percent(task.progress)));
 }

@@ -69,7 +69,7 @@ export interface Totals {
   ledgers: number;
   records_per_second: number | null;
   bytes_per_second: number | null;
-  under_replicated_bytes: number;
+  under_replicated_bytes: number | null;
   under_replicated_logs: number;
   misplaced_logs: number;
   busiest_logs: LogStats[];

@@ -1,0 +1,67 @@
+//! Sums over all ledgers and logs. They are computed once for each survey, so that no request has to.
+
+use std::collections::HashMap;
+
+use inkfast::BookieId;
+use inkfast::health::Health;
+use serde::Serialize;
+
+use super::ledgers::{Ledgers, Rate};
+use super::logs::{LogStats, StatsOrder};
+
+/// How many of the busiest logs are listed.
+const BUSIEST_MAX: usize = 5;
+
+#[derive(Serialize)]
+pub(crate) struct Totals {
+    logs: usize,
+    ledgers: usize,
+    /// The writes to all ledgers. Null in the first survey, and if a bookie's release cannot tell.
+    pub(crate) records_per_second: Option<f64>,
+    pub(crate) bytes_per_second: Option<f64>,
+    /// About how many payload bytes the missing replicas have. Null if only ledgers of unknown size have any.
+    pub(crate) under_replicated_bytes: Option<u64>,
+    under_replicated_logs: usize,
+    misplaced_logs: usize,
+    busiest_logs: Vec<LogStats>,
+    #[serde(skip)]
+    stored_bytes: HashMap<BookieId, u64>,
+}
+
+impl Totals {
+    pub(super) fn new(
+        health: &Health,
+        ledgers: &Ledgers,
+        logs: &[LogStats],
+        rate: Option<Rate>,
+    ) -> Self {
+        let (mut stored_bytes, mut missing_bytes, mut is_partial) = (HashMap::new(), 0, false);
+        for (id, ledger) in ledgers {
+            ledger
+                .bookies()
+                .for_each(|it| *stored_bytes.entry(it).or_default() += ledger.bytes_on(it));
+            for bookie in health.under_replicated.get(id).into_iter().flatten() {
+                missing_bytes += ledger.bytes_on(*bookie);
+                is_partial |= ledger.size.is_none();
+            }
+        }
+        let count = |of: fn(&LogStats) -> usize| logs.iter().filter(|it| of(it) > 0).count();
+        let busiest = StatsOrder::Rate.page(logs.iter().collect(), 0, BUSIEST_MAX);
+        Self {
+            logs: logs.len(),
+            ledgers: ledgers.len(),
+            records_per_second: rate.map(|rate| rate.records),
+            bytes_per_second: rate.map(|rate| rate.bytes),
+            under_replicated_bytes: Some(missing_bytes).filter(|bytes| *bytes > 0 || !is_partial),
+            under_replicated_logs: count(|log| log.under_replicated_segments),
+            misplaced_logs: count(|log| log.misplaced_segments),
+            busiest_logs: busiest.into_iter().cloned().collect(),
+            stored_bytes,
+        }
+    }
+
+    /// Returns about how many payload bytes the replicas on a bookie have.
+    pub(crate) fn stored_bytes(&self, bookie: BookieId) -> u64 {
+        self.stored_bytes.get(&bookie).copied().unwrap_or_default()
+    }
+}
