@@ -10,6 +10,9 @@ const COMMAND = process.env.INKFAST_COMMAND ?? fileURLToPath(new URL('../../targ
 /** How long anything may take on a busy machine. */
 export const TIMEOUT_MS = 180_000;
 
+// Runs the exit handlers, which stop the clusters and the browser.
+process.on('SIGTERM', () => process.exit(143));
+
 /** Runs `inkfast start cluster` or `inkfast demo --console`, and waits until it has printed its address. */
 export async function startCluster(...args) {
   const child = spawn(COMMAND, args, {stdio: ['ignore', 'pipe', 'inherit'], env: {...process.env, RUST_LOG: 'off'}});
@@ -38,7 +41,7 @@ export async function startCluster(...args) {
 }
 
 export const startBrowser = () =>
-  chromium.launch({executablePath: execFileSync('sh', ['-c', 'command -v chromium'], {encoding: 'utf8'}).trim()});
+  chromium.launch({executablePath: execFileSync('sh', ['-c', 'command -v chromium'], {encoding: 'utf8'}).trim(), handleSIGTERM: false});
 
 /** Opens a page. Its list `errors` gets uncaught exceptions and violations of the content security policy. */
 export async function open(browser, url, options = {}) {

@@ -32,6 +32,7 @@ test('axes have round ticks that cover the values', () => {
   assert.deepEqual(valueTicks(470, 1000), [0, 200, 400, 600]);
   assert.deepEqual(valueTicks(0, 1000), [0, 1, 2]);
   assert.deepEqual(valueTicks(35 * 1024, 1024), [0, 20 * 1024, 40 * 1024]);
+  assert.deepEqual(valueTicks(1.4 * 2 ** 20, 1024).map(bytes), ['0 B', '512 KiB', '1 MiB', '1.5 MiB']);
   assert.deepEqual(timeTicks(1, 3_600_001, 4), [900_000, 1_800_000, 2_700_000, 3_600_000]);
 });
 

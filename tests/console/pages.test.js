@@ -102,6 +102,25 @@ test('a bookie shows its disks, ledgers and certificate', async () => {
   assert.match(await page.locator('.figures').innerText(), /Certificate expires in\n[\d,]+ d/);
 });
 
+test('of 300 bookies, the one that is down stands out', async () => {
+  const overview = await (await fetch(`${cluster.url}/overview`)).json();
+  overview.bookies = Array.from({length: 300}, (_, index) => ({
+    ...overview.bookies[0], id: `id-${index}`, address: `b${index}:7001`, rack: `r${index % 10}`, down: index === 41, unresponsive: false,
+    state: 'running', incomplete_ledgers: 0,
+  }));
+  overview.findings = [{severity: 'unhealthy', text: '2 under-replicated ledgers (bookie b41:7001 is down): restart it: now', logs: []}];
+  page = await open(browser, 'about:blank');
+  await page.route('**/overview*', (route) => route.fulfill({json: overview}));
+  await page.goto(cluster.url);
+  await shows('a.daemon .name', ['b41:7001']);
+  await shows('#problems a[href="#bookie=id-41"]', ['b41:7001']);
+  await page.getByText('What to do').press('Enter');
+  await shows('#problems [open] p', ['Restart it: now']);
+  assert.equal(await page.locator('.cells a').count(), 299);
+  await page.getByRole('link', {name: 'Details'}).click();
+  await page.locator('a.daemon').nth(299).waitFor();
+});
+
 test('no page is wider than a phone, and the dark theme is dark', async () => {
   page = await open(browser, cluster.url, {viewport: {width: 360, height: 740}, colorScheme: 'dark'});
   const bookie = await page.locator('a.daemon').first().getAttribute('href');

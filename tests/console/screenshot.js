@@ -6,7 +6,7 @@ try {
   const page = await open(browser, demo.url, {viewport: {width: 1280, height: 800}, deviceScaleFactor: 1.5, colorScheme: 'dark'});
   // The second failure, so that the charts have the first one.
   await page.locator('.events li', {hasText: /Bookie .* is down/}).nth(1).waitFor();
-  await page.locator('.task', {hasText: /about .* left/}).waitFor();
+  await page.locator('.task', {hasText: /Repairing.* left[2-8]\d%/}).waitFor();
   await page.screenshot({path: process.argv[2], fullPage: true});
 } finally {
   await Promise.all([browser.close(), demo.stop()]);

@@ -88,7 +88,8 @@ function patch(old, node) {
     old.nodeValue = node.nodeValue;
     return;
   }
-  for (const name of old.getAttributeNames()) if (!node.hasAttribute(name)) old.removeAttribute(name);
+  // The user opens and closes details.
+  for (const name of old.getAttributeNames()) if (!node.hasAttribute(name) && name !== 'open') old.removeAttribute(name);
   for (const {name, value} of node.attributes) if (old.getAttribute(name) !== value) setAttribute(old, name, value);
   patchChildren(old, [...node.childNodes]);
 }

@@ -31,9 +31,23 @@ export function problems({findings, error, surveyed_at_ms: surveyedAt, bookies, 
   ]);
   const stale = surveyedAt === null ? '' : `. Bookies and logs are shown as of ${clock(surveyedAt)} UTC.`;
   return [
-    ...findings.map((it) => problem(it.severity === 'unhealthy' ? 'bad' : 'warn', ...linked(it, daemons))),
+    ...findings.map((it) => problem(it.severity === 'unhealthy' ? 'bad' : 'warn', ...summarized(it, daemons))),
     error === null && surveyedAt === null && problem('info', 'The first survey of the cluster is running.'),
     error !== null && problem('bad', `Cannot read the state of the cluster: ${error}${stale}`),
+  ];
+}
+
+/**
+ * Folds the advice that follows the statement of a finding.
+ * @param {Finding} finding
+ * @param {Map<string, string>} daemons
+ */
+function summarized(finding, daemons) {
+  // Fewer words before the colon are only the subject.
+  const [, statement = finding.text, advice] = finding.text.match(/^((?:\S*[^\s:] ){4,}?\S+?): (.+)$/) ?? [];
+  return [
+    ...linked({...finding, text: statement}, daemons),
+    advice !== undefined && html('details', {}, html('summary', {}, 'What to do'), html('p', {}, ...linked({...finding, text: advice}, daemons))),
   ];
 }
 

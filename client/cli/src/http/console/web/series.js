@@ -1,7 +1,7 @@
 // The arithmetic of charts.
 /** @import {Point} from './types' */
 
-const TIME_STEPS_MS = [15, 30, 60, 120, 300, 600, 900, 1200, 1800, 3600].map((seconds) => seconds * 1000);
+const TIME_STEPS_MS = [10, 15, 20, 30, 60, 120, 300, 600, 900, 1200, 1800, 3600].map((seconds) => seconds * 1000);
 
 /**
  * Returns three or four round values, from 0 to at least `most`.
@@ -10,7 +10,7 @@ const TIME_STEPS_MS = [15, 30, 60, 120, 300, 600, 900, 1200, 1800, 3600].map((se
  */
 export function valueTicks(most, base) {
   const least = (most || 2) / 3;
-  const unit = base ** Math.max(0, Math.floor(Math.log(least * 2) / Math.log(base)));
+  const unit = base ** Math.max(0, Math.floor(Math.log(least * 3) / Math.log(base)));
   const power = unit * 10 ** Math.floor(Math.log10(least / unit));
   const step = [1, 2, 5, 10].map((factor) => factor * power).find((it) => it >= least) ?? least;
   return Array.from({length: Math.max(2, Math.ceil(most / step)) + 1}, (_, index) => index * step);
