@@ -273,8 +273,8 @@ fn collect(folder: &Path, sources: &mut BTreeMap<String, String>) {
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            // The workspace in `client/slatedb` has its own.
-            if !path.ends_with("target") {
+            // The workspace in `client/slatedb` has its own, and `tests/console` has its tools.
+            if !path.ends_with("target") && !path.ends_with("node_modules") {
                 collect(&path, sources);
             }
         } else if path.extension().is_some_and(|extension| extension == "rs") {

@@ -286,7 +286,7 @@ pub struct Holding {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetLoad {}
 /// Cumulative load counters since the bookie started. Subtract two responses to get the load between them.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Load {
     /// The number of entries received from clients.
     #[prost(uint64, tag = "1")]
