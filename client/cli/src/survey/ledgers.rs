@@ -16,8 +16,8 @@ pub(crate) struct Ledger {
     pub(crate) size: Option<Size>,
     /// None without a size in this survey and the previous one.
     pub(crate) rate: Option<Rate>,
-    /// Whether the size stays valid until the ledger gets another entry.
-    pub(super) is_settled: bool,
+    /// The payload bytes that an earlier survey has found.
+    pub(super) earlier_bytes: u64,
     replication: Replication,
     /// The payload bytes before the last fragment.
     length_before: u64,
@@ -75,7 +75,7 @@ impl Ledger {
             state: metadata.state,
             size,
             rate: None,
-            is_settled: size.is_some(),
+            earlier_bytes: 0,
             replication: metadata.replication,
             length_before: last.length_before,
             replicas: metadata.bookies().into_iter().map(replica).collect(),
@@ -91,12 +91,17 @@ impl Ledger {
         self.replicas.iter().filter(|replica| replica.is_current).map(|replica| replica.bookie)
     }
 
+    /// Returns the payload bytes, or a lower bound while no bookie reports them. So an outage does not look like
+    /// the progress of a repair.
+    pub(crate) fn bytes_min(&self) -> u64 {
+        self.size.map_or(self.earlier_bytes, |size| size.bytes)
+    }
+
     /// Returns about how many payload bytes a complete replica on a bookie has.
     pub(crate) fn bytes_on(&self, bookie: BookieId) -> u64 {
         let Some(replica) = self.replicas.iter().find(|it| it.bookie == bookie) else { return 0 };
-        let current = self.size.filter(|_| replica.is_current).unwrap_or_default();
-        let bytes =
-            current.bytes.saturating_sub(self.length_before).saturating_add(replica.ended_bytes);
+        let current = if replica.is_current { self.bytes_min() } else { 0 };
+        let bytes = current.saturating_sub(self.length_before).saturating_add(replica.ended_bytes);
         // Writers choose these lengths. The limit keeps sums from overflowing.
         bytes.min(1 << 44) * self.replication.write_quorum() as u64
             / self.replication.ensemble() as u64
@@ -114,7 +119,7 @@ impl Rate {
     fn between(before: Size, now: Size, elapsed: Duration) -> Self {
         let per_second = |from, to: u64| to.saturating_sub(from) as f64 / elapsed.as_secs_f64();
         Self {
-            records: per_second(before.entries, now.entries),
+            records: per_second(before.confirmed, now.confirmed),
             bytes: per_second(before.bytes, now.bytes),
         }
     }
@@ -157,6 +162,8 @@ mod tests {
 
         let mut open = Ledger::new(&metadata);
         assert_eq!(bytes(&open), [200, 200, 0]);
+        open.earlier_bytes = 600;
+        assert_eq!(bytes(&open), [200, 400, 200], "no bookie reports the size");
         open.size = Some(Size { entries: 30, bytes: 900, confirmed: 29 });
         assert_eq!(bytes(&open), [200, 600, 400]);
         metadata.state = LedgerState::Closed { last: Some(EntryId::new(29)), length: 900 };

@@ -2,13 +2,18 @@
 //! changed since the previous survey.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures::future::join_all;
 use inkfast::health::Health;
 use inkfast::{BookieId, Client, EntryId, LedgerId};
 use inkfast_protocol::messages::{ENDS_MAX, GetEnds, LedgerEnd};
+use tokio::time::Instant;
 
-use super::ledgers::{Ledgers, Size};
+use super::ledgers::{Ledger, Ledgers, Size};
+
+/// How long a bookie is asked in one survey. The next survey continues with the ledgers that are left.
+const ASKING_MAX: Duration = Duration::from_secs(8);
 
 pub(super) async fn read(
     client: &Client,
@@ -21,9 +26,11 @@ pub(super) async fn read(
     let mut asked: BTreeMap<_, _> = able.map(|bookie| (bookie.id, Vec::new())).collect();
     for (id, end) in &health.open_ends {
         let Some(ledger) = ledgers.get_mut(id) else { continue };
-        let before = previous.and_then(|it| it.get(id)).filter(|it| it.is_settled);
-        if let Some(size) = before.and_then(|it| it.size).filter(|it| it.entries == end.get()) {
-            (ledger.size, ledger.is_settled) = (Some(size), true);
+        let before = previous.and_then(|it| it.get(id));
+        ledger.earlier_bytes = before.map_or(0, Ledger::bytes_min);
+        let is_current = |size: &Size| (size.entries, size.confirmed) == (end.get(), end.get());
+        if let Some(size) = before.and_then(|it| it.size).filter(is_current) {
+            ledger.size = Some(size);
             continue;
         }
         let bookies: Vec<_> =
@@ -46,17 +53,14 @@ pub(super) async fn read(
             bytes: known.bytes.max(bytes),
             confirmed: known.confirmed.max(confirmed),
         };
-        // A writer that has died never confirms its last entries.
-        let is_unchanged = previous.and_then(|it| it.get(&id)?.size) == Some(size);
-        (ledger.size, ledger.is_settled) =
-            (Some(size), is_unchanged || size.confirmed == size.entries);
+        ledger.size = Some(size);
     }
 }
 
 /// Returns what a bookie reports until its first failure.
 async fn ends_on(client: &Client, bookie: BookieId, ledgers: &[u64]) -> Vec<LedgerEnd> {
-    let mut ends = Vec::new();
-    for ledgers in ledgers.chunks(ENDS_MAX) {
+    let (mut ends, began) = (Vec::new(), Instant::now());
+    for ledgers in ledgers.chunks(ENDS_MAX).take_while(|_| began.elapsed() < ASKING_MAX) {
         match client.bookie_ends(bookie, &GetEnds { ledgers: ledgers.to_vec() }).await {
             Ok(found) => ends.extend(found.ends),
             Err(_) => break,

@@ -84,7 +84,8 @@ impl CursorsArgs {
             log.cursor(name).delete().await?;
             note(format_args!("cursor {name:?} deleted at {position}"));
         }
-        Ok(self.output.print(&CursorsView::read(client, &log, end).await?)?)
+        let held_by = log.retention_status(log.retention().await?).await?.held_by;
+        Ok(self.output.print(&CursorsView::read(client, &log, end, held_by.as_deref()).await?)?)
     }
 }
 
@@ -102,17 +103,21 @@ async fn set(log: &Log, name: &str, position: u64) -> Result<(), Error> {
 }
 
 impl CursorsView {
-    pub(crate) async fn read(client: &Client, log: &Log, end: Option<u64>) -> Result<Self, Error> {
+    pub(crate) async fn read(
+        client: &Client,
+        log: &Log,
+        end: Option<u64>,
+        held_by: Option<&str>,
+    ) -> Result<Self, Error> {
         let catalog = client.catalog();
         let known = catalog.log(log.name()).await?;
         let known = known.ok_or_else(|| Error::LogNotFound(log.name().to_owned()))?;
         let mut owners = catalog.cursor_owners(known.value.id).await?;
-        let held_by = log.retention_status(log.retention().await?).await?.held_by;
         let view = |(cursor, position): (String, u64)| CursorView {
             position,
             lag: end.map(|end| end.saturating_sub(position)),
             owner: owners.remove(&cursor),
-            holds_retention: held_by.as_ref() == Some(&cursor),
+            holds_retention: held_by == Some(&cursor),
             cursor,
         };
         Ok(Self(log.cursors().await?.into_iter().map(view).collect()))

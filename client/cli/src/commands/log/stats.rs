@@ -43,7 +43,8 @@ impl StatsArgs {
         client: &Client,
         config: Option<&Path>,
     ) -> Result<(), CommandError> {
-        let store = config::metastore(User::Client, config)?;
+        let is_admin = client.certificate_name().role == Role::Admin;
+        let store = config::metastore(if is_admin { User::Admin } else { User::Client }, config)?;
         let first = Census::read(client, &store).await?.complete(client, None).await?;
         sleep_until(first.taken_at + self.interval).await;
         let survey =

@@ -144,7 +144,6 @@ impl ListedLog {
                 return ["?", "?", "?", "?", "?", "?", "?", "?", "?", log].map(str::to_owned);
             }
         };
-        let held_by = log.retention.as_ref().and_then(|policy| policy.held_by.as_ref());
         [
             log.first.to_string(),
             log.next.to_string(),
@@ -154,13 +153,18 @@ impl ListedLog {
             date(log.segment_created_at_ms),
             log.writer.clone(),
             log.retention.as_ref().map_or_else(|| "-".to_owned(), PolicyView::limits),
-            held_by.map_or_else(|| "-".to_owned(), |cursor| printable(cursor.as_bytes())),
+            log.held_by().map_or_else(|| "-".to_owned(), |cursor| printable(cursor.as_bytes())),
             log.log.clone(),
         ]
     }
 }
 
 impl LogView {
+    /// Returns the cursor that keeps the retention policy from deleting records.
+    pub(crate) fn held_by(&self) -> Option<&str> {
+        self.retention.as_ref()?.held_by.as_deref()
+    }
+
     pub(crate) async fn read(log: &Log) -> Result<Self, Error> {
         let (info, retention) = tokio::try_join!(log.info(), log.retention())?;
         let retention = match retention == Retention::default() {

@@ -103,7 +103,7 @@ pub(super) async fn log(client: &Client, monitor: &Monitor, parameters: &Paramet
     let log = client.log(name(parameters)?);
     let (view, segments, options) =
         tokio::try_join!(LogView::read(&log), log.segments(), log.options())?;
-    let cursors = CursorsView::read(client, &log, Some(view.next)).await?;
+    let cursors = CursorsView::read(client, &log, Some(view.next), view.held_by()).await?;
     let survey = monitor.state().survey.clone();
     let earlier_segments = segments.len().saturating_sub(SEGMENTS_MAX);
     let shown = segments[earlier_segments..].iter();

@@ -105,7 +105,7 @@ fn remaining(survey: &Survey) -> Vec<(Kind, Work)> {
             work(totals.stored_bytes(bookie.id), bookie.copies.ledgers.len()),
         ));
     }
-    let misplaced = health.misplaced.keys().filter_map(|id| Some(ledgers.get(id)?.size?.bytes));
+    let misplaced = health.misplaced.keys().filter_map(|id| Some(ledgers.get(id)?.bytes_min()));
     all.push((
         Kind::Placement,
         work(misplaced.fold(0, u64::saturating_add), health.misplaced.len()),
