@@ -84,7 +84,8 @@ fn a_flipped_bit_and_a_missing_segment_are_found() {
     let listed = output(doctor(&cluster, &["records", "--segment", "1"]));
     assert_eq!(listed.matches("DAMAGE").count(), 1);
     doctor(&cluster, &["dump", &ledger, "77"]).expect_failure(1);
-    assert_eq!(doctor(&cluster, &["dump", &ledger, "78"]).expect_success(), b"line 78\n");
+    // A run has at most 512 entries, so this one is in another record.
+    assert_eq!(doctor(&cluster, &["dump", &ledger, "589"]).expect_success(), b"line 589\n");
     // Only the index still lists the lost entry.
     let error = doctor(&cluster, &["rebuild-index"]).expect_failure(1);
     assert!(error.contains("the index is kept"), "{error}");

@@ -59,6 +59,7 @@ fn a_corrupt_run_of_an_open_ledger_is_repaired_after_one_read() {
                 scenario.create::<3>(writer, Replication::DEFAULT);
             scenario.append(ledger, 50).unwrap();
             scenario.append(ledger, 1).unwrap();
+            scenario.run_for(1);
             scenario.cluster.stop(damaged);
             scenario.run_for(2);
             scenario.damage(damaged, ledger, EntryId::new(20));
