@@ -193,7 +193,8 @@ impl Store {
         let bytes = adds.iter().map(AddRequest::budget_bytes).sum::<usize>();
         // Requests that exceed the whole budget wait until all of it is free.
         let bytes = u32::try_from(bytes.min(self.budget_bytes)).unwrap_or(u32::MAX);
-        let timer = self.metrics.start_add();
+        // A last add confirmed without entries waits for no disk.
+        let timer = adds.iter().any(|add| add.entries.is_some()).then(|| self.metrics.start_add());
         let budget = Arc::clone(&self.budget).acquire_many_owned(bytes).await;
         let budget = Arc::new((budget.map_err(|_| stopped())?, timer));
         let slot = self.commands.reserve().await.map_err(|_| stopped())?;

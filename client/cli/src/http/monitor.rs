@@ -120,10 +120,13 @@ impl Monitor {
                 Err(error) => {
                     tracing::debug!(%error, "cannot survey the cluster");
                     let members = timeout(MEMBERS_TIMEOUT, Members::read(store)).await;
-                    let mut state = self.state();
+                    let (mut state, now_ms) = (self.state(), to_unix_ms(SystemTime::now()));
+                    if state.failure.is_none() && state.survey.is_some() {
+                        state.events.on_availability(false, now_ms);
+                    }
                     state.failure =
                         Some(Failure { error, members: members.ok().and_then(Result::ok) });
-                    state.history.interrupt_surveys(to_unix_ms(SystemTime::now()));
+                    state.history.interrupt_surveys(now_ms);
                 }
             }
             self.has_result.send_replace(true);
@@ -182,8 +185,10 @@ impl State {
             self.member_loads = loads::of_members(previous, &survey);
         }
         self.history.add_survey(&survey);
-        self.tasks.update(&survey);
-        self.failure = None;
+        self.tasks.update(self.survey.as_deref(), &survey);
+        if self.failure.take().is_some() && self.survey.is_some() {
+            self.events.on_availability(true, survey.time_ms);
+        }
         self.survey = Some(Arc::new(survey));
     }
 

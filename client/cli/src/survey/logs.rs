@@ -1,7 +1,7 @@
 //! The figures of each log, and their sort orders.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use inkfast::health::Health;
 use inkfast::{LedgerId, LedgerState};
@@ -31,6 +31,8 @@ pub(crate) struct LogStats {
     /// Whether the writer has neither closed the log nor lost it.
     pub(crate) open: bool,
     pub(crate) sealed: bool,
+    /// The segments whose bookies are all down.
+    pub(crate) unavailable_segments: usize,
     pub(crate) under_replicated_segments: usize,
     pub(crate) misplaced_segments: usize,
 }
@@ -91,6 +93,9 @@ pub(super) fn summarize(
         let sum = rates.entry(log).or_insert_with(|| Some(Rate::default()));
         *sum = Rate::sum([*sum, rate].into_iter());
     }
+    let down: HashSet<_> =
+        health.bookies.0.iter().filter(|it| it.is_down()).map(|it| it.id).collect();
+    let is_unavailable = |ledger: &&Ledger| ledger.bookies().all(|bookie| down.contains(&bookie));
     let stats = |(name, log): (String, LogMetadata)| {
         let ids = || log.segments.iter().map(|segment| segment.ledger);
         let add = |sum: u64, ledger: &Ledger| Some(sum.saturating_add(ledger.size?.bytes));
@@ -110,6 +115,11 @@ pub(super) fn summarize(
             writer: last.map(|last| last.owner.to_string()),
             open: last.is_some_and(|last| last.state == LedgerState::Open),
             sealed: log.sealed,
+            unavailable_segments: ids()
+                .filter(|id| health.under_replicated.contains_key(id))
+                .filter_map(|id| ledgers.get(&id))
+                .filter(is_unavailable)
+                .count(),
             under_replicated_segments: ids()
                 .filter(|id| health.under_replicated.contains_key(id))
                 .count(),

@@ -77,6 +77,7 @@ impl fmt::Display for StatsView<'_> {
         let rate = |it: Option<f64>| it.map_or_else(|| "?".to_owned(), |it| format!("{it:.1}"));
         let row = |log: &&LogStats| {
             let replicas = match (log.under_replicated_segments, log.misplaced_segments) {
+                _ if log.unavailable_segments > 0 => "unavailable",
                 (0, 0) => "ok",
                 (_, 0) => "under-replicated",
                 (0, _) => "misplaced",

@@ -45,11 +45,20 @@ enum Change {
         log: String,
         epoch: u64,
     },
+    /// Surveys have begun to fail, or succeed again.
+    Availability {
+        available: bool,
+    },
     /// No ledger is under-replicated any more.
     Repaired,
 }
 
 impl Events {
+    pub(super) fn on_availability(&mut self, available: bool, time_ms: u64) {
+        self.0.push_front(Event { time_ms, change: Change::Availability { available } });
+        self.0.truncate(EVENTS_MAX);
+    }
+
     pub(super) fn compare(&mut self, previous: &Survey, survey: &Survey) {
         let takeovers = survey
             .logs
@@ -87,7 +96,7 @@ fn of_members(previous: &Survey, survey: &Survey) -> Vec<Change> {
         if !before.all.iter().any(|it| it.id == *id && it.report.is_ok() == report.is_ok()) {
             changes.push(Change::Member { address: address.clone(), reachable: report.is_ok() });
         }
-        if now.leader == Some(*id) && before.leader != now.leader {
+        if now.leader == Some(*id) && (before.leader, before.term) != (now.leader, now.term) {
             changes.push(Change::Election { address: address.clone(), term: now.term });
         }
     }

@@ -1,11 +1,12 @@
 //! The progress of repairs, drains, placement corrections and rebalances.
 //!
-//! Only a rebalance knows its total. For the others, the work done is the sum of all decreases of the remaining work.
+//! Only a rebalance knows its total. For the others, the work done is the sum of all decreases of the remaining work,
+//! except by deleted ledgers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use inkfast::BookieId;
+use inkfast::{BookieId, LedgerId};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -61,10 +62,13 @@ pub(in crate::http) struct TaskView {
 }
 
 impl Tasks {
-    pub(super) fn update(&mut self, survey: &Survey) {
+    pub(super) fn update(&mut self, previous: Option<&Survey>, survey: &Survey) {
         let mut known = std::mem::take(&mut self.0);
-        for (kind, work) in remaining(survey) {
+        let before = previous.map(|it| remaining(it, |id| survey.ledgers.contains_key(id)));
+        let before: BTreeMap<_, _> = before.into_iter().flatten().collect();
+        for (kind, work) in remaining(survey, |_| true) {
             let mut task = known.remove(&kind).unwrap_or_default();
+            task.remaining = before.get(&kind).copied().unwrap_or_default();
             task.update(survey.taken_at, work);
             self.0.insert(kind, task);
         }
@@ -91,25 +95,20 @@ impl Tasks {
     }
 }
 
-/// Returns the tasks that have work left.
-fn remaining(survey: &Survey) -> Vec<(Kind, Work)> {
-    let Survey { health, ledgers, rebalances, totals, .. } = survey;
-    let work = |bytes, ledgers| Work { bytes, ledgers: Some(ledgers), done: None };
-    let mut all = vec![(
-        Kind::Repair,
-        work(totals.under_replicated_bytes.unwrap_or_default(), health.under_replicated.len()),
-    )];
+/// Returns the tasks that have work left, in the ledgers that count.
+fn remaining(survey: &Survey, counts: impl Fn(&LedgerId) -> bool) -> Vec<(Kind, Work)> {
+    let Survey { health, ledgers, rebalances, .. } = survey;
+    let find = |id: &LedgerId| ledgers.get(id).filter(|_| counts(id));
+    let missing = health.under_replicated.iter().filter_map(|(id, bookies)| {
+        find(id).map(|ledger| bookies.iter().map(|bookie| ledger.bytes_on(*bookie)).sum())
+    });
+    let mut all = vec![(Kind::Repair, Work::of_ledgers(missing))];
     for bookie in health.bookies.0.iter().filter(|bookie| bookie.is_drained) {
-        all.push((
-            Kind::Drain(bookie.id),
-            work(totals.stored_bytes(bookie.id), bookie.copies.ledgers.len()),
-        ));
+        let stored = bookie.copies.ledgers.iter().filter_map(find).map(|it| it.bytes_on(bookie.id));
+        all.push((Kind::Drain(bookie.id), Work::of_ledgers(stored)));
     }
-    let misplaced = health.misplaced.keys().filter_map(|id| Some(ledgers.get(id)?.bytes_min()));
-    all.push((
-        Kind::Placement,
-        work(misplaced.fold(0, u64::saturating_add), health.misplaced.len()),
-    ));
+    let misplaced = health.misplaced.keys().filter_map(find).map(|ledger| ledger.bytes_min());
+    all.push((Kind::Placement, Work::of_ledgers(misplaced)));
     let bytes =
         rebalances.iter().map(|it| it.planned_bytes.saturating_sub(it.finished_bytes)).sum();
     let done = Some(rebalances.iter().map(|it| it.finished_bytes).sum());
@@ -119,6 +118,12 @@ fn remaining(survey: &Survey) -> Vec<(Kind, Work)> {
 }
 
 impl Work {
+    fn of_ledgers(sizes: impl Iterator<Item = u64>) -> Self {
+        let (bytes, ledgers) =
+            sizes.fold((0_u64, 0), |(sum, count), bytes| (sum.saturating_add(bytes), count + 1));
+        Self { bytes, ledgers: Some(ledgers), done: None }
+    }
+
     fn total(self) -> u64 {
         self.bytes.saturating_add(self.ledgers.unwrap_or_default() as u64 * LEDGER_BYTES)
     }

@@ -30,6 +30,7 @@ function describe(event) {
     case 'election':
       return ['info', 'Metastore member ', link(memberAddress(event.address), event.address), ` leads in term ${event.term}`];
     case 'takeover': return ['info', 'A new writer took over ', logLink(event.log), ` in epoch ${event.epoch}`];
+    case 'availability': return event.available ? ['good', 'The metastore is available again'] : ['bad', 'The metastore is unavailable'];
     case 'repaired': return ['good', 'All ledgers are fully replicated'];
   }
 }

@@ -30,9 +30,9 @@ export function logPage(name) {
         html('div', {class: 'title'}, html('h1', {}, name), details.log.sealed && tag('plain', 'sealed'), ...replicaTags(details.stats)),
         summary(details),
         html('div', {class: 'columns'}, cursors(details), policy(details)),
-        takeoverCard(details.takeovers, overview.now_ms),
+        takeoverCard(details.takeovers, overview.now_ms, details.log.open),
         segmentCard(details, overview.bookies));
-      await records.refresh(details.log, signal);
+      await records.refresh(details.log, Boolean(details.stats?.unavailable_segments), signal);
     },
   };
 }

@@ -8,7 +8,7 @@ import {table, tag} from './widgets.js';
 
 /** @param {LogStats | null} log */
 export const replicaTags = (log) => [
-  Boolean(log?.under_replicated_segments) && tag('bad', 'under-replicated'),
+  Boolean(log?.under_replicated_segments) && tag('bad', log?.unavailable_segments ? 'unavailable' : 'under-replicated'),
   Boolean(log?.misplaced_segments) && tag('warn', 'misplaced'),
 ];
 

@@ -4,16 +4,20 @@ import {html} from './dom.js';
 import {clock, counted} from './format.js';
 import {bookieAddress, bookieName, link, logLink, memberAddress, MISPLACED_LOGS, UNDER_REPLICATED_LOGS} from './links.js';
 
+/** How late a survey may be before its result no longer counts as healthy. */
+const OUTDATED_MS = 10_000;
+
 /**
  * Sums up the findings. The page adds no judgement of its own.
  * @param {Overview} overview
  * @returns {[Tone, string]}
  */
-export function health({findings, error, surveyed_at_ms: surveyedAt}) {
+export function health({findings, error, surveyed_at_ms: surveyedAt, now_ms: now, survey_interval_ms: interval}) {
   const problems = findings.filter(({severity}) => severity === 'unhealthy').length;
   if (error !== null) return ['bad', 'Unavailable'];
   if (surveyedAt === null) return ['plain', 'Loading'];
   if (problems > 0) return ['bad', counted(problems, 'problem')];
+  if (now - surveyedAt > 2 * interval + OUTDATED_MS) return ['warn', 'Outdated'];
   return findings.length > 0 ? ['warn', `Healthy, ${counted(findings.length, 'warning')}`] : ['good', 'Healthy'];
 }
 
@@ -44,7 +48,7 @@ export function problems({findings, error, surveyed_at_ms: surveyedAt, bookies, 
  */
 function summarized(finding, daemons) {
   // Fewer words before the colon are only the subject.
-  const [, statement = finding.text, advice] = finding.text.match(/^((?:\S*[^\s:] ){4,}?\S+?): (.+)$/) ?? [];
+  const [, statement = finding.text, advice] = finding.text.match(/^((?:\S*[^\s:] ){4,}?\S+?)(?<!\([^)]*): (.+)$/) ?? [];
   return [
     ...linked({...finding, text: statement}, daemons),
     advice !== undefined && html('details', {}, html('summary', {}, 'What to do'), html('p', {}, ...linked({...finding, text: advice}, daemons))),

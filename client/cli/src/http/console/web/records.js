@@ -14,7 +14,7 @@ const NEWEST = {at: null, time: null, follow: null};
 
 /** @param {string} name */
 export function recordBrowser(name) {
-  const [buttons, list] = [html('span', {class: 'controls'}), html('div')];
+  const [buttons, list] = [html('span', {class: 'controls'}), html('div', {}, note('Loading the records.'))];
   const forms = [
     jumpForm('Position', {type: 'number', min: 0, max: Number.MAX_SAFE_INTEGER}, (input) => ({at: input.valueAsNumber})),
     // The number of such an input takes its time as UTC.
@@ -28,9 +28,10 @@ export function recordBrowser(name) {
 
   /**
    * @param {Log} log
+   * @param {boolean} isUnavailable Whether a segment has no running bookie.
    * @param {AbortSignal} signal
    */
-  async function refresh(log, signal) {
+  async function refresh(log, isUnavailable, signal) {
     const [at, time] = [numberInRoute('at'), numberInRoute('time')];
     const selection = `${at} ${time}`;
     const hasMoved = shown !== null && shown.selection !== selection;
@@ -44,7 +45,7 @@ export function recordBrowser(name) {
     } catch (error) {
       signal.throwIfAborted();
       update(buttons, ...navigation(log, []));
-      update(list, note(`Records are not shown: ${describe(error)}`));
+      update(list, note(`Records are not shown: ${describe(error)}`), isUnavailable && note('All bookies of a segment are down. Restart one of them.'));
       return;
     }
     const {records} = shown;

@@ -12,7 +12,7 @@ import {bar} from './widgets.js';
 export function progress(task, bookies) {
   const {remaining_ledgers: ledgers, seconds_left: seconds} = task;
   const left = [task.remaining_bytes > 0 && bytes(task.remaining_bytes), ledgers !== null && counted(ledgers, 'ledger')];
-  const idle = task.progress > 0 ? 'no estimate yet' : 'waiting for the first ledger';
+  const idle = task.progress > 0 ? 'no estimate yet' : 'no progress yet';
   const estimate = seconds === null ? idle : `about ${duration(Math.ceil(seconds) * 1000)} left`;
   return html('div', {class: 'card task'},
     html('strong', {}, ...title(task, bookies)),

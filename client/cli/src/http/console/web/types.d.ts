@@ -85,6 +85,7 @@ export interface Task {
 }
 
 export type ClusterEvent = {time_ms: number} & (
+  | {kind: 'availability'; available: boolean}
   | {kind: 'bookie'; id: string; name: string; state: string}
   | {kind: 'member'; address: string; reachable: boolean}
   | {kind: 'election'; address: string; term: number}
@@ -133,6 +134,7 @@ export interface LogStats {
   writer: string | null;
   open: boolean;
   sealed: boolean;
+  unavailable_segments: number;
   under_replicated_segments: number;
   misplaced_segments: number;
 }
