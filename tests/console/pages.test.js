@@ -110,7 +110,7 @@ test('of 300 bookies, the one that is down stands out', async () => {
   }));
   overview.findings = [{severity: 'unhealthy', text: '2 under-replicated ledgers (bookie b41:7001 is down): restart it: now', logs: []}];
   page = await open(browser, 'about:blank');
-  await page.route('**/overview*', (route) => route.fulfill({json: overview}));
+  await page.route((url) => url.pathname === '/overview', (route) => route.fulfill({json: overview}));
   await page.goto(cluster.url);
   await shows('a.daemon .name', ['b41:7001']);
   await shows('#problems a[href="#bookie=id-41"]', ['b41:7001']);
