@@ -1,0 +1,1 @@
+"""The soak test, which `scripts/soak` runs. tests/README.md describes it."""

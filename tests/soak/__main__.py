@@ -1,0 +1,155 @@
+"""Runs the phases of a soak test: deployment, operations under load, and verification."""
+
+import argparse
+import asyncio
+import random
+import shutil
+import signal
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+from .checker import History
+from .clients import ROOT, Context
+from .cluster import WAIT, Cluster
+from .operators import ClientOperator, ServerOperator
+from .processes import DEADLINE, Failure, Supervisor, report, until, within
+from .resources import ResourceWatch, require_no_panics
+from .workloads import Workloads, note_json
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="scripts/soak")
+    parser.add_argument("--seconds", type=int, default=600, help="how long new operations start (default: 600)")
+    parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="default: a random one")
+    parser.add_argument("--rate", type=int, default=512, help="KiB/s of the busiest log (default: 512)")
+    parser.add_argument("--old", type=Path, help="the command of an earlier release, from which to upgrade")
+    parser.add_argument("--dir", type=Path, default=ROOT / "target/soak", help="where the run's directory is created")
+    for name in ("--inkfast", "--library", "--rust-driver"):
+        parser.add_argument(name, type=Path, required=True, help=argparse.SUPPRESS)
+    return parser.parse_args()
+
+
+class Soak:
+    def __init__(self, arguments: argparse.Namespace, home: Path) -> None:
+        # Copies, so that a build during the run changes nothing.
+        inkfast = Path(shutil.copy(arguments.inkfast, home / "inkfast"))
+        library = Path(shutil.copy(arguments.library, home / "libinkfast_c.so"))
+        rust_driver = Path(shutil.copy(arguments.rust_driver, home / "rust-driver"))
+        self.seconds: int = arguments.seconds
+        self.supervisor = Supervisor(home / "logs")
+        self.cluster = Cluster(self.supervisor, home, inkfast, arguments.old and arguments.old.resolve())
+        self.context = Context(self.cluster, arguments.seed, library, rust_driver, asyncio.Event())
+        self.workloads = Workloads(self.context, arguments.rate << 10)
+        self.servers = ServerOperator(self.cluster, self.workloads, self.seconds)
+        self.clients = ClientOperator(self.cluster, self.workloads, self.seconds)
+        self.resources = ResourceWatch(self.cluster, self.workloads.logs)
+
+    async def run(self) -> None:
+        for number in (signal.SIGINT, signal.SIGTERM):
+            asyncio.get_running_loop().add_signal_handler(number, self.supervisor.end, Failure("interrupted"))
+        self.supervisor.spawn(self._phases())
+        try:
+            await self.supervisor.outcome
+        finally:
+            await self.supervisor.close()
+            self._summarise()
+        require_no_panics(self.supervisor.logs)
+
+    async def _phases(self) -> None:
+        workloads, spawn = self.workloads, self.supervisor.spawn
+        spawn(self.resources.run())
+        await self.cluster.deploy()
+        await workloads.set_up()
+        report("deployed")
+        spawn(workloads.watch_progress())
+        until_ending = [spawn(it.run()) for it in (*workloads.quiet_writers, *workloads.readers)]
+        until_seal = [spawn(it.run()) for it in (*workloads.busy_writers, *workloads.followers)]
+        await self._await_confirmations(workloads.logs)
+        end = time.monotonic() + self.seconds
+        if not self.cluster.is_upgraded:
+            await asyncio.sleep(min(30, self.seconds / 4))  # The earlier release stores and trims some segments.
+            await self.servers.perform(self.servers.upgrade)
+        # These need upgraded servers. After the roll, a trim of the archive has something to delete.
+        await self.cluster.run("log", "roll", "archive")
+        until_ending += [spawn(intruder.run()) for intruder in workloads.intruders]
+        await self.cluster.run("log", "options", "archive", "--survive-rack-loss", "--segment-bytes", "256KiB")
+        await self.cluster.run("bookie", "repairs", "--delay", "5s")
+        await asyncio.gather(self.servers.run(end), self.clients.run(end))
+
+        report("verifying")
+        await self._await_confirmations(workloads.busy_logs)
+        self.context.ending.set()
+        await within("the end of the idle writers, readers and intruders", asyncio.gather(*until_ending))
+        await asyncio.gather(*(self._await_retention(log) for log in workloads.busy_logs))
+        for log in workloads.logs:
+            await self.cluster.run("log", "seal", log.name, "--yes")
+        await within("the end of the busy writers, consumers and tails", asyncio.gather(*until_seal))
+        await self.cluster.run("status", *WAIT)
+        await self._verify_replicas()
+        self.supervisor.end()
+
+    async def _await_confirmations(self, logs: list[History]) -> None:
+        before = [(log, log.confirmations) for log in logs]
+        await until("a new confirmation on each log", lambda: all(log.confirmations > count for log, count in before))
+
+    async def _await_retention(self, log: History) -> None:
+        """Waits until the policy has trimmed what is overdue, and lifts it, so that the rest can be read."""
+        overdue, deadline = log.overdue(), time.monotonic() + DEADLINE
+        while (first := (await self.cluster.query("log", "show", log.name))["first"]) < overdue:
+            log.require(time.monotonic() < deadline, f"retention has trimmed to {first}, but {overdue} is overdue")
+            await asyncio.sleep(1)
+        await self.cluster.run("log", "retain", log.name, "--forever", "--yes")
+
+    async def _verify_replicas(self) -> None:
+        """A healthy status means that all three replicas are complete, so the logs are read without two bookies."""
+        for bookie in self.servers.random.sample(self.cluster.bookies, 2):
+            report(f"reading without {bookie.name}")
+            await self.cluster.stop(bookie, signal.SIGTERM)
+        await asyncio.gather(*(self._verify(log) for log in self.workloads.logs))
+
+    async def _verify(self, log: History) -> None:
+        info = await self.cluster.query("log", "show", log.name)
+        first, end = info["first"], info["next"]
+        log.starts_at(first)
+        lines = (await self.cluster.run("log", "read", log.name, "--json")).splitlines()
+        for position, line in enumerate(lines, first):
+            note_json(log, "the final read", position, line)
+        log.require(first + len(lines) == end, f"has positions {first} to {end}, but {len(lines)} records were read")
+        for it in self.workloads.followers:
+            log.require(it.log is not log or it.position == end, f"{it.name} ended at {it.position}, not at {end}")
+        log.verify(end)
+
+    def _summarise(self) -> None:
+        for log in self.workloads.logs:
+            report(
+                f"log {log.name}: {log.confirmations} confirmed, {len(log.refusals)} refused, "
+                f"{max(log.trims, default=0)} trimmed, {len(log.takeovers)} takeovers"
+            )
+        for operator in (self.servers, self.clients):
+            report(", ".join(f"{kind} {count}" for kind, count in operator.counts.items()))
+        self.resources.report()
+        report(
+            f"{sum(log.confirmations for log in self.workloads.logs)} records confirmed, "
+            f"{self.servers.counts.total()} operations on servers, {self.clients.counts.total()} on clients"
+        )
+
+
+async def main() -> int:
+    arguments = parse_arguments()
+    arguments.dir.mkdir(parents=True, exist_ok=True)
+    home = Path(tempfile.mkdtemp(prefix=f"{arguments.seed}-", dir=arguments.dir)).resolve()
+    report(f"seed {arguments.seed}, in {home}")
+    try:
+        await Soak(arguments, home).run()
+    except Failure as failure:
+        report(f"FAILED with seed {arguments.seed}: {failure}\nThe data and the logs are kept in {home}")
+        return 1
+    shutil.rmtree(home)
+    report(f"passed with seed {arguments.seed}")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(asyncio.run(main()))

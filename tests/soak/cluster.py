@@ -1,0 +1,162 @@
+"""A cluster of daemons in three racks, and the `inkfast` command of its operator."""
+
+import asyncio
+import json
+import re
+import shutil
+import signal
+import socket
+import time
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Literal
+
+from .processes import DEADLINE, Failure, Process, Supervisor, report, require, within
+
+RACKS = ("r1", "r2", "r3")
+IDENTITIES = ("writer", "reader", "stranger")
+# For the commands that wait: they give up, and print the reason, before the deadline.
+WAIT = ("--wait", f"{DEADLINE - 60}s")
+
+
+@dataclass(eq=False)
+class Daemon:
+    kind: Literal["metastore", "bookie"]
+    name: str
+    rack: str
+    directory: Path
+    address: str = "127.0.0.1:0"
+    process: Process | None = None
+    # Holds the port while the daemon is down, so that the system gives it to no other program.
+    placeholder: socket.socket | None = None
+
+    @property
+    def running(self) -> Process:
+        assert self.process, f"{self.name} is down"
+        return self.process
+
+
+class Cluster:
+    def __init__(self, supervisor: Supervisor, home: Path, inkfast: Path, old: Path | None) -> None:
+        self.supervisor, self.home, self.inkfast = supervisor, home, inkfast
+        # The command with which daemons and command-line clients start.
+        self.installed = old or inkfast
+        self.members = [Daemon("metastore", f"m{n}", rack, home / f"m{n}") for n, rack in enumerate(RACKS, 1)]
+        self.bookies: list[Daemon] = []
+        self.retired: list[Daemon] = []
+        self.certs = home / "certs"
+        self.backups = home / "backups"
+
+    @property
+    def daemons(self) -> list[Daemon]:
+        return self.members + self.bookies
+
+    @property
+    def is_upgraded(self) -> bool:
+        return self.installed == self.inkfast
+
+    def config(self, identity: str) -> Path:
+        return self.home / f"{identity}.toml"
+
+    async def deploy(self) -> None:
+        """Follows bookie/docs/first-week.md, with one bookie in the first rack and two in each of the others."""
+        await self.run("certs", "create", "--dir", self.certs, "--cluster", "soak", command=self.installed)
+        await self.run("certs", "create", "--dir", self.certs, "--name", *IDENTITIES, command=self.installed)
+        self.distribute("*")
+        await self.start(self.members[0], joins=False)
+        for member in self.members[1:]:
+            await self.start(member)
+        metastore = f"metastore = {json.dumps([member.address for member in self.members])}\n"
+        self.config("admin").write_text(f'{metastore}certs = "certs"\n')
+        for identity in IDENTITIES:
+            self.config(identity).write_text(f'{metastore}certs = "certs-clients"\nidentity = "{identity}"\n')
+        await asyncio.gather(*(self.add_bookie(rack) for rack in (*RACKS, *RACKS[1:])))
+        await self.run("status", *WAIT)
+
+    def distribute(self, *patterns: str) -> None:
+        """Copies those files of the certificate directory that match to the machines that need them."""
+        needs = dict.fromkeys(RACKS, ("ca.pem", "metastore.", "bookie.")) | {"clients": ("ca.pem", "client-")}
+        for machine, prefixes in needs.items():
+            target = self.home / f"certs-{machine}"
+            target.mkdir(exist_ok=True)
+            for file in sorted({file for pattern in patterns for file in self.certs.glob(pattern)}):
+                if file.name.startswith(prefixes):
+                    shutil.copy(file, target)
+
+    async def add_bookie(self, rack: str, *options: str) -> None:
+        name = f"b{len(self.bookies) + len(self.retired) + 1}"
+        self.bookies.append(bookie := Daemon("bookie", name, rack, self.home / name))
+        await self.start(bookie, *options)
+
+    def retire(self, bookie: Daemon) -> None:
+        self.bookies.remove(bookie)
+        self.retired.append(bookie)
+        shutil.rmtree(bookie.directory)
+
+    def _options(self, daemon: Daemon, joins: bool) -> list[object]:
+        options: list[object] = ["--dir", daemon.directory, "--certs", self.home / f"certs-{daemon.rack}"]
+        options += ["--listen", daemon.address]
+        # Its probes and its console cost processor time, so only one rack has them.
+        options += ["--http", "127.0.0.1:0"] if daemon.rack == RACKS[0] else []
+        others = ",".join(it.address for it in self.members if it is not daemon and not it.address.endswith(":0"))
+        if daemon.kind == "bookie":
+            # The smallest memory budget fills early, after which growth is a leak.
+            return [*options, "--metastore", others, "--rack", daemon.rack, "--memory", 32 << 20, "--lease", "5s"]
+        if self.is_upgraded:
+            options += ["--rack", daemon.rack, "--backup-dir", self.backups / daemon.name]
+            options += ["--backup-interval", "10s", "--backup-keep", 3]
+        return [*options, "--join", others] if joins else options
+
+    async def start(self, daemon: Daemon, *options: str, joins: bool = True) -> None:
+        if daemon.placeholder:
+            daemon.placeholder.close()
+        command = [self.installed, "start", daemon.kind, *self._options(daemon, joins), *options]
+        daemon.process = process = await self.supervisor.start(daemon.name, command, {})
+        line = await within(f"the start of {daemon.name}", process.receive())
+        if not (ready := re.match(r"ready .*?(127\.0\.0\.1:\d+)", line or "")):
+            raise Failure(f"{daemon.name} printed {line!r} instead of `ready`: {process.last_words()}")
+        daemon.address = ready[1]
+        self.supervisor.spawn(self._watch(process))
+
+    async def _watch(self, process: Process) -> None:
+        await process.child.wait()
+        require(process.was_stopped, f"unprompted: {process.describe_exit()}")
+
+    async def stop(self, daemon: Daemon, number: signal.Signals = signal.SIGKILL) -> None:
+        process, daemon.process = daemon.running, None
+        status = await process.stop(number)
+        require(status == (0 if number == signal.SIGTERM else -number), f"{number.name}: {process.describe_exit()}")
+        daemon.placeholder = socket.socket(type=socket.SOCK_DGRAM)
+        daemon.placeholder.bind(("127.0.0.1", int(daemon.address.split(":")[1])))
+
+    async def attempt(self, *words: object, command: Path | None = None) -> tuple[str | None, str]:
+        """Runs a command as the admin. Returns its output, or None if it exits with 1, and its last lines."""
+        variables = {"INKFAST_CONFIG": self.config("admin")} if words[0] != "certs" else {}
+        process = await self.supervisor.start(f"command-{words[0]}", [command or self.inkfast, *words], variables)
+        process.stdin.close()
+        output = (await within(f"inkfast {spell(words)}", process.stdout.read())).decode()
+        require(await process.wait() in (0, 1), f"inkfast {spell(words)}: {process.describe_exit()}")
+        if process.child.returncode == 0:
+            return output, ""
+        return None, f"{output[-1500:]} {process.last_words()}"
+
+    async def run(self, *words: object, command: Path | None = None) -> str:
+        """Repeats a command until it succeeds, because a request can time out on a busy machine."""
+        deadline = time.monotonic() + DEADLINE - 60
+        while True:
+            output, problem = await self.attempt(*words, command=command)
+            if output is not None:
+                return output
+            require(time.monotonic() < deadline, f"inkfast {spell(words)} keeps failing: {problem}")
+            report(f"  repeating inkfast {spell(words)}: {problem[-300:]}")
+            await asyncio.sleep(2)
+
+    async def query(self, *words: object) -> Any:
+        return json.loads(await self.run(*words, "-o", "json"))
+
+    async def can_stop(self, *daemons: Daemon) -> None:
+        await self.run("can-stop", *(daemon.address for daemon in daemons), *WAIT)
+
+
+def spell(words: tuple[object, ...]) -> str:
+    return " ".join(map(str, words))

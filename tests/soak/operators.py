@@ -1,0 +1,253 @@
+"""Two random operators, which work at the same time: one on the servers, and one on the clients."""
+
+import asyncio
+import random
+import shutil
+import signal
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+
+from .clients import Client
+from .cluster import RACKS, WAIT, Cluster, Daemon
+from .processes import DEADLINE, Process, first_of, report, until
+from .workloads import Workloads, note_takeover
+
+Operation = Callable[[], Awaitable[None]]
+
+
+class Operator:
+    def __init__(self, cluster: Cluster, workloads: Workloads, seconds: int) -> None:
+        self.cluster, self.workloads = cluster, workloads
+        # A short run has short faults, and so reaches more kinds of operation.
+        self.scale = min(1, seconds / 300)
+        self.random = random.Random(f"{workloads.context.seed} {type(self).__name__}")
+        self.counts = Counter({operation.__name__: 0 for operation in self.operations()})
+
+    def operations(self) -> list[Operation]:
+        raise NotImplementedError
+
+    async def perform(self, operation: Operation) -> None:
+        report(operation.__name__)
+        await operation()
+        self.counts[operation.__name__] += 1
+
+    async def run(self, end: float) -> None:
+        """Shuffles all kinds of operation for each round, so that a short run repeats none."""
+        while True:
+            operations = self.operations()
+            self.random.shuffle(operations)
+            for operation in operations:
+                if time.monotonic() >= end:
+                    return
+                await self.perform(operation)
+
+    async def linger(self, longest: float) -> None:
+        """Lets a fault last for a random time, which is more often short."""
+        await asyncio.sleep(self.duration(longest))
+
+    def duration(self, longest: float) -> float:
+        return self.scale * longest * self.random.random() ** 2
+
+
+class ServerOperator(Operator):
+    """Follows the manuals. Between operations it waits only for `can-stop`.
+
+    The first bookie is frozen, but never restarted, so that its leaks have the whole run to show.
+    """
+
+    def operations(self) -> list[Operation]:
+        return [
+            *(self.kill_bookie, self.kill_member, self.kill_rack, self.kill_cluster, self.restart_rack),
+            *(self.freeze_bookie, self.freeze_member, self.transfer_leader),
+            *(self.replace_disk, self.replace_member, self.lose_bookie, self.drain_bookie, self.rebalance),
+            *(self.renew_certificates, self.rotate_ca, self.restore_metastore),
+        ]
+
+    async def _stoppable(self, daemons: Sequence[Daemon]) -> Daemon:
+        daemon = self.random.choice(daemons)
+        await self.cluster.can_stop(daemon)
+        report(f"  {daemon.name} at {daemon.address}")
+        return daemon
+
+    async def _stoppable_rack(self) -> list[Daemon]:
+        rack = self.random.choice(RACKS[1:])
+        await self.cluster.run("can-stop", "--rack", rack, *WAIT)
+        report(f"  {rack}")
+        return [daemon for daemon in self.cluster.daemons if daemon.rack == rack]
+
+    async def _restart(self, daemons: Sequence[Daemon], number: signal.Signals, longest: float) -> None:
+        await asyncio.gather(*(self.cluster.stop(daemon, number) for daemon in daemons))
+        await self.linger(longest)
+        await asyncio.gather(*(self.cluster.start(daemon) for daemon in daemons))
+
+    async def kill_bookie(self) -> None:
+        await self._restart([await self._stoppable(self.cluster.bookies[1:])], signal.SIGKILL, 20)
+
+    async def kill_member(self) -> None:
+        await self._restart([await self._stoppable(self.cluster.members)], signal.SIGKILL, 5)
+
+    async def kill_rack(self) -> None:
+        await self._restart(await self._stoppable_rack(), signal.SIGKILL, 15)
+
+    async def restart_rack(self) -> None:
+        await self._restart(await self._stoppable_rack(), signal.SIGTERM, 0)
+
+    async def kill_cluster(self) -> None:
+        """An outage asks nobody, and must lose nothing while the disks are intact."""
+        survivor = self.cluster.bookies[0]
+        survivor.running.kill(signal.SIGSTOP)
+        await self._restart([it for it in self.cluster.daemons if it is not survivor], signal.SIGKILL, 10)
+        survivor.running.kill(signal.SIGCONT)
+
+    async def freeze_bookie(self) -> None:
+        await (await self._stoppable(self.cluster.bookies)).running.freeze(self.duration(20))
+
+    async def freeze_member(self) -> None:
+        await (await self._stoppable(self.cluster.members)).running.freeze(self.duration(8))
+
+    async def transfer_leader(self) -> None:
+        await self.cluster.run("metastore", "transfer-leader", self.random.choice(self.cluster.members).address)
+
+    async def _wipe(self, daemons: Sequence[Daemon]) -> Daemon:
+        daemon = await self._stoppable(daemons)
+        await self.cluster.stop(daemon, self.random.choice([signal.SIGTERM, signal.SIGKILL]))
+        shutil.rmtree(daemon.directory)
+        return daemon
+
+    async def replace_disk(self) -> None:
+        """bookie/docs/failures.md, "Lost disk"."""
+        bookie = await self._wipe(self.cluster.bookies[1:])
+        await self.cluster.start(bookie, f"--rejoin-empty={bookie.address}")
+
+    async def replace_member(self) -> None:
+        """metastore/docs/members.md, "Replace a member"."""
+        await self.cluster.start(await self._wipe(self.cluster.members))
+
+    async def lose_bookie(self) -> None:
+        """A bookie never returns, and a new one joins its rack."""
+        bookie = await self._stoppable(self.cluster.bookies[1:])
+        await self.cluster.stop(bookie)
+        self.cluster.retire(bookie)
+        await self.cluster.add_bookie(bookie.rack, "--new-bookie")
+        await self.cluster.run("bookie", "decommission", bookie.address)
+
+    async def drain_bookie(self) -> None:
+        """bookie/docs/maintenance.md, "Add a bookie" and "Drain or decommission a bookie"."""
+        bookie = self.random.choice(self.cluster.bookies[1:])
+        await self.cluster.add_bookie(bookie.rack)
+        await self.cluster.run("bookie", "drain", bookie.address)
+        await self.cluster.stop(await self._stoppable([bookie]), signal.SIGTERM)
+        self.cluster.retire(bookie)
+        await self.cluster.run("bookie", "decommission", bookie.address)
+
+    async def rebalance(self) -> None:
+        await self.cluster.run("bookie", "rebalance")
+
+    async def _certs(self, *words: str) -> None:
+        await self.cluster.run("certs", *words, "--dir", self.cluster.certs)
+
+    async def renew_certificates(self) -> None:
+        """bookie/docs/first-week.md, "Renew the certificates"."""
+        await self._certs("renew")
+        self.cluster.distribute("*")
+        await self._certs("show")
+        await self.cluster.run("status", *WAIT)
+
+    async def rotate_ca(self) -> None:
+        """bookie/docs/certificates.md, "CA rotation"."""
+        await self._certs("rotate-ca")
+        self.cluster.distribute("ca.pem")
+        await self.renew_certificates()
+        await self._certs("rotate-ca", "--finish")
+        self.cluster.distribute("ca.pem")
+        await self.cluster.run("status", *WAIT)
+
+    async def restore_metastore(self) -> None:
+        """metastore/docs/backup.md, "Restore": from any scheduled backup, or from the bookies alone."""
+        cluster = self.cluster
+        await until("a scheduled backup", lambda: any(cluster.backups.glob("*/*.backup")))
+        lost_at = time.monotonic()
+        await asyncio.gather(*(cluster.stop(member) for member in cluster.members))
+        for member in cluster.members:
+            shutil.rmtree(member.directory)
+        await self.linger(10)
+        first, *others = self.random.sample(cluster.members, len(cluster.members))
+        backups, choice = sorted(cluster.backups.glob("*/*.backup")), self.random.random()
+        source = ["restore", backups[int(choice * len(backups))]] if self.random.random() < 0.7 else ["rebuild"]
+        bookies = ",".join(bookie.address for bookie in cluster.bookies)
+        output = await cluster.run("metastore", *source, "--dir", first.directory, "--bookies", bookies)
+        report("  " + output.strip().replace("\n", "\n" + " " * 20))
+        for log in self.workloads.logs:
+            log.restored(lost_at)
+        await cluster.start(first, joins=False)
+        await cluster.run("status", *WAIT)
+        for member in others:
+            await cluster.start(member)
+        await cluster.run("metastore", "resume-retention")
+
+    async def upgrade(self) -> None:
+        """bookie/docs/upgrades.md, "Rolling upgrade"."""
+        self.cluster.installed = self.cluster.inkfast
+        for daemon in self.cluster.daemons:
+            await self._restart([await self._stoppable([daemon])], signal.SIGTERM, 0)
+        for client in (*self.workloads.followers, *self.workloads.quiet_writers):
+            if client.process:
+                await client.process.stop()
+
+
+class ClientOperator(Operator):
+    """Disturbs the applications, whatever the state of the cluster. Readers and intruders run undisturbed."""
+
+    def operations(self) -> list[Operation]:
+        return [
+            *(self.kill_leader, self.freeze_leader, self.fence_leader, self.roll_log),
+            *(self.kill_idle_writer, self.kill_reader, self.freeze_reader),
+        ]
+
+    async def perform(self, operation: Operation) -> None:
+        await self.linger(10)
+        await super().perform(operation)
+
+    async def _appending_leader(self) -> Process:
+        """Waits for a burst on a random log, so that a signal meets records in flight."""
+        log = self.random.choice(self.workloads.busy_logs)
+        writers = [writer for writer in self.workloads.busy_writers if writer.log is log]
+        await first_of([asyncio.create_task(writer.appending.wait()) for writer in writers], DEADLINE)
+        leaders = [writer for writer in writers if writer.appending.is_set()]
+        await self.linger(0.005)
+        return await self._process(leaders or writers)
+
+    async def _process(self, clients: Sequence[Client]) -> Process:
+        client = self.random.choice(clients)
+        await until(f"the start of {client.name}", lambda: client.process)
+        assert client.process
+        report(f"  {client.name}")
+        return client.process
+
+    async def kill_leader(self) -> None:
+        await (await self._appending_leader()).stop()
+
+    async def freeze_leader(self) -> None:
+        """Its announcement expires after 5 s, and the standby takes over."""
+        await (await self._appending_leader()).freeze(self.random.uniform(4, 8))
+
+    async def fence_leader(self) -> None:
+        log = self.random.choice(self.workloads.busy_logs)
+        # The takeover may lose against a standby.
+        output, _ = await self.cluster.attempt("log", "write", log.name)
+        if output:
+            note_takeover(log, output)
+
+    async def roll_log(self) -> None:
+        await self.cluster.run("log", "roll", self.random.choice(self.workloads.busy_logs).name)
+
+    async def kill_idle_writer(self) -> None:
+        await (await self._process(self.workloads.quiet_writers)).stop()
+
+    async def kill_reader(self) -> None:
+        await (await self._process(self.workloads.followers)).stop()
+
+    async def freeze_reader(self) -> None:
+        """Long enough for retention to reach a consumer's cursor, or to overtake a tail."""
+        await (await self._process(self.workloads.followers)).freeze(self.duration(40))

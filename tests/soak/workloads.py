@@ -1,0 +1,307 @@
+"""The applications. They follow client/docs/guide.md, and report all that they are told to the checker."""
+
+import asyncio
+import json
+import re
+import time
+
+from .checker import Cursor, History, Record
+from .clients import LANGUAGES, Client, Code, Context, Driver, Language
+from .processes import DEADLINE, Failure, Process, is_set_within, require, within
+
+# The mean time between two bursts of a busy writer, in seconds.
+PERIOD = 0.4
+
+
+def note_takeover(log: History, line: str) -> int:
+    """Notes the takeover that `inkfast log write` has printed, and returns its epoch."""
+    if not (match := re.match(r"log \S+ epoch (\d+) position (\d+)", line)):
+        raise Failure(f"log write {log.name} printed {line!r}")
+    log.took_over(int(match[1]), int(match[2]))
+    return int(match[1])
+
+
+def note_json(log: History, reader: str, expected: int, line: str) -> None:
+    """Notes a record that `inkfast log read` or `tail` has printed."""
+    record = json.loads(line)
+    log.read(reader, expected, record["position"], record["text"].removesuffix("\n"))
+
+
+def note_words(log: History, reader: str, start: int, words: list[str]) -> None:
+    """Notes the records that a driver has printed."""
+    for expected, word in enumerate(words, start):
+        position, text = word.split(":", 1)
+        log.read(reader, expected, int(position), text)
+
+
+class Writer(Driver):
+    def __init__(self, context: Context, role: str, language: Language, log: History) -> None:
+        super().__init__(context, role, language, "writer")
+        self.log, self.epoch = log, -1
+
+    async def took_over(self, start: str) -> None:
+        self.epoch = int((await self.call("epoch w")).words[0])
+        self.log.took_over(self.epoch, int(start))
+
+    async def append(self, count: int, size: int) -> bool:
+        """Appends a burst, and returns whether all of it was confirmed."""
+        burst, prefix = self.log.submit(self.epoch, self.random.randbytes(size // 2).hex(), count)
+        words = (await self.call(f"burst w {prefix} {count}")).words
+        results = [(int(position), int(code)) for position, code in (word.split(":") for word in words)]
+        for offset in range(len(results), count):
+            self.log.refuse(Record(burst, offset))
+        unknown = []
+        for offset, (position, code) in enumerate(results):
+            if code == Code.OK:
+                self.log.confirm(Record(burst, offset), position)
+            elif code == Code.UNKNOWN:
+                unknown.append((Record(burst, offset), position))
+            else:
+                self.log.refuse(Record(burst, offset))
+        if unknown:
+            await self._look_up(*self.random.choice(unknown))
+        return [code for _, code in results] == [Code.OK] * count
+
+    async def _look_up(self, record: Record, position: int) -> None:
+        match (await self.call(f"outcome {self.log.name} w {position}")).words:
+            case ["in_log"]:
+                self.log.confirm(record, position)
+            case ["not_in_log"]:
+                self.log.refuse(record)
+
+    async def close(self) -> None:
+        await self.call("close w", Code.FENCED, Code.UNKNOWN, Code.WRITER_ENDED, Code.SEALED)
+
+
+class BusyWriter(Writer):
+    """An instance of a service: a standby until it wins a campaign, and then the leader until an append fails."""
+
+    def __init__(self, context: Context, language: Language, log: History, count: int, size: int) -> None:
+        super().__init__(context, f"busy-{log.name}", language, log)
+        self.mean_count, self.mean_size = count, size
+        self.appending = asyncio.Event()
+
+    async def work(self) -> None:
+        while True:
+            # A standby may wait for the whole run. `watch_progress` has the deadline.
+            command = f"campaign w {self.log.name} {self.name}"
+            response = await self.call(command, Code.FENCED, Code.SEALED, has_deadline=False)
+            if response.code == Code.SEALED:
+                return
+            if response.is_ok:
+                await self.took_over(response.words[0])
+                while await self._append_burst():
+                    await asyncio.sleep(self.random.uniform(0, 2 * PERIOD))
+                await self.close()
+
+    async def _append_burst(self) -> bool:
+        self.appending.set()
+        try:
+            count, size = (self.random.randint(1, 2 * mean) for mean in (self.mean_count, self.mean_size))
+            return await self.append(count, size)
+        finally:
+            self.appending.clear()
+
+
+class IdleWriter(Writer):
+    """Appends one record now and then, so that operations meet an open ledger without traffic."""
+
+    async def work(self) -> None:
+        while True:
+            response = await self.call(f"take w {self.log.name}", Code.FENCED)
+            if not response.is_ok:
+                continue
+            await self.took_over(response.words[0])
+            while await self.append(1, 20):
+                if self.context.ending.is_set():
+                    return
+                await is_set_within(self.context.ending, self.random.uniform(1, 90))
+            await self.close()
+
+
+class CommandWriter(Client):
+    """Writes with `inkfast log write`, which is of the earlier release until the upgrade."""
+
+    def __init__(self, context: Context, log: History) -> None:
+        super().__init__(context, "write-command")
+        self.log = log
+
+    async def run(self) -> None:
+        cluster = self.context.cluster
+        while not self.context.ending.is_set():
+            command = [cluster.installed, "log", "write", self.log.name, "--confirmations", "--segment-bytes", 10_000]
+            variables = {"INKFAST_CONFIG": cluster.config("writer")}
+            self.process = process = await cluster.supervisor.start(self.name, command, variables)
+            if line := await within(f"the takeover by {self.name}", process.receive()):
+                await self._write(process, note_takeover(self.log, line))
+            process.stdin.close()
+            require(await process.wait() in (0, 1) or process.was_stopped, process.describe_exit())
+            await is_set_within(self.context.ending, 1)
+
+    async def _write(self, process: Process, epoch: int) -> None:
+        while not await is_set_within(self.context.ending, 2 * PERIOD):
+            burst, prefix = self.log.submit(epoch, self.random.randbytes(50).hex(), 1)
+            process.send(f"{prefix}0")
+            if not (line := await within(f"an append by {self.name}", process.receive())):
+                return
+            self.log.confirm(Record(burst, 0), int(line.removeprefix("confirmed ")))
+
+
+class Consumer(Driver):
+    """Reads a log up to its seal, and commits its cursor from time to time."""
+
+    def __init__(self, context: Context, language: Language, log: History) -> None:
+        super().__init__(context, "consumer", language, "reader")
+        self.log, self.position = log, 0
+        self.cursor = log.cursors[self.name] = Cursor()
+
+    async def work(self) -> None:
+        while True:
+            response = await self.call(f"consumer c {self.log.name} {self.name} beginning")
+            if response.is_ok:
+                self.position = int(response.words[0])
+                self.log.resumes_at(self.name, self.position)
+                if await self._consume():
+                    return
+
+    async def _consume(self) -> bool:
+        """Returns True at the seal, and False if the cursor was moved."""
+        opened = time.monotonic()
+        while (response := await self.call("next c")).words != ["-"]:
+            note_words(self.log, self.name, self.position, response.words)
+            self.position += len(response.words)
+            if self.random.random() < 0.05:
+                self.cursor.requested = max(self.cursor.requested, self.position)
+                asked = time.monotonic()
+                response = await self.call("commit c", Code.CURSOR_MOVED)
+                if response.code == Code.CURSOR_MOVED:
+                    self.log.cursor_moved(self.name, opened)
+                    return False
+                if response.is_ok:
+                    self.log.committed(self.name, self.position, asked)
+        return True
+
+
+class Tail(Client):
+    """Follows a log up to its seal with `inkfast log tail`."""
+
+    def __init__(self, context: Context, log: History) -> None:
+        super().__init__(context, f"tail-{log.name}")
+        self.log, self.position = log, 0
+
+    async def run(self) -> None:
+        cluster = self.context.cluster
+        while True:
+            command = [cluster.installed, "log", "tail", self.log.name, "--json", "--from", self.position]
+            variables = {"INKFAST_CONFIG": cluster.config("reader")}
+            self.process = process = await cluster.supervisor.start(self.name, command, variables)
+            while line := await within(f"position {self.position} for {self.name}", process.receive()):
+                note_json(self.log, self.name, self.position, line)
+                self.position += 1
+            if await process.wait() == 0:
+                require(self.context.ending.is_set(), f"before the seal, {process.describe_exit()}")
+                return
+            require(process.child.returncode == 1 or process.was_stopped, process.describe_exit())
+            # It may have fallen behind the retention policy.
+            first = (await cluster.query("log", "show", self.log.name))["first"]
+            self.log.starts_at(first)
+            self.position = max(self.position, first)
+
+
+class Reader(Driver):
+    """Reads and tails short ranges of any log, and observes how far retention has trimmed it."""
+
+    def __init__(self, context: Context, language: Language, logs: list[History]) -> None:
+        super().__init__(context, "reader", language, "reader")
+        self.logs = logs
+
+    async def work(self) -> None:
+        while not await is_set_within(self.context.ending, 2):
+            log = self.random.choice(self.logs)
+            if (info := await self.call(f"info {log.name}")).is_ok:
+                first, end = map(int, info.words[:2])
+                log.starts_at(first)
+                await self._read(log, self.random.randint(first, end), self.random.randint(1, 30))
+
+    async def _read(self, log: History, start: int, count: int) -> None:
+        if self.random.random() < 0.5:
+            command, least = f"tail {log.name} {start} {count}", count
+        else:
+            # A read may lag behind the writer, but not behind a takeover.
+            command, least = f"read {log.name} {start} {start + count}", max(log.takeovers.values()) - start
+        response = await self.call(command, Code.TRIMMED)
+        if response.code == Code.TRIMMED:
+            log.starts_at(max(start + 1, int(response.words[0])))
+        elif response.is_ok:
+            note_words(log, self.name, start, response.words)
+            require(min(least, count) <= len(response.words) <= count, f"`{command}`: {len(response.words)} records")
+
+
+class Intruder(Driver):
+    """Keeps trying commands for which its identity has no permission."""
+
+    def __init__(self, context: Context, language: Language, identity: str, commands: list[str]) -> None:
+        super().__init__(context, f"intruder-{identity}", language, identity)
+        self.commands = commands
+        self.denied: set[str] = set()
+
+    async def work(self) -> None:
+        while not self.context.ending.is_set() or len(self.denied) < len(self.commands):
+            for command in self.commands:
+                response = await self.call(command, Code.DENIED)
+                require(not response.is_ok, f"`{command}` succeeded for '{self.identity}', which has no permission")
+                if response.code == Code.DENIED:
+                    self.denied.add(command)
+                await is_set_within(self.context.ending, 3)
+
+
+class Workloads:
+    """All logs and their clients. `rate` is that of the log `bulk`, in bytes per second."""
+
+    def __init__(self, context: Context, rate: int) -> None:
+        self.context = context
+        bulk, events, archive = History("bulk", max_bytes=16 * rate), History("events", max_age=10), History("archive")
+        lines, idle = History("lines"), [History(f"idle-{language}") for language in LANGUAGES]
+        self.busy_logs = [bulk, events, archive]
+        self.logs = [*self.busy_logs, lines, *idle]
+        self.busy_writers = [
+            *(BusyWriter(context, it, bulk, 4, int(rate * PERIOD / 4)) for it in LANGUAGES[:2]),
+            *(BusyWriter(context, it, events, 5, 200) for it in LANGUAGES[1:]),
+            *(BusyWriter(context, it, archive, 20, 50) for it in LANGUAGES[::2]),
+        ]
+        self.quiet_writers: list[Client] = [
+            CommandWriter(context, lines),
+            *(IdleWriter(context, "idle", language, log) for language, log in zip(LANGUAGES, idle, strict=True)),
+        ]
+        self.followers: list[Consumer | Tail] = [
+            *(Consumer(context, *it) for it in zip(LANGUAGES, (bulk, events, events), strict=True)),
+            *(Tail(context, log) for log in self.busy_logs),
+        ]
+        self.readers = [Reader(context, language, self.busy_logs) for language in LANGUAGES]
+        reads = ["read archive - -", "tail archive 0 1", "consumer c bulk stolen beginning", "take w archive"]
+        deletions = ["retain archive - 1", "trim archive 999999999", "delete lines"]
+        self.intruders = [
+            Intruder(context, "python", "stranger", reads),
+            Intruder(context, "rust", "writer", deletions),
+        ]
+
+    async def set_up(self) -> None:
+        """Creates the logs with their ACLs, cursors and retention policies."""
+        run = self.context.cluster.run
+        await run("access", "grant", "writer", "*", "--write")
+        await run("access", "grant", "reader", "*", "--read")
+        await run("access", "grant", "stranger", "other-*", "--write")
+        await run("access", "close", "--force")
+        for log in self.busy_logs:
+            note_takeover(log, await run("log", "write", log.name))
+            for cursor in log.cursors:
+                await run("log", "cursors", log.name, "--set", cursor, 0)
+            if log.max_age:
+                await run("log", "retain", log.name, "--age", f"{log.max_age}s", "--yes")
+            if log.max_bytes:
+                await run("log", "retain", log.name, "--bytes", f"{log.max_bytes}B", "--yes")
+
+    async def watch_progress(self) -> None:
+        while not await is_set_within(self.context.ending, 5):
+            for log in self.busy_logs:
+                log.require(time.monotonic() - log.last_confirmation < DEADLINE, f"no confirmation for {DEADLINE} s")
