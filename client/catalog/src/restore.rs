@@ -1,6 +1,7 @@
 //! Plans the catalog of a restored metastore: the newest [`Snapshot`], rolled forward by what the bookies store.
 //!
-//! A restore destroys nothing. It completes only deletions that a tombstone or a later segment proves.
+//! A restore destroys nothing. It completes only deletions that a tombstone or a later segment proves, and it does
+//! not revise what an earlier restore has decided.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,6 +21,8 @@ use crate::{CatalogError, Cookie, Key, Kind};
 pub use report::{InForce, Report};
 
 mod report;
+#[cfg(test)]
+mod tests;
 mod writing;
 
 /// The namespace of the segments that belong to no log any more.
@@ -63,6 +66,8 @@ pub struct Plan {
     unclosed: BTreeMap<LedgerId, EntryId>,
     /// Where those of them end that have a successor.
     ends: BTreeMap<LedgerId, End>,
+    /// The lowest ledger id since the previous restore, if there was one.
+    first_since_restore: Option<LedgerId>,
     inventory: Inventory,
     report: Report,
 }
@@ -74,7 +79,10 @@ impl Plan {
     /// Rolls a snapshot forward. Afterwards, each of the [`closings`](Self::closings) is to be carried out.
     pub fn new(snapshot: Snapshot, inventory: Inventory) -> Result<Self, CatalogError> {
         let (ledgers, unclosed, ends, report) = Default::default();
-        let mut plan = Self { snapshot, ledgers, unclosed, ends, inventory, report };
+        let first = snapshot.keys.get(&Key::FirstLedger.to_string());
+        let first_since_restore = first.and_then(|value| LedgerId::decode_value(value).ok());
+        let mut plan =
+            Self { snapshot, ledgers, unclosed, ends, first_since_restore, inventory, report };
         plan.take_known_ledgers();
         let (links, unlabelled) = plan.add_new_ledgers();
         let logs = plan.relink_logs(links)?;
@@ -142,7 +150,7 @@ impl Plan {
             let (id, holdings) = (metadata.ledger, self.holdings(metadata.ledger));
             let known_from = metadata.last_fragment().first;
             roll_forward(&mut metadata, holdings);
-            if !self.inventory.has_mirror {
+            if !self.inventory.has_mirror || self.has_moved(&metadata) {
                 follow_moves(&mut metadata, holdings);
             }
             // The tombstones may have been lost with replaced disks.
@@ -150,7 +158,9 @@ impl Plan {
                 && is_everyone_here
                 && holdings.is_empty()
                 && metadata.entry_count() > Some(0);
-            let is_deleted = holdings.values().any(|holding| holding.deleted);
+            // A mirror has each deletion before its tombstones, unless an earlier restore has undone it.
+            let is_revived = self.inventory.has_mirror && self.precedes_restore(id);
+            let is_deleted = !is_revived && self.has_tombstone(id);
             self.snapshot.keys.remove(&Key::Ledger(id).to_string());
             self.add(metadata, known_from);
             if is_deleted || is_gone {
@@ -168,17 +178,21 @@ impl Plan {
             if is_known || self.is_deleted(*id) || holdings.values().all(|it| it.last.is_none()) {
                 continue;
             }
+            // An earlier restore has left it out, and its log has continued without it.
+            let is_abandoned = self.precedes_restore(*id);
             let label = label(holdings);
             match label.map(|label| label.link(*id)) {
+                _ if is_abandoned => {}
                 Some(Some((name, link))) => links.entry(name.to_owned()).or_default().push(link),
                 Some(None) => {}
                 None => unlabelled = Some(*id),
             }
             match rebuild(*id, holdings) {
                 // It may be a segment, which the ACL of the default namespace must not expose.
-                Some(metadata) if label.is_none() && self.snapshot.revision > 0 => {
+                Some(metadata) if is_abandoned || label.is_none() && self.snapshot.revision > 0 => {
                     self.report.orphans.push(*id);
-                    new.push(LedgerMetadata { namespace: LOST_AND_FOUND.to_owned(), ..metadata });
+                    let namespace = LOST_AND_FOUND.to_owned();
+                    new.push(LedgerMetadata { namespace, log: None, ..metadata });
                 }
                 Some(metadata) => new.push(metadata),
                 None => self.report.unknown_ledgers.push(*id),
@@ -318,7 +332,24 @@ impl Plan {
     }
 
     fn is_deleted(&self, ledger: LedgerId) -> bool {
-        self.holdings(ledger).values().any(|it| it.deleted) || self.has(Key::Deleted(ledger))
+        let has_tombstone = !self.ledgers.contains_key(&ledger) && self.has_tombstone(ledger);
+        has_tombstone || self.has(Key::Deleted(ledger))
+    }
+
+    fn has_tombstone(&self, ledger: LedgerId) -> bool {
+        self.holdings(ledger).values().any(|holding| holding.deleted)
+    }
+
+    fn precedes_restore(&self, ledger: LedgerId) -> bool {
+        Some(ledger) < self.first_since_restore
+    }
+
+    /// Returns whether all bookies of a closed ledger have responded, and one has removed its replica.
+    fn has_moved(&self, metadata: &LedgerMetadata) -> bool {
+        let (named, holdings) = (metadata.bookies(), self.holdings(metadata.ledger));
+        let is_sure = |bookie| self.inventory.bookies.get(bookie).is_some_and(|it| it.is_complete);
+        let has_none = |bookie| holdings.get(bookie).is_none_or(|it| it.sample.is_empty());
+        metadata.entry_count() > Some(0) && named.iter().all(is_sure) && named.iter().any(has_none)
     }
 
     /// Returns the bookies that have not responded, among those of the snapshot and some others.

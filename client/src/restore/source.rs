@@ -98,7 +98,8 @@ impl Source {
         }
     }
 
-    /// Lists the bookie's ledgers. The samples of their entries take much memory, and are kept only if needed.
+    /// Lists the bookie's ledgers. The samples of their entries take much memory, so they are kept only if
+    /// needed, or for replicas that may have been moved here.
     pub(super) async fn holdings(
         &self,
         needs_samples: bool,
@@ -110,7 +111,7 @@ impl Source {
             let Some(last) = ledgers.last() else { return Ok(holdings) };
             after = Some(last.ledger);
             for mut holding in ledgers {
-                if !needs_samples {
+                if !needs_samples && holding.fragment.is_some() {
                     holding.sample = holding.sample.first().copied().into_iter().collect();
                 }
                 holdings.extend(LedgerId::new(holding.ledger).map(|id| (id, holding)));

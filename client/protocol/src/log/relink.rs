@@ -41,8 +41,8 @@ impl LogMetadata {
     }
 }
 
-/// Adds links to the last known state of the log with their name. Only the newest log of that name counts. Removes
-/// the oldest segments as far as they are deleted, but never the last one, which keeps the next position.
+/// Adds links to the last known state of the log with their name. Only the log with the newest segment counts.
+/// Removes the oldest segments as far as they are deleted, but never the last one, which keeps the next position.
 ///
 /// Returns `None` if there is neither a state nor a link.
 pub fn relink(
@@ -50,7 +50,8 @@ pub fn relink(
     mut links: Vec<Link>,
     is_deleted: impl Fn(LedgerId) -> bool,
 ) -> Option<Relinked> {
-    let id = links.iter().map(|link| link.log).chain(known.as_ref().map(|log| log.id)).max()?;
+    let all = links.iter().copied().chain(known.as_ref().map(LogMetadata::link));
+    let id = all.max_by_key(|link| link.segment.ledger)?.log;
     let log = known.filter(|log| log.id == id).unwrap_or(LogMetadata {
         id,
         epoch: id,

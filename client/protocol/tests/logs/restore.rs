@@ -72,7 +72,13 @@ impl Past {
         let actual = self.read(log.clone(), now, &BTreeMap::new(), &now.deleted);
         let some = now.deleted.iter().filter(|id| collected >> (id.get() % 64) & 1 == 1);
         let some: BTreeSet<_> = some.copied().collect();
-        for snapshot in [&Snapshot::default()].into_iter().chain(&self.snapshots) {
+        // Only metadata tells which of two logs is the later one, if the creation of one has outlasted the other.
+        let is_overtaken =
+            self.links.values().any(|it| it.log != log.id && it.segment.ledger > log.id);
+        let knows_log = |it: &&Snapshot| it.log.as_ref().is_some_and(|known| known.id == log.id);
+        let none = Snapshot::default();
+        let snapshots = [&none].into_iter().chain(&self.snapshots);
+        for snapshot in snapshots.filter(|it| !is_overtaken || knows_log(it)) {
             // Bookies write a tombstone only once their mirror has the deletion. A backup may be older.
             let (mirrored, all) = (&snapshot.deleted, &now.deleted);
             for tombstones in [mirrored, &some, all] {
