@@ -30,7 +30,7 @@ pub use bookies::Registrations;
 pub use error::CatalogError;
 pub use guard::CatalogGuard;
 pub use key::{Key, Kind};
-pub use proto::{Cookie, Registration};
+pub use proto::{AnnouncedLeader, Cookie, Registration};
 pub use store::Listing;
 
 use coalescer::Coalescer;

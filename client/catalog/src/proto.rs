@@ -25,6 +25,7 @@ pub struct DirectoryState {
 /// The writer of a log that has announced itself. Its key expires with the writer's lease.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AnnouncedLeader {
+    /// The epoch of the writer.
     #[prost(uint64, tag = "1")]
     pub epoch: u64,
     /// For people and programs that look for the writer, such as its address.

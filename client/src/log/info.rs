@@ -5,6 +5,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use futures::future::FutureExt;
 use futures::stream::{self, StreamExt, TryStreamExt};
+use inkfast_catalog::AnnouncedLeader;
 use inkfast_protocol::log::{LogMetadata, Segment, VersionedLedger, VersionedLog};
 use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, LedgerState};
 
@@ -12,6 +13,7 @@ use super::operations::existing;
 use super::{Log, records};
 use crate::Error;
 use crate::clock::system_time;
+use crate::read::sizes::Size;
 
 /// How many ledgers are read at once.
 const READS_MAX: usize = 16;
@@ -65,18 +67,39 @@ pub struct SegmentInfo {
     pub metadata: Option<LedgerMetadata>,
 }
 
+/// What a [`LogInfo`] needs to know about a ledger.
+pub(super) struct LedgerSummary {
+    owner: String,
+    state: LedgerState,
+    /// The number of confirmed entries.
+    pub(super) count: u64,
+    bytes: u64,
+}
+
+impl LedgerSummary {
+    /// Returns `None` if the ledger is not closed, and its size is not given.
+    pub(super) fn new(ledger: &LedgerMetadata, open_size: Option<Size>) -> Option<Self> {
+        let (count, bytes) = match ledger.state {
+            LedgerState::Closed { length, .. } => (ledger.entry_count()?, length),
+            LedgerState::Open | LedgerState::InRecovery => open_size?,
+        };
+        Some(Self { owner: ledger.owner.clone(), state: ledger.state, count, bytes })
+    }
+
+    pub(super) const fn is_closed(&self) -> bool {
+        matches!(self.state, LedgerState::Closed { .. })
+    }
+}
+
 impl LogInfo {
-    /// Sums up a log. `ledgers` has those of its segments, and `open_bytes` is the size of one that is not closed.
+    /// Sums up a log. `ledgers` has those of its segments.
     pub(super) fn new(
         log: &LogMetadata,
-        ledgers: &[Option<&LedgerMetadata>],
-        announcement: Option<Bytes>,
-        (end, open_bytes): (u64, u64),
+        ledgers: &[Option<&LedgerSummary>],
+        announced: Option<&AnnouncedLeader>,
+        end: u64,
     ) -> Self {
-        let length = |ledger: &&LedgerMetadata| match ledger.state {
-            LedgerState::Closed { length, .. } => length,
-            LedgerState::Open | LedgerState::InRecovery => open_bytes,
-        };
+        let announced = announced.filter(|leader| leader.epoch == log.epoch.get());
         let last = ledgers.last().copied().flatten();
         #[expect(deprecated, reason = "older programs read `next`")]
         Self {
@@ -85,12 +108,12 @@ impl LogInfo {
             next: end,
             epoch: log.epoch.get(),
             writer: last.map(|last| last.owner.clone()).unwrap_or_default(),
-            announcement,
+            announcement: announced.map(|leader| leader.announcement.clone()),
             segment_created_at: system_time(log.last().created_at_ms),
             is_open: last.is_some_and(|last| last.state == LedgerState::Open),
             segments: ledgers.len(),
             deleted_segments: ledgers.iter().filter(|ledger| ledger.is_none()).count(),
-            bytes: ledgers.iter().flatten().map(length).sum(),
+            bytes: ledgers.iter().flatten().map(|ledger| ledger.bytes).sum(),
             is_sealed: log.sealed,
         }
     }
@@ -99,22 +122,18 @@ impl LogInfo {
 pub(super) async fn read(log: &Log) -> Result<LogInfo, Error> {
     let (known, ledgers) = with_ledgers(log).await?;
     let announced = log.client.catalog().announced_leader(log.name()).await?.0;
-    let announced = announced.filter(|leader| leader.epoch == known.value.epoch.get());
-    let ledgers: Vec<_> =
-        ledgers.iter().map(|ledger| ledger.as_ref().map(|it| &it.value)).collect();
     let end = records::end(log, &known).await?;
-    let open_bytes = match ledgers.last() {
-        Some(Some(last)) if last.entry_count().is_none() => {
-            open_bytes(log, known.value.last(), end).await?
+    let last = known.value.last();
+    let open_size = match ledgers.last() {
+        Some(Some(ledger)) if ledger.value.entry_count().is_none() => {
+            (end.saturating_sub(last.first), open_bytes(log, last, end).await?)
         }
-        _ => 0,
+        _ => (0, 0),
     };
-    Ok(LogInfo::new(
-        &known.value,
-        &ledgers,
-        announced.map(|leader| leader.announcement),
-        (end, open_bytes),
-    ))
+    let summary = |ledger: &VersionedLedger| LedgerSummary::new(&ledger.value, Some(open_size));
+    let ledgers: Vec<_> = ledgers.iter().map(|ledger| ledger.as_ref().and_then(summary)).collect();
+    let ledgers: Vec<_> = ledgers.iter().map(Option::as_ref).collect();
+    Ok(LogInfo::new(&known.value, &ledgers, announced.as_ref(), end))
 }
 
 pub(super) async fn segments(log: &Log) -> Result<Vec<SegmentInfo>, Error> {

@@ -3,66 +3,95 @@
 use std::collections::BTreeMap;
 
 use futures::future::try_join;
+use futures::stream::TryStreamExt;
 use inkfast_catalog::access::{Right, Subject};
-use inkfast_catalog::log_scan::LogScan;
 use inkfast_protocol::log::LogMetadata;
+use inkfast_protocol::{LedgerId, LedgerMetadata};
 use inkfast_wire::Role;
 
 use super::LogInfo;
-use crate::read::sizes::{Sizes, idle_sizes};
+use super::info::LedgerSummary;
+use crate::read::sizes::IdleSizes;
 use crate::{Client, Error};
+
+/// How many pages of ledgers the bookies are asked about at once.
+const PAGES_MAX: usize = 4;
+
+/// The ledgers whose size is known, in the order of their ids.
+type Summaries = Vec<(LedgerId, LedgerSummary)>;
 
 impl Client {
     /// Returns all logs by name, with a few requests. A log has no summary if it needs requests of its own, for
     /// example because it has a retention policy.
     #[doc(hidden)]
-    pub async fn scan_logs(&self) -> Result<BTreeMap<String, Option<LogInfo>>, Error> {
-        self.runtime().run(self.summarize_logs()).await
+    pub async fn scan_logs(
+        &self,
+        with_announcements: bool,
+    ) -> Result<BTreeMap<String, Option<LogInfo>>, Error> {
+        self.runtime().run(self.summarize_logs(with_announcements)).await
     }
 
-    async fn summarize_logs(&self) -> Result<BTreeMap<String, Option<LogInfo>>, Error> {
-        let (mut scan, rules) =
-            try_join(self.catalog().scan_logs(), self.catalog().access_rules()).await?;
+    async fn summarize_logs(
+        &self,
+        with_announcements: bool,
+    ) -> Result<BTreeMap<String, Option<LogInfo>>, Error> {
+        let rules = self.catalog().access_rules().await?;
         let caller = self.bookies().connections().endpoint().name();
         let may_read = |name: &String| {
             caller.role != Role::Client
                 || rules.check(&caller.name, Right::Read, &Subject::Log(name.clone())).is_ok()
         };
-        let mut logs = std::mem::take(&mut scan.logs);
-        logs.retain(|_, log| log.as_ref().is_none_or(|log| !log.deleting));
-        for (name, log) in &mut logs {
-            log.take_if(|log| {
-                !may_read(name) || scan.with_policy.contains(&(name.clone(), log.id))
-            });
-        }
-        let last_ledgers =
-            logs.values().flatten().filter_map(|log| scan.ledgers.get(&log.last().ledger));
-        let sizes =
-            idle_sizes(self.bookies().connections(), last_ledgers.map(|it| &it.value)).await;
-        let summarize = |(name, log): (String, Option<LogMetadata>)| {
-            let info = log.and_then(|log| summary(&scan, &sizes, &name, &log));
-            (name, info)
+        let (scan, ledgers) = try_join(
+            async { Ok(self.catalog().scan_logs(with_announcements).await?) },
+            self.summarize(&may_read),
+        )
+        .await?;
+        let has_policy = |name: &String, log: &LogMetadata| {
+            !scan.with_policy.is_empty() && scan.with_policy.contains(&(name.clone(), log.id))
         };
-        let logs = logs.into_iter().map(summarize).collect();
+        let summarize = |(name, log): &(String, Option<LogMetadata>)| {
+            let log = log.as_ref().filter(|log| may_read(name) && !has_policy(name, log));
+            let info = log.and_then(|log| {
+                let ledgers = segments(log, &ledgers)?;
+                let end = log.last().first + ledgers.last().copied().flatten()?.count;
+                Some(LogInfo::new(log, &ledgers, scan.announcements.get(name), end))
+            });
+            (name.clone(), info)
+        };
+        let logs = scan.logs.iter().filter(|(_, log)| log.as_ref().is_none_or(|it| !it.deleting));
+        let logs = logs.map(summarize).collect();
         // Freeing the scan takes as long as the summaries did.
-        tokio::spawn(async move { drop(scan) });
+        tokio::spawn(async move { drop((scan, ledgers)) });
         Ok(logs)
+    }
+
+    /// Summarizes the ledgers of logs while they are scanned.
+    async fn summarize(&self, may_read: &impl Fn(&String) -> bool) -> Result<Summaries, Error> {
+        let idle = &IdleSizes::new(self.bookies().connections());
+        let summarize = |mut page: Vec<LedgerMetadata>| async move {
+            page.retain(|ledger| ledger.log.as_ref().is_some_and(may_read));
+            let sizes = idle.of(&page).await;
+            let summary = |(ledger, size)| {
+                let ledger: &LedgerMetadata = ledger;
+                Some((ledger.ledger, LedgerSummary::new(ledger, size)?))
+            };
+            Ok(page.iter().zip(sizes).filter_map(summary).collect::<Summaries>())
+        };
+        Ok(self
+            .catalog()
+            .scan_segments()
+            .map_ok(summarize)
+            .try_buffered(PAGES_MAX)
+            .try_concat()
+            .await?)
     }
 }
 
-fn summary(scan: &LogScan, sizes: &Sizes, name: &str, log: &LogMetadata) -> Option<LogInfo> {
-    let ledgers =
-        log.segments.iter().map(|segment| Some(Some(&scan.ledgers.get(&segment.ledger)?.value)));
-    let ledgers: Vec<_> = ledgers.collect::<Option<_>>()?;
-    let (last, earlier) = ledgers.split_last()?;
-    // The log was rolled between the scans.
-    if earlier.iter().flatten().any(|ledger| ledger.entry_count().is_none()) {
-        return None;
-    }
-    let (count, open_bytes) = match (*last)?.entry_count() {
-        Some(count) => (count, 0),
-        None => *sizes.get(&log.last().ledger)?,
-    };
-    let announcement = scan.announcements.get(&(name.to_owned(), log.epoch.get())).cloned();
-    Some(LogInfo::new(log, &ledgers, announcement, (log.last().first + count, open_bytes)))
+/// Returns the ledger of each segment, unless one is unknown, or the log was rolled between the scans.
+fn segments<'a>(log: &LogMetadata, all: &'a Summaries) -> Option<Vec<Option<&'a LedgerSummary>>> {
+    let ledgers = log.segments.iter().map(|segment| {
+        let (_, ledger) = &all[all.binary_search_by_key(&segment.ledger, |it| it.0).ok()?];
+        (ledger.is_closed() || segment.ledger == log.last().ledger).then_some(Some(ledger))
+    });
+    ledgers.collect()
 }

@@ -270,7 +270,7 @@ impl FormatArgs {
 }
 
 async fn list(client: &Client, order: LogOrder, output: &Output) -> Result<(), CommandError> {
-    let mut views = all_logs(client).await?;
+    let mut views = all_logs(client, output.format).await?;
     for view in &views {
         if let ListedLog::Unreadable { log, error } = view {
             note(format_args!("warning: cannot read log {log}: {error}"));

@@ -10,7 +10,7 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use super::policy::PolicyView;
-use crate::output::{date, table};
+use crate::output::{Format, date, table};
 
 /// How many logs of a list are read at once.
 const READS_MAX: usize = 16;
@@ -64,10 +64,10 @@ pub(crate) enum LogOrder {
     Time,
 }
 
-/// Reads all logs.
-pub(super) async fn all_logs(client: &Client) -> Result<Vec<ListedLog>, Error> {
+/// Reads all logs, as far as a format shows them: a table has no announcements.
+pub(super) async fn all_logs(client: &Client, format: Format) -> Result<Vec<ListedLog>, Error> {
     let (mut logs, mut others) = (Vec::new(), Vec::new());
-    for (name, info) in client.scan_logs().await? {
+    for (name, info) in client.scan_logs(matches!(format, Format::Json)).await? {
         match info {
             Some(info) => logs.push(ListedLog::Read(Box::new(LogView::new(&name, &info, None)))),
             None => others.push(name),
