@@ -1,6 +1,6 @@
 //! The client's communication with bookies.
 //!
-//! [`Connections`] resolves a bookie by its id, and shares one connection for adds and one for reads. They
+//! [`Connections`] resolves a bookie by its id, and shares connections for adds and for reads. They
 //! carry three kinds of streams:
 //! - an [`add_stream`] carries the entries of many ledgers, each in an [`AddSession`];
 //! - a [`read_stream`] reads entries of one ledger;
@@ -23,6 +23,7 @@ use crate::{Budgets, Deadlines};
 
 use add_stream::AddStream;
 use backlog::Backlog;
+use connections::Lane;
 
 pub(crate) use add_stream::{AddEvent, AddSession};
 pub(crate) use connections::{Connections, refusal};
@@ -57,8 +58,8 @@ pub(crate) struct Bookies(Arc<Shared>);
 
 struct Shared {
     connections: Connections,
-    /// The streams to each bookie: more than one only if it has more sessions than a stream takes.
-    add_streams: Mutex<BTreeMap<BookieId, Vec<AddStream>>>,
+    /// The streams of each connection: more than one only if it has more sessions than a stream takes.
+    add_streams: Mutex<BTreeMap<(BookieId, Lane), Vec<AddStream>>>,
     budgets: Budgets,
     /// The free bytes of the budget for entries that are not confirmed.
     in_flight: Arc<Semaphore>,
@@ -76,7 +77,7 @@ impl Bookies {
     ) -> Self {
         let unconfirmed_bytes = budgets.unconfirmed_bytes.max(UNCONFIRMED_BYTES_MIN);
         Self(Arc::new(Shared {
-            connections: Connections::new(endpoint, catalog, deadlines),
+            connections: Connections::new(endpoint, catalog, deadlines, budgets.connections),
             add_streams: Mutex::default(),
             budgets: Budgets { unconfirmed_bytes, ..budgets },
             in_flight: Arc::new(Semaphore::new(unconfirmed_bytes)),
@@ -102,12 +103,13 @@ impl Bookies {
 
     /// Begins to add the entries of a queue to a bookie.
     pub(crate) fn open_session(&self, bookie: BookieId, session: AddSession<'_>) {
+        let connection = (bookie, self.0.connections.lane(session.request.ledger));
         let mut streams = self.0.add_streams.lock();
-        let streams = streams.entry(bookie).or_default();
+        let streams = streams.entry(connection).or_default();
         streams.retain(|stream| !stream.has_ended());
         let index = streams.iter().position(AddStream::has_capacity).unwrap_or_else(|| {
             let backlog = Backlog::new(&self.0.backlog_bytes);
-            streams.push(AddStream::start(self.0.connections.clone(), bookie, backlog));
+            streams.push(AddStream::start(self.0.connections.clone(), connection, backlog));
             streams.len() - 1
         });
         streams[index].open(session);
@@ -140,7 +142,8 @@ impl Bookies {
         if streams.values().flatten().any(is_ending) {
             return;
         }
-        let all = streams.iter().flat_map(|(bookie, all)| all.iter().map(move |one| (bookie, one)));
+        let all =
+            streams.iter().flat_map(|((bookie, _), all)| all.iter().map(move |one| (bookie, one)));
         if let Some((bookie, slowest)) = all.max_by_key(|(_, stream)| stream.backlog_bytes()) {
             let backlog_bytes = slowest.backlog_bytes();
             tracing::warn!(%bookie, backlog_bytes, "bookie too slow, dropped from its ledgers");

@@ -1,6 +1,7 @@
 //! Client configuration: metastore addresses, TLS identity, timeouts and memory limits.
 
 use std::fmt;
+use std::num::NonZeroU8;
 use std::path::Path;
 use std::time::Duration;
 
@@ -37,7 +38,7 @@ pub struct Config {
     pub net: Net,
     /// Timeouts.
     pub deadlines: Deadlines,
-    /// Memory limits for entries.
+    /// Limits on memory and connections.
     pub budgets: Budgets,
 }
 
@@ -117,8 +118,8 @@ fn admin_identity(certs: &Path, name: Option<&str>) -> Result<Identity, Error> {
     Identity::load(certs, Role::Admin, name).map_err(|error| Error::Invalid(error.to_string()))
 }
 
-/// Limits on the entry bytes that a client buffers across all of its ledgers. QUIC buffers up to 16 MiB more
-/// per bookie.
+/// Limits on the entry bytes that a client buffers across all of its ledgers, and on its connections. QUIC buffers
+/// up to 16 MiB more per connection.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Budgets {
@@ -132,6 +133,11 @@ pub struct Budgets {
     /// The limit for confirmed entries that are still queued for slower bookies. When it is reached, the bookie
     /// that is furthest behind is dropped from its ledgers as if it had failed. Default: 64 MiB.
     pub backlog_bytes: usize,
+    /// The number of connections to each bookie for appends, and again for reads. Default: 1.
+    ///
+    /// One core encrypts the traffic of a connection, so more of them let many busy logs use more cores. Each ledger
+    /// uses one. They are opened on demand, and each counts towards the bookie's `--max-clients`.
+    pub connections: NonZeroU8,
 }
 
 impl Budgets {
@@ -146,11 +152,17 @@ impl Budgets {
     pub const fn with_backlog_bytes(self, backlog_bytes: usize) -> Self {
         Self { backlog_bytes, ..self }
     }
+
+    /// Sets the number of connections to each bookie.
+    #[must_use]
+    pub const fn with_connections(self, connections: NonZeroU8) -> Self {
+        Self { connections, ..self }
+    }
 }
 
 impl Default for Budgets {
     fn default() -> Self {
-        Self { unconfirmed_bytes: 32 << 20, backlog_bytes: 64 << 20 }
+        Self { unconfirmed_bytes: 32 << 20, backlog_bytes: 64 << 20, connections: NonZeroU8::MIN }
     }
 }
 

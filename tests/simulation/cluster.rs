@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::mem;
+use std::num::NonZeroU8;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -406,6 +407,7 @@ fn budgets(client: usize) -> Budgets {
     Budgets::default()
         .with_unconfirmed_bytes(unconfirmed_bytes >> (client % 4))
         .with_backlog_bytes(backlog_bytes >> (client % 6))
+        .with_connections(NonZeroU8::new([1, 1, 3][client % 3]).unwrap())
 }
 
 /// Returns the limits of a metastore's log. Small, so that new members and slow ones need a snapshot, and

@@ -11,6 +11,7 @@
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use inkfast_protocol::messages::{Added, OpenSession, SessionRefused, kind};
 use inkfast_protocol::prefetch::{Footprint, LOOKAHEAD};
@@ -21,7 +22,7 @@ use tokio::sync::watch;
 use tokio::time::{Duration, Instant, sleep_until};
 
 use super::backlog::Backlog;
-use super::connections::{Connections, Traffic, refusal, unreachable};
+use super::connections::{Connections, Lane, Traffic, refusal, unreachable};
 use super::ready_list::ReadyList;
 use super::send_queue::SendQueue;
 use crate::metrics::BookieMetrics;
@@ -81,10 +82,12 @@ pub(crate) enum AddEvent {
 struct Shared {
     connections: Connections,
     bookie: BookieId,
+    lane: Lane,
     state: Mutex<State>,
     ready: Arc<ReadyList>,
     backlog: Arc<Backlog>,
     metrics: BookieMetrics,
+    published_backlog: AtomicUsize,
     /// Set to end the stream because the bookie is too far behind.
     given_up: watch::Sender<bool>,
 }
@@ -103,14 +106,20 @@ struct State {
 
 impl AddStream {
     /// Begins to open a stream to a bookie.
-    pub(super) fn start(connections: Connections, bookie: BookieId, backlog: Backlog) -> Self {
+    pub(super) fn start(
+        connections: Connections,
+        (bookie, lane): (BookieId, Lane),
+        backlog: Backlog,
+    ) -> Self {
         let shared = Arc::new(Shared {
             connections,
             bookie,
+            lane,
             state: Mutex::default(),
             ready: Arc::default(),
             backlog: Arc::new(backlog),
             metrics: BookieMetrics::new(bookie),
+            published_backlog: AtomicUsize::new(0),
             given_up: watch::Sender::new(false),
         });
         shared.connections.runtime().spawn(run(Arc::clone(&shared)));
@@ -178,7 +187,7 @@ async fn run(shared: Arc<Shared>) {
         state.sessions.take_all()
     };
     // Nothing is queued for a stream that has ended.
-    shared.metrics.backlog_bytes.set(0.0);
+    shared.publish_backlog(0);
     shared.end(sessions, &refusal, is_lost);
 }
 
@@ -186,7 +195,8 @@ impl Shared {
     /// Serves the stream until it has ended, and returns why.
     async fn open_and_serve(&self) -> Refusal {
         let opening = async {
-            let connection = self.connections.connection(self.bookie, Traffic::Adds).await?;
+            let connection =
+                self.connections.connection(self.bookie, Traffic::Adds(self.lane)).await?;
             self.state.lock().version = Some(connection.peer().version);
             connection.open_stream().await.map_err(unreachable)
         };
@@ -244,7 +254,7 @@ impl Shared {
                 () = sleep_until(check_at) => {
                     check_at = self.end_overdue();
                     // The backlog also changes while the bookie does not respond.
-                    self.publish_backlog();
+                    self.publish_backlog(self.backlog.bytes());
                     continue;
                 }
             };
@@ -260,12 +270,14 @@ impl Shared {
                 }
                 self.on_frame(&frame, now)?;
             }
-            self.publish_backlog();
+            self.publish_backlog(self.backlog.bytes());
         }
     }
 
-    fn publish_backlog(&self) {
-        self.metrics.backlog_bytes.set(self.backlog.bytes() as f64);
+    /// Updates this stream's share of the gauge, which all streams to the bookie have in common.
+    fn publish_backlog(&self, bytes: usize) {
+        let before = self.published_backlog.swap(bytes, Ordering::Relaxed);
+        self.metrics.backlog_bytes.increment(bytes as f64 - before as f64);
     }
 
     fn prefetch_owner(&self, frame: &Frame) {

@@ -1,7 +1,8 @@
-//! The client's connections: two per bookie, one for adds and one for reads.
+//! The client's connections to each bookie: some for adds, and as many for reads.
 
 use std::collections::BTreeMap;
 use std::future::pending;
+use std::num::NonZeroU8;
 use std::sync::{Arc, Weak};
 
 use inkfast_catalog::{Catalog, CatalogError, Registration};
@@ -39,6 +40,7 @@ struct Shared {
     writer_metrics: WriterMetrics,
     read_metrics: ReadMetrics,
     runtime: ClientRuntime,
+    lanes: NonZeroU8,
     remotes: Mutex<BTreeMap<(BookieId, Traffic), RegisteredBookie>>,
 }
 
@@ -54,12 +56,21 @@ pub(super) struct RegisteredBookie {
 /// window of its connection. That must not hold up the acknowledgements for a writer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Traffic {
-    Adds,
-    Reads,
+    Adds(Lane),
+    Reads(Lane),
 }
 
+/// One of the connections that share a kind of traffic.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Lane(u64);
+
 impl Connections {
-    pub(super) fn new(endpoint: Endpoint, catalog: Catalog, deadlines: Deadlines) -> Self {
+    pub(super) fn new(
+        endpoint: Endpoint,
+        catalog: Catalog,
+        deadlines: Deadlines,
+        lanes: NonZeroU8,
+    ) -> Self {
         let shared = Arc::new(Shared {
             endpoint,
             registry: Registry::start(catalog.clone()),
@@ -69,6 +80,7 @@ impl Connections {
             writer_metrics: WriterMetrics::new(),
             read_metrics: ReadMetrics::new(),
             runtime: ClientRuntime::current(),
+            lanes,
             remotes: Mutex::default(),
         });
         tokio::spawn(leave_replaced(Arc::downgrade(&shared), shared.registry.changes()));
@@ -122,12 +134,20 @@ impl Connections {
         self.0.endpoint.name().role
     }
 
-    /// Opens a stream to a bookie.
-    pub(super) async fn open_stream(
+    /// Returns the connection that a ledger uses.
+    pub(super) fn lane(&self, ledger: u64) -> Lane {
+        // Ledger ids may advance in equal steps, so they are hashed first.
+        let hash = ledger.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+        Lane((hash * u64::from(self.0.lanes.get())) >> 32)
+    }
+
+    /// Opens a stream that reads a ledger from a bookie.
+    pub(super) async fn open_reads(
         &self,
         bookie: BookieId,
-        traffic: Traffic,
+        ledger: u64,
     ) -> Result<Stream, Refusal> {
+        let traffic = Traffic::Reads(self.lane(ledger));
         self.connection(bookie, traffic).await?.open_stream().await.map_err(unreachable)
     }
 
@@ -229,7 +249,7 @@ impl Connections {
         deadline: Duration,
     ) -> Result<Frame, Refusal> {
         let answer = self.within(deadline, async {
-            let connection = self.connection(bookie, Traffic::Adds).await?;
+            let connection = self.connection(bookie, Traffic::Adds(Lane::default())).await?;
             // `within` has the deadline: its clock does not run while the process is suspended.
             connection.request(request, Duration::MAX).await.map_err(unreachable)
         });
@@ -253,8 +273,7 @@ impl Connections {
         if !refusal.is_temporary() {
             return;
         }
-        let remote = self.0.remotes.lock().get(&(bookie, Traffic::Adds)).cloned();
-        let is_silent = remote.is_none_or(|found| found.remote.is_silent());
+        let is_silent = self.remotes(bookie, Traffic::Adds).iter().all(Remote::is_silent);
         let is_unreachable = is_lost || is_silent;
         if self.registry().on_failure(bookie, is_unreachable) {
             // A bookie that responds but refuses would be chosen and refuse again at once.
@@ -270,10 +289,16 @@ impl Connections {
     /// Notes that a bookie has not responded to a read in time. If it cannot be reached at all, reads and writers
     /// avoid it until it responds to a probe.
     pub(crate) fn on_late_read(&self, bookie: BookieId, refusal: &Refusal) {
-        let remote = self.0.remotes.lock().get(&(bookie, Traffic::Reads)).cloned();
-        if remote.is_none_or(|it| !it.remote.is_connected() || it.remote.is_silent()) {
+        let remotes = self.remotes(bookie, Traffic::Reads);
+        if remotes.iter().all(|remote| !remote.is_connected() || remote.is_silent()) {
             self.on_failure(bookie, refusal, true);
         }
+    }
+
+    /// Returns the connections to a bookie that a kind of traffic has used.
+    fn remotes(&self, bookie: BookieId, traffic: fn(Lane) -> Traffic) -> Vec<Remote> {
+        let lanes = (bookie, traffic(Lane(0)))..=(bookie, traffic(Lane(u64::MAX)));
+        self.0.remotes.lock().range(lanes).map(|(_, known)| known.remote.clone()).collect()
     }
 
     /// Returns the connection to a bookie, and makes it if there is none. While its last address

@@ -6,7 +6,7 @@ use inkfast_protocol::{BookieId, Entry, EntryId, Refusal};
 use inkfast_wire::{Frame, FrameReceiver, FrameSender};
 use tokio::sync::{mpsc, watch};
 
-use super::connections::{Connections, Traffic, refusal, unreachable};
+use super::connections::{Connections, refusal, unreachable};
 
 /// The most events that are returned together.
 const EVENTS_MAX: usize = 64;
@@ -59,7 +59,7 @@ async fn follow(
     events: &mpsc::Sender<PushEvents>,
 ) -> Result<(), Refusal> {
     let deadline = connections.deadlines().read;
-    let opening = connections.open_stream(bookie, Traffic::Reads);
+    let opening = connections.open_reads(bookie, request.ledger);
     let opened = connections.within(deadline, opening).await?;
     let mut sender = opened.sender;
     let mut receiver = opened.receiver;

@@ -9,7 +9,7 @@ use inkfast_wire::{Frame, FrameReceiver, FrameSender};
 use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant};
 
-use super::connections::{Connections, Traffic, refusal, unreachable};
+use super::connections::{Connections, refusal, unreachable};
 
 /// The parameters of a stream.
 #[derive(Clone, Copy)]
@@ -67,7 +67,7 @@ async fn serve(
     answers: &mpsc::Sender<Vec<ReadAnswer>>,
 ) -> Result<(), Refusal> {
     let deadline = stream.deadline;
-    let opening = connections.open_stream(stream.bookie, Traffic::Reads);
+    let opening = connections.open_reads(stream.bookie, stream.ledger.get());
     let mut opened = connections.within(deadline, opening).await?;
     let mut received = Vec::new();
     let mut waiting_since = Instant::now();

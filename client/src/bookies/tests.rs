@@ -1,4 +1,5 @@
 use std::future::pending;
+use std::num::NonZeroU8;
 
 use inkfast_protocol::messages::{OpenSession, SessionRefused, kind};
 use inkfast_protocol::{Entry, EntryHeader, EntryId, LedgerId, Refusal};
@@ -150,5 +151,35 @@ async fn only_a_bookie_that_accepts_runs_gets_them() {
             expected,
             "version {version}"
         );
+    }
+}
+
+/// A bookie that reports the peer of each stream. The streams of one connection have the same.
+#[derive(Clone)]
+struct ReportingBookie(mpsc::Sender<Arc<Peer>>);
+
+impl Service for ReportingBookie {
+    async fn serve(&self, peer: Arc<Peer>, _stream: Stream) {
+        self.0.send(peer).await.unwrap();
+        pending().await
+    }
+}
+
+#[tokio::test]
+async fn ledgers_are_spread_over_the_configured_connections() {
+    let budgets = Budgets::default().with_connections(NonZeroU8::new(4).unwrap());
+    let (sender, mut streams) = mpsc::channel(4);
+    let (bookies, _catalog) =
+        test_bookie::start(ReportingBookie(sender), Deadlines::default(), budgets).await;
+    let write_back = |number: u64| {
+        bookies.write_back(test_bookie::BOOKIE, LedgerId::new(4 * number).unwrap(), drop)
+    };
+    let _queues: Vec<_> = (0..20).map(write_back).collect();
+    let mut peers = Vec::new();
+    // A connection may have several streams.
+    while peers.len() < 4 {
+        let peer = timeout(PATIENCE, streams.recv()).await.unwrap().unwrap();
+        peers.retain(|other| !Arc::ptr_eq(other, &peer));
+        peers.push(peer);
     }
 }

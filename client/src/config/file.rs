@@ -1,13 +1,14 @@
 //! TOML configuration files: the client's file, and helpers shared with the daemons' files.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU8;
 use std::path::{Path, PathBuf};
 
 use inkfast_wire::Identity;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 
-use super::{Config, Deadlines, read_duration};
+use super::{Budgets, Config, Deadlines, read_duration};
 use crate::Error;
 
 /// The environment variable with the path of the client's file.
@@ -23,6 +24,8 @@ struct ClientFile {
     certs: PathBuf,
     /// The name of the client's certificate. Needed only if the certificates have names.
     identity: Option<String>,
+    /// The number of connections to each bookie.
+    connections: Option<NonZeroU8>,
     /// The client's deadlines. Those that are not in the file have their defaults.
     #[serde(default, deserialize_with = "deadlines")]
     deadlines: Deadlines,
@@ -35,6 +38,7 @@ impl Config {
     /// metastore = ["meta1:7000", "meta2:7000", "meta3:7000"]
     /// certs = "certs"                # a directory, relative to this file
     /// identity = "billing"           # only if the certificates have names
+    /// connections = 4                # to each bookie; the default is 1
     ///
     /// [deadlines]                    # any of the fields of `Deadlines`
     /// quorum = "5m"                  # or 250ms, 30s, 2h, 7d; a bare number means seconds
@@ -62,12 +66,13 @@ impl Config {
         path: &Path,
         identity_in: fn(&Path, Option<&str>) -> Result<Identity, Error>,
     ) -> Result<Self, Error> {
-        let ClientFile { metastore, certs, identity, deadlines } = read(path)?;
+        let ClientFile { metastore, certs, identity, connections, deadlines } = read(path)?;
         if metastore.is_empty() {
             return Err(Error::Invalid(format!("{}: `metastore` has no address", path.display())));
         }
         let identity = identity_in(&relative_to(path, certs), identity.as_deref())?;
-        Ok(Self { deadlines, ..Self::new(metastore, identity) })
+        let budgets = Budgets::default().with_connections(connections.unwrap_or(NonZeroU8::MIN));
+        Ok(Self { deadlines, budgets, ..Self::new(metastore, identity) })
     }
 
     /// Reads the configuration file named by the `INKFAST_CONFIG` environment variable.
