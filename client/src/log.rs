@@ -10,11 +10,13 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use futures::TryFutureExt;
 use inkfast_catalog::access::{Right, Subject};
 use inkfast_protocol::LedgerId;
 use inkfast_protocol::log::{
     Deletion, Found, LogError, Lookup, Outcome, Seal, Trim, VersionedLog, check_name,
 };
+use inkfast_wire::Role;
 
 use crate::{Client, Error, Items};
 
@@ -257,6 +259,14 @@ impl Log {
     /// The writer's unconfirmed appends fail with [`Error::Unknown`], because readers may already have seen
     /// those records. Later appends fail with [`Error::Fenced`].
     pub async fn delete(&self) -> Result<(), Error> {
+        // The permission to write suffices to fence the writer, so the metastore's denial would come too late.
+        let caller = self.client.certificate_name();
+        if caller.role == Role::Client {
+            let rules = self.client.runtime().run(self.client.catalog().access_rules().err_into());
+            let subject = Subject::Log(self.name.to_string());
+            let permitted = rules.await?.check(&caller.name, Right::Delete, &subject);
+            permitted.map_err(Error::PermissionDenied)?;
+        }
         self.needing(&[Right::Delete], run(self, Deletion::new()))
             .await?
             .map_err(|error| self.error(error))

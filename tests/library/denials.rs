@@ -152,6 +152,16 @@ async fn idle_writers_end_and_replace_no_bookie() {
 }
 
 #[tokio::test]
+async fn a_denied_deletion_does_not_fence_the_writer() {
+    let fixture = Fixture::start(1).await;
+    let writer = fixture.admin.log("orders").take_over().await.unwrap();
+    assert_denied("deletion", GRANT, fixture.client.log("orders").delete()).await;
+    writer.append("record").await.unwrap().await.unwrap();
+    assert!(fixture.admin.log("orders").info().await.unwrap().is_open);
+    fixture.cluster.stop().await;
+}
+
+#[tokio::test]
 async fn an_unconfirmed_record_of_a_denied_writer_has_an_unknown_outcome() {
     for is_blocked in [false, true] {
         let mut fixture = Fixture::start(1).await;
