@@ -219,6 +219,10 @@ impl Leader {
         for member in &status.members {
             self.members.at(&member.address);
         }
+        // A known leader would end the choice of the cluster, which may be another one.
+        if !self.members.is_settled() {
+            return;
+        }
         let named = status.leader_address().and_then(|address| self.members.at(address));
         let Some(named) = named else { return };
         self.known.send_if_modified(|known| {

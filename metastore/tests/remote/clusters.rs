@@ -1,5 +1,7 @@
 //! Clients whose configured addresses belong to several clusters, or to several generations of one.
 
+use std::future::pending;
+
 use inkfast_metastore::{Error, Metastore, RemoteMetastore};
 use inkfast_wire::Endpoint;
 use tokio::time::timeout;
@@ -51,6 +53,25 @@ async fn cluster_of_a_wiped_founder_is_not_chosen() {
     let (_, status) = status.iter().find(|(it, _)| *it == wiped.members[0].address).unwrap();
     let error = status.as_ref().unwrap_err().to_string();
     assert!(error.contains("belongs to cluster"), "{error}");
+}
+
+#[tokio::test]
+async fn a_status_from_before_the_choice_does_not_prevent_it() {
+    let cluster = Cluster::start(3).await;
+    let store = client(&cluster.endpoint(None), &Vec::from_iter(&cluster.members));
+    // The members ignore the three probes that the choice has time for, and respond to later requests.
+    let electing = async {
+        for member in &cluster.members {
+            member.statuses_reach(3).await;
+        }
+        cluster.elect(0, 1);
+        pending().await
+    };
+    tokio::select! {
+        _ = store.status() => cluster.elect(0, 1),
+        () = electing => {}
+    }
+    assert_eq!(store.cluster().await.unwrap(), CLUSTER);
 }
 
 #[tokio::test]
