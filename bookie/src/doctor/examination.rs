@@ -172,11 +172,11 @@ impl Examination {
             let ledger = of_ledger[0].0;
             let ids: Vec<EntryId> = of_ledger.iter().map(|(_, entry, _)| *entry).collect();
             let found = index.find(ledger, &ids).and_then(|found| {
-                let is_deleted =
-                    found.contains(&None) && index.ledger(ledger)?.is_some_and(|it| it.deleted);
-                Ok((found, is_deleted))
+                let is_removed = found.contains(&None)
+                    && index.ledger(ledger)?.is_some_and(|it| it.deleted || it.moved);
+                Ok((found, is_removed))
             });
-            let (found, is_deleted) = match found {
+            let (found, is_removed) = match found {
                 Ok(found) => found,
                 Err(error) => return self.on_index_failed(&error),
             };
@@ -188,7 +188,7 @@ impl Examination {
                     }
                     // The entry was moved, and this is its former copy.
                     Some(_) => {}
-                    None if is_deleted => {}
+                    None if is_removed => {}
                     None => self.unindexed.add(ledger, *entry),
                 }
             }

@@ -205,24 +205,36 @@ async fn a_missing_or_damaged_index_is_no_problem_of_the_journal() {
     assert!(damaged > 3, "{damaged} of {blocks} blocks");
 }
 
-#[tokio::test]
-async fn entries_that_the_index_lacks_are_reported() {
+/// Examines a directory whose index has lost the entries of a ledger.
+async fn examine_emptied(moved: bool) -> Report {
     let disk = directory(false).await;
     let index = Index::open(&disk, JOURNAL, 1 << 20).unwrap();
     let known = index.replay_start().unwrap().unwrap();
+    let mut stored = index.ledger(ledger(1)).unwrap().unwrap();
+    stored.moved = moved;
     let checkpoint = Checkpoint {
         position: known.position,
         segments: known.segments,
         verified: BTreeMap::new(),
         gap: None,
         damaged: BTreeSet::new(),
-        ledgers: BTreeMap::new(),
+        ledgers: BTreeMap::from([(ledger(1), stored)]),
         entries: BTreeMap::new(),
         emptied: BTreeSet::from([ledger(1)]),
     };
     index.commit(&checkpoint).unwrap();
     drop(index);
-    let report = examine(&disk);
+    examine(&disk)
+}
+
+#[tokio::test]
+async fn entries_that_were_moved_to_other_bookies_are_no_problem() {
+    assert_eq!(descriptions(&examine_emptied(true).await), "");
+}
+
+#[tokio::test]
+async fn entries_that_the_index_lacks_are_reported() {
+    let report = examine_emptied(false).await;
     let [problem] = &report.problems[..] else { panic!("{}", descriptions(&report)) };
     assert!(
         !problem.in_journal && problem.description.contains("missing from the index"),
