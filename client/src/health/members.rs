@@ -125,6 +125,11 @@ impl Members {
         for member in &self.all {
             let name = format!("metastore member {}", member.address);
             let fault = match &member.report {
+                // Removing a member needs a majority.
+                Err(why) if self.leader.is_none() => Some(format!(
+                    "{name} is unreachable: {why}; start it, or see \"Disaster recovery\" in the manual if a \
+                     majority will not return"
+                )),
                 Err(why) => Some(format!(
                     "{name} is unreachable: {why}; start it, or run `inkfast metastore remove-member {}` \
                      if it will not return",

@@ -103,7 +103,8 @@ impl KnownCluster {
         }
         let why = format!(
             "this metastore has data from before a restore: generation {generation}, but the \
-             newest is {newest}; stop it, empty its directory, and start it with --join"
+             newest is {newest}; if that member still runs, stop it, empty its directory, \
+             and start it with --join"
         );
         if self.logged.swap(newest, Ordering::Relaxed) != newest {
             tracing::error!(why, "outdated metastore rejected");
