@@ -14,7 +14,7 @@ from .checker import History
 from .clients import ROOT, Context
 from .cluster import WAIT, Cluster
 from .operators import ClientOperator, ServerOperator
-from .processes import DEADLINE, Failure, Supervisor, report, until, within
+from .processes import DEADLINE, Failure, Supervisor, report, within
 from .resources import ResourceWatch, require_no_panics
 from .workloads import Workloads, note_json
 
@@ -63,11 +63,10 @@ class Soak:
         await self.cluster.deploy()
         await workloads.set_up()
         report("deployed")
-        spawn(workloads.watch_progress())
         until_ending = [spawn(it.run()) for it in (*workloads.quiet_writers, *workloads.readers)]
         until_seal = [spawn(it.run()) for it in (*workloads.busy_writers, *workloads.followers)]
-        await self._await_confirmations(workloads.logs)
-        end = time.monotonic() + self.seconds
+        await workloads.await_confirmations(workloads.logs)
+        until_ending.append(spawn(workloads.watch_progress()))
         if not self.cluster.is_upgraded:
             await asyncio.sleep(min(30, self.seconds / 4))  # The earlier release stores and trims some segments.
             await self.servers.perform(self.servers.upgrade)
@@ -76,10 +75,10 @@ class Soak:
         until_ending += [spawn(intruder.run()) for intruder in workloads.intruders]
         await self.cluster.run("log", "options", "archive", "--survive-rack-loss", "--segment-bytes", "256KiB")
         await self.cluster.run("bookie", "repairs", "--delay", "5s")
+        end = time.monotonic() + self.seconds
         await asyncio.gather(self.servers.run(end), self.clients.run(end))
 
         report("verifying")
-        await self._await_confirmations(workloads.busy_logs)
         self.context.ending.set()
         await within("the end of the idle writers, readers and intruders", asyncio.gather(*until_ending))
         await asyncio.gather(*(self._await_retention(log) for log in workloads.busy_logs))
@@ -89,10 +88,6 @@ class Soak:
         await self.cluster.run("status", *WAIT)
         await self._verify_replicas()
         self.supervisor.end()
-
-    async def _await_confirmations(self, logs: list[History]) -> None:
-        before = [(log, log.confirmations) for log in logs]
-        await until("a new confirmation on each log", lambda: all(log.confirmations > count for log, count in before))
 
     async def _await_retention(self, log: History) -> None:
         """Waits until the policy has trimmed what is overdue, and lifts it, so that the rest can be read."""

@@ -62,7 +62,6 @@ class History:
     positions: dict[Record, int] = field(default_factory=dict)
     refusals: dict[Record, float] = field(default_factory=dict)
     confirmations: int = 0
-    last_confirmation: float = field(default_factory=time.monotonic)
     # The first position of each epoch.
     takeovers: dict[int, int] = field(default_factory=dict)
     fenced_below: int = 0
@@ -92,7 +91,6 @@ class History:
         self.require(not record.burst.is_from_fenced_writer, f"{record} was submitted after a fence, and confirmed")
         self._place(record, position, "its writer")
         self.confirmations += 1
-        self.last_confirmation = time.monotonic()
 
     def refuse(self, record: Record) -> None:
         self.refusals[record] = time.monotonic()

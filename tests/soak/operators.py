@@ -22,7 +22,8 @@ class Operator:
         # A short run has short faults, and so reaches more kinds of operation.
         self.scale = min(1, seconds / 300)
         self.random = random.Random(f"{workloads.context.seed} {type(self).__name__}")
-        self.counts = Counter({operation.__name__: 0 for operation in self.operations()})
+        self.counts: Counter[str] = Counter()
+        self.counts.update({operation.__name__: 0 for operation in self.operations()})
 
     def operations(self) -> list[Operation]:
         raise NotImplementedError
@@ -53,7 +54,8 @@ class Operator:
 class ServerOperator(Operator):
     """Follows the manuals. Between operations it waits only for `can-stop`.
 
-    The first bookie is frozen, but never restarted, so that its leaks have the whole run to show.
+    Leaks need time to show. So the two daemons of the first rack are frozen but not restarted, and the restores, which
+    replace all members, end after three rounds.
     """
 
     def operations(self) -> list[Operation]:
@@ -61,7 +63,8 @@ class ServerOperator(Operator):
             *(self.kill_bookie, self.kill_member, self.kill_rack, self.kill_cluster, self.restart_rack),
             *(self.freeze_bookie, self.freeze_member, self.transfer_leader),
             *(self.replace_disk, self.replace_member, self.lose_bookie, self.drain_bookie, self.rebalance),
-            *(self.renew_certificates, self.rotate_ca, self.restore_metastore),
+            *(self.renew_certificates, self.rotate_ca),
+            *([self.restore_metastore] if self.counts["restore_metastore"] < 3 else []),
         ]
 
     async def _stoppable(self, daemons: Sequence[Daemon]) -> Daemon:
@@ -85,7 +88,7 @@ class ServerOperator(Operator):
         await self._restart([await self._stoppable(self.cluster.bookies[1:])], signal.SIGKILL, 20)
 
     async def kill_member(self) -> None:
-        await self._restart([await self._stoppable(self.cluster.members)], signal.SIGKILL, 5)
+        await self._restart([await self._stoppable(self.cluster.members[1:])], signal.SIGKILL, 5)
 
     async def kill_rack(self) -> None:
         await self._restart(await self._stoppable_rack(), signal.SIGKILL, 15)
@@ -95,10 +98,12 @@ class ServerOperator(Operator):
 
     async def kill_cluster(self) -> None:
         """An outage asks nobody, and must lose nothing while the disks are intact."""
-        survivor = self.cluster.bookies[0]
-        survivor.running.kill(signal.SIGSTOP)
-        await self._restart([it for it in self.cluster.daemons if it is not survivor], signal.SIGKILL, 10)
-        survivor.running.kill(signal.SIGCONT)
+        frozen = [daemon for daemon in self.cluster.daemons if daemon.rack == RACKS[0]]
+        for daemon in frozen:
+            daemon.running.kill(signal.SIGSTOP)
+        await self._restart([daemon for daemon in self.cluster.daemons if daemon not in frozen], signal.SIGKILL, 10)
+        for daemon in frozen:
+            daemon.running.kill(signal.SIGCONT)
 
     async def freeze_bookie(self) -> None:
         await (await self._stoppable(self.cluster.bookies)).running.freeze(self.duration(20))
@@ -122,7 +127,7 @@ class ServerOperator(Operator):
 
     async def replace_member(self) -> None:
         """metastore/docs/members.md, "Replace a member"."""
-        await self.cluster.start(await self._wipe(self.cluster.members))
+        await self.cluster.start(await self._wipe(self.cluster.members[1:]))
 
     async def lose_bookie(self) -> None:
         """A bookie never returns, and a new one joins its rack."""
@@ -219,11 +224,13 @@ class ClientOperator(Operator):
         return await self._process(leaders or writers)
 
     async def _process(self, clients: Sequence[Client]) -> Process:
-        client = self.random.choice(clients)
-        await until(f"the start of {client.name}", lambda: client.process)
-        assert client.process
-        report(f"  {client.name}")
-        return client.process
+        def running() -> list[Process]:
+            return [client.process for client in clients if client.process and client.process.is_running]
+
+        await until(f"the start of {clients[0].name}", running)
+        process = self.random.choice(running())
+        report(f"  {process.name}")
+        return process
 
     async def kill_leader(self) -> None:
         await (await self._appending_leader()).stop()

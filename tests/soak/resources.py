@@ -19,12 +19,12 @@ TREND_SAMPLES = 300 // INTERVAL
 
 class Limit(NamedTuple):
     ceiling: int
-    # The growth that is not yet a leak, besides a quarter of the earlier value.
+    # The growth that is not yet a leak. For memory, it is a bookie's budget, which may fill slowly.
     slack: int
 
 
 MEMORY, DESCRIPTORS = "MiB of memory", "descriptors"
-LIMITS = {MEMORY: Limit(ceiling=400, slack=16), DESCRIPTORS: Limit(ceiling=200, slack=4)}
+LIMITS = {MEMORY: Limit(ceiling=400, slack=32), DESCRIPTORS: Limit(ceiling=200, slack=4)}
 
 
 def measure(process: Process) -> dict[str, int]:
@@ -47,9 +47,7 @@ def disk_usage(directory: Path) -> int:
 def has_grown(samples: Sequence[int], slack: int) -> bool:
     """Compares the lowest value of the last quarter with the highest of the second: the first is the warm-up."""
     quarter = len(samples) // 4
-    return (
-        len(samples) >= TREND_SAMPLES and min(samples[-quarter:]) > 1.25 * max(samples[quarter : 2 * quarter]) + slack
-    )
+    return len(samples) >= TREND_SAMPLES and min(samples[-quarter:]) > max(samples[quarter : 2 * quarter]) + slack
 
 
 class ResourceWatch:

@@ -7,7 +7,7 @@ import time
 
 from .checker import Cursor, History, Record
 from .clients import LANGUAGES, Client, Code, Context, Driver, Language
-from .processes import DEADLINE, Failure, Process, is_set_within, require, within
+from .processes import Failure, Process, is_set_within, require, until, within
 
 # The mean time between two bursts of a busy writer, in seconds.
 PERIOD = 0.4
@@ -302,6 +302,13 @@ class Workloads:
                 await run("log", "retain", log.name, "--bytes", f"{log.max_bytes}B", "--yes")
 
     async def watch_progress(self) -> None:
+        """Returns when each busy log has confirmed a record after the last operation."""
         while not await is_set_within(self.context.ending, 5):
-            for log in self.busy_logs:
-                log.require(time.monotonic() - log.last_confirmation < DEADLINE, f"no confirmation for {DEADLINE} s")
+            await self.await_confirmations(self.busy_logs)
+        await self.await_confirmations(self.busy_logs)
+
+    async def await_confirmations(self, logs: list[History]) -> None:
+        async def grows(log: History, count: int) -> None:
+            await until(f"a confirmation on log {log.name}", lambda: log.confirmations > count)
+
+        await asyncio.gather(*(grows(log, log.confirmations) for log in logs))
