@@ -26,7 +26,10 @@ impl BookieService {
         let find = |ledger| async move {
             Some((self.store_for(ledger, &[Right::Read]).await.ok()?.number(), ledger))
         };
-        let finding: Vec<_> = ledgers.into_iter().filter_map(LedgerId::new).map(find).collect();
+        // A replica in limbo may lack entries that the bookie has acknowledged.
+        let limbo_end = self.directories.limbo_end();
+        let ledgers = ledgers.into_iter().filter_map(LedgerId::new);
+        let finding: Vec<_> = ledgers.filter(|id| Some(*id) >= limbo_end).map(find).collect();
         let mut found: Vec<_> =
             stream::iter(finding).buffer_unordered(LOOKUPS_MAX).filter_map(ready).collect().await;
         found.sort_unstable();

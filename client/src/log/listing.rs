@@ -87,11 +87,12 @@ impl Client {
     }
 }
 
-/// Returns the ledger of each segment, unless one is unknown, or the log was rolled between the scans.
+/// Returns the ledger of each segment, unless one is unknown, or the log was rolled or sealed between the scans.
 fn segments<'a>(log: &LogMetadata, all: &'a Summaries) -> Option<Vec<Option<&'a LedgerSummary>>> {
     let ledgers = log.segments.iter().map(|segment| {
         let (_, ledger) = &all[all.binary_search_by_key(&segment.ledger, |it| it.0).ok()?];
-        (ledger.is_closed() || segment.ledger == log.last().ledger).then_some(Some(ledger))
+        let may_be_open = !log.sealed && segment.ledger == log.last().ledger;
+        (ledger.is_closed() || may_be_open).then_some(Some(ledger))
     });
     ledgers.collect()
 }
