@@ -150,8 +150,10 @@ impl Plan {
             let (id, holdings) = (metadata.ledger, self.holdings(metadata.ledger));
             let known_from = metadata.last_fragment().first;
             roll_forward(&mut metadata, holdings);
-            if !self.inventory.has_mirror || self.has_moved(&metadata) {
+            if !self.inventory.has_mirror {
                 follow_moves(&mut metadata, holdings);
+            } else if metadata.entry_count() > Some(0) {
+                self.follow_proven_moves(&mut metadata);
             }
             // The tombstones may have been lost with replaced disks.
             let is_gone = !self.inventory.has_mirror
@@ -159,7 +161,9 @@ impl Plan {
                 && holdings.is_empty()
                 && metadata.entry_count() > Some(0);
             // A mirror has each deletion before its tombstones, unless an earlier restore has undone it.
-            let is_revived = self.inventory.has_mirror && self.precedes_restore(id);
+            let is_revived = self.inventory.has_mirror
+                && self.precedes_restore(id)
+                && holdings.values().any(|it| !it.deleted && it.last.is_some());
             let is_deleted = !is_revived && self.has_tombstone(id);
             self.snapshot.keys.remove(&Key::Ledger(id).to_string());
             self.add(metadata, known_from);
@@ -344,12 +348,19 @@ impl Plan {
         Some(ledger) < self.first_since_restore
     }
 
-    /// Returns whether all bookies of a closed ledger have responded, and one has removed its replica.
-    fn has_moved(&self, metadata: &LedgerMetadata) -> bool {
+    /// Follows the moves that a stale mirror lacks. Only a complete bookie proves that its replica is gone.
+    fn follow_proven_moves(&self, metadata: &mut LedgerMetadata) {
         let (named, holdings) = (metadata.bookies(), self.holdings(metadata.ledger));
-        let is_sure = |bookie| self.inventory.bookies.get(bookie).is_some_and(|it| it.is_complete);
-        let has_none = |bookie| holdings.get(bookie).is_none_or(|it| it.sample.is_empty());
-        metadata.entry_count() > Some(0) && named.iter().all(is_sure) && named.iter().any(has_none)
+        if holdings.keys().all(|bookie| named.contains(bookie)) {
+            return;
+        }
+        let is_sure =
+            |bookie: &_| self.inventory.bookies.get(bookie).is_some_and(|it| it.is_complete);
+        let whole =
+            Holding { sample: vec![0], last: Some(EntryId::MAX.get()), ..Holding::default() };
+        let mut holdings = holdings.clone();
+        holdings.extend(named.into_iter().filter(|it| !is_sure(it)).map(|it| (it, whole.clone())));
+        follow_moves(metadata, &holdings);
     }
 
     /// Returns the bookies that have not responded, among those of the snapshot and some others.

@@ -1,3 +1,4 @@
+use inkfast_protocol::Replication;
 use inkfast_protocol::messages::{FragmentDescriptor, LedgerLabel};
 use uuid::Uuid;
 
@@ -88,10 +89,28 @@ fn a_tombstone_from_before_an_earlier_restore_deletes_nothing() {
 }
 
 #[test]
+fn a_ledger_with_only_tombstones_stays_deleted() {
+    let known = segment(5);
+    let tombstone = Holding { ledger: 5, deleted: true, ..Holding::default() };
+    assert!(plan(mirror(Some(&known)), vec![(NAMED, tombstone)]).is_deleted(known.ledger));
+}
+
+#[test]
 fn a_move_that_the_mirror_lacks_is_followed() {
     let known = segment(FIRST);
     let copy = || (OTHER, Holding { writer: None, fragment: None, ..replica(&known) });
     let bookies = |holdings| plan(mirror(Some(&known)), holdings).ledgers[&known.ledger].bookies();
     assert_eq!(bookies(vec![copy()]), [OTHER].into());
     assert_eq!(bookies(vec![(NAMED, replica(&known)), copy()]), [NAMED].into());
+}
+
+#[test]
+fn a_bookie_that_is_down_keeps_its_place() {
+    let down = BookieId(Uuid::from_u128(3));
+    let mut known = segment(FIRST);
+    known.replication = Replication::new(2, 2, 2).unwrap();
+    known.fragments[0].ensemble = vec![down, NAMED];
+    let copy = Holding { writer: None, fragment: None, ..replica(&known) };
+    let plan = plan(mirror(Some(&known)), vec![(OTHER, copy)]);
+    assert_eq!(plan.ledgers[&known.ledger].fragments[0].ensemble, [down, OTHER]);
 }
