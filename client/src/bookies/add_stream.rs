@@ -170,6 +170,13 @@ impl Drop for AddStream {
     }
 }
 
+impl Drop for Shared {
+    /// Closing the client aborts the task, which otherwise does this.
+    fn drop(&mut self) {
+        self.publish_backlog(0);
+    }
+}
+
 /// Serves a stream until it ends, and then ends its sessions.
 async fn run(shared: Arc<Shared>) {
     let mut given_up = shared.given_up.subscribe();
