@@ -26,7 +26,7 @@ impl BookieService {
         let find = |ledger| async move {
             Some((self.store_for(ledger, &[Right::Read]).await.ok()?.number(), ledger))
         };
-        // A replica in limbo may lack entries that the bookie has acknowledged.
+        // A replica in limbo may be incomplete, so its end would be too low.
         let limbo_end = self.directories.limbo_end();
         let ledgers = ledgers.into_iter().filter_map(LedgerId::new);
         let finding: Vec<_> = ledgers.filter(|id| Some(*id) >= limbo_end).map(find).collect();
