@@ -159,6 +159,7 @@ impl BookieService {
             has_writer,
             last_entry: status.last.map(EntryId::get),
             has_no_writer: !has_writer,
+            is_in_limbo: Some(ledger) < self.directories.limbo_end(),
         })
     }
 

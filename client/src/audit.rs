@@ -206,7 +206,7 @@ impl<'a> Audit<'a> {
         let open = ledgers.filter(|it| it.metadata.entry_count().is_none());
         let open: Vec<_> = open.map(|audited| audited.metadata.ledger).collect();
         let ask = |ledger| async move {
-            let (_, last) = self.connections.end_on(bookie, ledger).await.ok()?;
+            let last = self.connections.end_on(bookie, ledger).await.ok()?.written;
             let progress = Progress { complete_below: EntryId::FIRST, is_missing: false, last };
             Some(ReplicaProgress::new(ledger, progress))
         };

@@ -180,6 +180,9 @@ pub struct FenceStatus {
     /// Whether the ledger's writer is certainly not connected to this bookie.
     #[prost(bool, tag = "5")]
     pub has_no_writer: bool,
+    /// Whether the bookie may have lost entries of the ledger with a disk. Bookies before 0.1.3 never set this field.
+    #[prost(bool, tag = "6")]
+    pub is_in_limbo: bool,
 }
 /// Subscribes to the entries of one stripe of a ledger: those between `from` and `to` with
 /// entry mod stripes = stripe. The bookie pushes each entry once it is confirmed.

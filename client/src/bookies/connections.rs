@@ -64,6 +64,16 @@ pub(crate) enum Traffic {
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Lane(u64);
 
+/// The end of a ledger on one bookie.
+pub(crate) struct ReplicaEnd {
+    /// The highest last add confirmed that the bookie knows.
+    pub(crate) confirmed: Option<EntryId>,
+    /// The last entry that it has.
+    pub(crate) written: Option<EntryId>,
+    /// Whether it may have lost later entries.
+    pub(crate) is_in_limbo: bool,
+}
+
 impl Connections {
     pub(super) fn new(
         endpoint: Endpoint,
@@ -151,16 +161,18 @@ impl Connections {
         self.connection(bookie, traffic).await?.open_stream().await.map_err(unreachable)
     }
 
-    /// Returns the highest last add confirmed that a bookie knows of a ledger, and the last entry that
-    /// it has.
+    /// Returns where a bookie's replica of a ledger ends.
     pub(crate) async fn end_on(
         &self,
         bookie: BookieId,
         ledger: LedgerId,
-    ) -> Result<(Option<EntryId>, Option<EntryId>), Refusal> {
+    ) -> Result<ReplicaEnd, Refusal> {
         let status = self.status(bookie, ledger, false, self.0.deadlines.add).await?;
-        let written = status.last_entry.map(EntryId::new);
-        Ok((last_add_confirmed(status)?, written))
+        Ok(ReplicaEnd {
+            confirmed: last_add_confirmed(status)?,
+            written: status.last_entry.map(EntryId::new),
+            is_in_limbo: status.is_in_limbo,
+        })
     }
 
     /// Returns whether a writer of a ledger is connected to a bookie, or may be because the bookie does

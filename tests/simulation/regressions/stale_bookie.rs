@@ -1,6 +1,6 @@
-//! A bookie starts with an old copy of its disk, and the metastore that knows better is slow.
+//! A bookie starts with an old or empty disk, and the servers that know better are slow.
 
-use inkfast::Replication;
+use inkfast::{EntryId, Replication};
 
 use crate::process::simulate;
 use crate::scenario::{METASTORE, Scenario};
@@ -33,4 +33,33 @@ fn a_stale_bookie_answers_nothing_before_it_knows_that() {
             assert_eq!(scenario.finish(recovery), 10);
         },
     );
+}
+
+#[test]
+fn an_empty_bookie_does_not_shorten_an_open_ledger() {
+    simulate("regressions::stale_bookie::an_empty_bookie_does_not_shorten_an_open_ledger", || {
+        let (mut scenario, [writer, reader]) = Scenario::start(3);
+        let (ledger, [emptied, complete, without]) = scenario.create(writer, Replication::DEFAULT);
+        for other in [writer, complete, emptied] {
+            scenario.cut(without, other, true);
+        }
+        scenario.cut(complete, emptied, true);
+        scenario.append(ledger, 10).unwrap();
+        scenario.run_for(1);
+        scenario.cut(writer, emptied, true);
+        scenario.cluster.kill(emptied, None);
+        scenario.run_for(20);
+        scenario.cluster.empty_disks(emptied);
+        scenario.cluster.start(emptied);
+        scenario.run_for(2);
+        assert!(scenario.cluster.is_serving(emptied));
+
+        // The two bookies without entries respond first.
+        scenario.cluster.change_link(complete, reader, |link| link.distance_ms = 100);
+        let client = scenario.client(reader);
+        let end = scenario.begin(reader, async move {
+            client.open_ledger(ledger).await.unwrap().last_add_confirmed().await.unwrap()
+        });
+        assert_eq!(scenario.finish(end), Some(EntryId::new(9)));
+    });
 }
