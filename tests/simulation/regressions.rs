@@ -13,6 +13,7 @@ mod placement;
 mod returned_bookie;
 mod roll;
 mod runs;
+mod second_restore;
 mod stale_bookie;
 mod tail_of_a_log;
 mod watch;

@@ -155,6 +155,10 @@ fn check_new(change: &Change<'_>, new: &LedgerMetadata) -> Result<Option<&'stati
     if change.entry(&Key::Deleted(new.ledger))?.is_some() {
         return Ok(Some("create a deleted ledger again"));
     }
+    // The same holds for a ledger that a restore has lost.
+    if Some(new.ledger) < change.stored(&Key::FirstLedger)? {
+        return Ok(Some("create a ledger with an id from before the metastore's restore"));
+    }
     if let Some(request) = new.request
         && change.replaced(&Key::Request(request))?.is_some()
     {

@@ -1,0 +1,140 @@
+//! A restore misses what one bookie alone knows. That bookie returns, and the metastore is restored again.
+
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use futures::TryStreamExt;
+use inkfast::restore::{Request, survey};
+use inkfast::{Error, LedgerMetadata, Log};
+use inkfast_catalog::CatalogError;
+use inkfast_metastore_server::first_number;
+use inkfast_wire::Endpoint;
+use uuid::Uuid;
+
+use crate::process::simulate;
+use crate::scenario::Scenario;
+
+const LOG: &str = "orders";
+/// Until the servers have found each other, and the bookies have updated their mirrors and collected garbage.
+const STEP_SECONDS: u64 = 20;
+
+#[test]
+fn a_deleted_log_does_not_return() {
+    simulate("regressions::second_restore::a_deleted_log_does_not_return", || {
+        let (mut scenario, client, _) = lose_a_segment();
+        call(&mut scenario, client, async |log| log.delete().await).unwrap();
+        scenario.run_for(STEP_SECONDS);
+        restore(&mut scenario);
+        let found = call(&mut scenario, client, read);
+        assert!(matches!(found, Err(Error::LogNotFound(_))), "{found:?}");
+    });
+}
+
+#[test]
+fn a_client_cannot_adopt_a_lost_segment() {
+    simulate("regressions::second_restore::a_client_cannot_adopt_a_lost_segment", || {
+        let (mut scenario, machine, lost) = lose_a_segment();
+        let client = scenario.client(machine);
+        let forged = scenario.begin(machine, async move {
+            client.catalog().create(&LedgerMetadata { log: None, ..lost }).await
+        });
+        let outcome = scenario.finish(forged);
+        assert!(matches!(outcome, Err(CatalogError::PermissionDenied(_))), "{outcome:?}");
+    });
+}
+
+#[test]
+fn records_that_a_restore_has_brought_back_stay() {
+    simulate("regressions::second_restore::records_that_a_restore_has_brought_back_stay", || {
+        let (mut scenario, [client]) = Scenario::start(3);
+        let [informed, others @ ..] = bookies(&scenario);
+        write(&mut scenario, client, "one");
+        write(&mut scenario, client, "two");
+        others.into_iter().for_each(|bookie| scenario.cluster.kill(bookie, None));
+        call(&mut scenario, client, async |log| log.trim(1).await).unwrap();
+        scenario.run_for(STEP_SECONDS);
+        restore_without(&mut scenario, informed);
+        assert_eq!(call(&mut scenario, client, read).unwrap(), ["one", "two"]);
+        restore(&mut scenario);
+        assert_eq!(call(&mut scenario, client, read).unwrap(), ["one", "two"]);
+    });
+}
+
+/// Restores the metastore without the only bookie that knows the log's second segment. Returns a client, and that
+/// segment.
+fn lose_a_segment() -> (Scenario, usize, LedgerMetadata) {
+    let (mut scenario, [old, new]) = Scenario::start(3);
+    let [informed, others @ ..] = bookies(&scenario);
+    write(&mut scenario, old, "one");
+    others.into_iter().for_each(|bookie| scenario.cluster.kill(bookie, None));
+    let (_writer, _append, lost) = call(&mut scenario, old, async |log| {
+        let writer = log.take_over().await.unwrap();
+        let append = writer.append("unconfirmed").await.unwrap();
+        (writer, append, log.segments().await.unwrap().pop().unwrap().metadata.unwrap())
+    });
+    scenario.run_for(1);
+    scenario.cluster.kill(old, None);
+    restore_without(&mut scenario, informed);
+    assert_eq!(call(&mut scenario, new, read).unwrap(), ["one"]);
+    (scenario, new, lost)
+}
+
+/// Restores the metastore while this bookie is down and the others are up. Starts it afterwards.
+fn restore_without(scenario: &mut Scenario, absent: usize) {
+    scenario.cluster.destroy_metastore();
+    for bookie in bookies(scenario) {
+        scenario.cluster.start(bookie);
+    }
+    scenario.cluster.kill(absent, None);
+    restore(scenario);
+    scenario.cluster.start(absent);
+    scenario.run_for(STEP_SECONDS);
+}
+
+/// Destroys the metastore, and rebuilds it from the bookies.
+fn restore(scenario: &mut Scenario) {
+    scenario.cluster.destroy_metastore();
+    scenario.run_for(STEP_SECONDS);
+    let operator = scenario.cluster.shape.operator();
+    let config = scenario.cluster.configs(operator).admin;
+    let bookies = bookies(scenario).map(|bookie| scenario.cluster.address(bookie)).into();
+    let surveyed = scenario.begin(operator, async move {
+        let endpoint =
+            Endpoint::client(&config.net, &config.identity, Uuid::new_v4(), None).unwrap();
+        let first = first_number(SystemTime::now()).unwrap();
+        let request = Request { bookies, first_number: first, ..Request::default() };
+        let plan = survey(&endpoint, request).await.unwrap().plan;
+        (endpoint.cluster().unwrap(), first, plan)
+    });
+    let (cluster, first, plan) = scenario.finish(surveyed);
+    assert!(!plan.report().risks_loss(), "{:?}", plan.report());
+    scenario.cluster.restore_metastore(cluster, first, plan);
+    scenario.run_for(STEP_SECONDS);
+}
+
+fn bookies(scenario: &Scenario) -> [usize; 3] {
+    Vec::from_iter(scenario.cluster.shape.bookies()).try_into().unwrap()
+}
+
+/// Adds a segment with one record, which all mirrors know.
+fn write(scenario: &mut Scenario, client: usize, record: &'static str) {
+    call(scenario, client, async move |log| {
+        let writer = log.take_over().await.unwrap();
+        writer.append(record).await.unwrap().await.unwrap();
+        writer.close().await.unwrap();
+    });
+    scenario.run_for(1);
+}
+
+async fn read(log: Log) -> Result<Vec<Bytes>, Error> {
+    log.read(0..).map_ok(|record| record.bytes).try_collect().await
+}
+
+fn call<F: Future<Output: Send + 'static> + Send + 'static>(
+    scenario: &mut Scenario,
+    client: usize,
+    work: impl FnOnce(Log) -> F,
+) -> F::Output {
+    let task = scenario.begin(client, work(scenario.client(client).log(LOG)));
+    scenario.finish(task)
+}
