@@ -29,4 +29,5 @@ expect_alerts InkfastNoLeader
 step "start all daemons again"
 for machine in n1 n2 n3; do ssh $machine systemctl start --no-block inkfast-metastore inkfast-bookie; done
 expect_no_alerts
+expect_healthy_console "$leader:7100"
 verify_writers

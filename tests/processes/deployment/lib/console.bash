@@ -7,7 +7,7 @@ $has_browser || step "skipped: the console, as chromium is not installed"
 
 # Saves a page as the browser has it after its first requests. Virtual time stands still while a request is pending.
 render() {
-    timeout 60 chromium --headless=new --no-sandbox --disable-gpu --disable-dev-shm-usage --no-first-run \
+    timeout 30 chromium --headless=new --no-sandbox --disable-gpu --disable-dev-shm-usage --no-first-run \
         --disable-background-networking --disable-component-update --user-data-dir="$PWD/browser" \
         --virtual-time-budget=1500 --dump-dom "http://$1" >page.html 2>browser.log
 }
@@ -21,18 +21,23 @@ shows() {
         !*) ! grep -q "${pattern#!}" page.html ;;
         *) grep -q "$pattern" page.html ;;
         esac || {
-            echo "$1 does not match '$pattern': $(tr -d '\n' <page.html | sed 's/<[^>]*>/ /g')" >&2
+            echo "$1 does not match '$pattern': $(grep 'id="\(health\|problems\)"' page.html | tr -d '\n')" >&2
             return 1
         }
     done
+}
+
+# The list of recent events is history, so it may have failures that are over.
+shows_health() {
+    shows "$1" '>Healthy<' '3 of 3 writable' '>orders<' '>busy<' '>idle<' &&
+        ! sed 's|<ol class="events">.*</ol>||' page.html | grep -o 'class="[^"]*bad.\{0,200\}' >&2
 }
 
 expect_healthy_console() {
     $has_browser || return 0
     step "open the console at $1"
     # On a busy machine, a bookie may not respond in time.
-    await "the console at $1 is healthy" shows "$1" '>Healthy<' '3 of 3 writable' '>orders<' '>busy<' '>idle<' \
-        '!class="[^"]*bad'
+    await "the console at $1 is healthy" shows_health "$1"
 }
 
 expect_problem_in_console() {
