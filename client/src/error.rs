@@ -115,8 +115,12 @@ pub enum Error {
         lost: UnreadableEntry,
     },
     /// Recovery did not complete, and the ledger remains in recovery. Retry when the bookies named in the error
-    /// are reachable.
-    #[error("ledger {ledger} could not be recovered: {why}; it remains in recovery, try again")]
+    /// are reachable. If they have deleted or lost its entries, an admin must close the ledger with
+    /// `inkfast ledger recover --accept-loss`.
+    #[error(
+        "ledger {ledger} could not be recovered: {why}; it remains in recovery, {}",
+        recovery_advice(*ledger, why)
+    )]
     NotRecovered {
         /// The ledger.
         ledger: LedgerId,
@@ -405,9 +409,37 @@ impl Error {
     }
 }
 
+fn recovery_advice(ledger: LedgerId, why: &RecoveryError) -> String {
+    match why.is_permanent() {
+        true => format!("until an admin runs `inkfast ledger recover {ledger} --accept-loss`"),
+        false => "try again".to_owned(),
+    }
+}
+
 fn end(last: Option<EntryId>) -> String {
     match last {
         Some(last) => format!("ends with entry {last}"),
         None => "has no entries".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use inkfast_protocol::{BookieId, Refusal};
+
+    use super::*;
+
+    #[test]
+    fn a_failed_recovery_advises_a_loss_only_if_no_bookie_can_help() {
+        let message = |refusals: &[Refusal]| {
+            let missing = refusals.iter().map(|it| (BookieId(Uuid::nil()), it.clone())).collect();
+            let why = RecoveryError::NotFenced { needed: 2, missing };
+            Error::NotRecovered { ledger: LedgerId::new(7).unwrap(), why }.to_string()
+        };
+        let deleted = message(&[Refusal::Deleted, Refusal::Deleted]);
+        assert!(deleted.ends_with("`inkfast ledger recover 7 --accept-loss`"), "{deleted}");
+        for refusals in [&[Refusal::Deleted, Refusal::Unknown("down".to_owned())][..], &[]] {
+            assert!(message(refusals).ends_with("try again"), "{refusals:?}");
+        }
     }
 }

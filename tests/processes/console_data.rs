@@ -101,6 +101,7 @@ fn the_command_prints_the_figures_of_the_console_as_far_as_it_may_read() {
         ("/history?since_ms=-1", 400, "Unix time"),
         ("/bookie?id=7", 400, "the id of a bookie"),
         ("/bookie?id=00000000-0000-0000-0000-000000000007", 404, "has no bookie"),
+        ("/log?name=missing", 404, "missing"),
         // A search by time would reveal when records were written.
         ("/records?name=large&time_ms=0", 403, "--http-records"),
     ] {

@@ -25,6 +25,7 @@ struct ClientFile {
     /// The name of the client's certificate. Needed only if the certificates have names.
     identity: Option<String>,
     /// The number of connections to each bookie.
+    #[serde(default, deserialize_with = "connections")]
     connections: Option<NonZeroU8>,
     /// The client's deadlines. Those that are not in the file have their defaults.
     #[serde(default, deserialize_with = "deadlines")]
@@ -100,6 +101,12 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T, Error> {
 /// Resolves a path from a configuration file relative to that file's directory.
 pub fn relative_to(file: &Path, path: PathBuf) -> PathBuf {
     file.parent().map_or_else(|| path.clone(), |parent| parent.join(&path))
+}
+
+/// Reads the key `connections`.
+fn connections<'de, D: Deserializer<'de>>(from: D) -> Result<Option<NonZeroU8>, D::Error> {
+    let invalid = |_| D::Error::custom("`connections` must be a number from 1 to 255");
+    NonZeroU8::deserialize(from).map(Some).map_err(invalid)
 }
 
 /// Reads the table `[deadlines]`.
@@ -178,6 +185,8 @@ mod tests {
         assert!(unknown.starts_with("line 3: unknown field `metastores`"), "{unknown}");
         let missing = error("metastore = []");
         assert!(missing.contains("missing field `certs`"), "{missing}");
+        let zero = error("metastore = []\ncerts = 'c'\nconnections = 0");
+        assert!(zero.starts_with("line 3: `connections` must be a number from 1"), "{zero}");
         let broken = error("metastore = []\ncerts = ");
         assert!(broken.starts_with("line 2: "), "{broken}");
     }

@@ -253,7 +253,7 @@ async fn check_connected(client: &Client) -> Result<(), CommandError> {
     let names = shut_out.into_iter().collect::<Vec<_>>().join(", ");
     Err(CommandError::Failed(format!(
         "connected clients have no grants and would lose access: {names}; run `inkfast access \
-         grant`, or pass --force"
+         grant`, or pass --force (a client counts as connected for up to 10 s after its exit)"
     )))
 }
 

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use inkfast::{Client, Error};
+use inkfast::{Client, Error, ErrorKind};
 use serde::Serialize;
 
 use super::monitor::Monitor;
@@ -111,7 +111,10 @@ impl Parameters {
 
 impl From<Error> for QueryError {
     fn from(error: Error) -> Self {
-        Self::Unavailable(error.to_string())
+        match error.kind() {
+            ErrorKind::NotFound => Self::NotFound(error.to_string()),
+            _ => Self::Unavailable(error.to_string()),
+        }
     }
 }
 

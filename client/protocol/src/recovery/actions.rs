@@ -117,3 +117,17 @@ pub enum RecoveryError {
         refusals: Vec<(BookieId, Refusal)>,
     },
 }
+
+impl RecoveryError {
+    /// Returns whether a retry cannot succeed, because the bookies have deleted or lost the entries.
+    pub fn is_permanent(&self) -> bool {
+        let (Self::NotFenced { missing: refusals, .. }
+        | Self::Undecided { refusals, .. }
+        | Self::Unreadable { refusals, .. }
+        | Self::NotWritten { refusals, .. }) = self;
+        let is_gone = |(_, refusal): &(BookieId, Refusal)| {
+            matches!(refusal, Refusal::Deleted | Refusal::Absent | Refusal::Corrupt(_))
+        };
+        !refusals.is_empty() && refusals.iter().all(is_gone)
+    }
+}

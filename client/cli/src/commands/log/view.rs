@@ -87,7 +87,9 @@ pub(crate) async fn read_logs(client: &Client, names: Vec<String>) -> Vec<Listed
                 Ok(Ok(view)) => return Some(ListedLog::Read(Box::new(view))),
                 Ok(Err(Error::LogNotFound(_) | Error::LogDeleted(_))) => return None,
                 Ok(Err(error)) => error.to_string(),
-                Err(_) => format!("timed out after {READ_TIMEOUT:?}"),
+                Err(_) => {
+                    format!("timed out after {READ_TIMEOUT:?}; `inkfast log show` has the cause")
+                }
             };
             Some(ListedLog::Unreadable { log: name, error })
         }
