@@ -9,7 +9,9 @@ use bytes::Bytes;
 use inkfast_metastore::state::{RowsMut, StateError};
 use inkfast_protocol::log::{Link, LogMetadata, Relinked, relink};
 use inkfast_protocol::messages::Holding;
-use inkfast_protocol::rebuild::{Closing, End, follow_moves, label, rebuild, roll_forward};
+use inkfast_protocol::rebuild::{
+    Closing, End, follow_moves, follow_moves_from, label, rebuild, roll_forward,
+};
 use inkfast_protocol::{BookieId, EntryId, ForcedEnd, LedgerId, LedgerMetadata, LedgerState};
 use prost::Message;
 
@@ -153,7 +155,8 @@ impl Plan {
             if !self.inventory.has_mirror {
                 follow_moves(&mut metadata, holdings);
             } else if metadata.entry_count() > Some(0) {
-                self.follow_proven_moves(&mut metadata);
+                // The mirror may be stale. Only a complete bookie proves that its replica is gone.
+                follow_moves_from(&mut metadata, holdings, |bookie| self.is_complete(bookie));
             }
             // The tombstones may have been lost with replaced disks.
             let is_gone = !self.inventory.has_mirror
@@ -163,7 +166,7 @@ impl Plan {
             // A mirror has each deletion before its tombstones, unless an earlier restore has undone it.
             let is_revived = self.inventory.has_mirror
                 && self.precedes_restore(id)
-                && holdings.values().any(|it| !it.deleted && it.last.is_some());
+                && self.may_have_replica(&metadata);
             let is_deleted = !is_revived && self.has_tombstone(id);
             self.snapshot.keys.remove(&Key::Ledger(id).to_string());
             self.add(metadata, known_from);
@@ -348,19 +351,20 @@ impl Plan {
         Some(ledger) < self.first_since_restore
     }
 
-    /// Follows the moves that a stale mirror lacks. Only a complete bookie proves that its replica is gone.
-    fn follow_proven_moves(&self, metadata: &mut LedgerMetadata) {
-        let (named, holdings) = (metadata.bookies(), self.holdings(metadata.ledger));
-        if holdings.keys().all(|bookie| named.contains(bookie)) {
-            return;
-        }
-        let is_sure =
-            |bookie: &_| self.inventory.bookies.get(bookie).is_some_and(|it| it.is_complete);
-        let whole =
-            Holding { sample: vec![0], last: Some(EntryId::MAX.get()), ..Holding::default() };
-        let mut holdings = holdings.clone();
-        holdings.extend(named.into_iter().filter(|it| !is_sure(it)).map(|it| (it, whole.clone())));
-        follow_moves(metadata, &holdings);
+    /// Returns whether a bookie has responded, and has every entry that it has acknowledged.
+    fn is_complete(&self, bookie: BookieId) -> bool {
+        self.inventory.bookies.get(&bookie).is_some_and(|it| it.is_complete)
+    }
+
+    /// Returns whether a bookie has entries of a ledger, or may have some that it has not reported.
+    fn may_have_replica(&self, metadata: &LedgerMetadata) -> bool {
+        let holdings = self.holdings(metadata.ledger);
+        let is_unsure = |bookie: BookieId| {
+            let has_tombstone = holdings.get(&bookie).is_some_and(|it| it.deleted);
+            !has_tombstone && !self.is_complete(bookie) && !self.snapshot.is_decommissioned(bookie)
+        };
+        holdings.values().any(|it| !it.deleted && it.last.is_some())
+            || metadata.bookies().into_iter().any(is_unsure)
     }
 
     /// Returns the bookies that have not responded, among those of the snapshot and some others.

@@ -76,11 +76,26 @@ pub fn roll_forward(metadata: &mut LedgerMetadata, holdings: &BTreeMap<BookieId,
 
 /// Replaces the bookies whose replicas were moved to others since this metadata, by repairs or drains.
 pub fn follow_moves(metadata: &mut LedgerMetadata, holdings: &BTreeMap<BookieId, Holding>) {
+    follow_moves_from(metadata, holdings, |_| true);
+}
+
+/// Like [`follow_moves`], but replaces only the bookies that `is_replaceable` accepts.
+pub fn follow_moves_from(
+    metadata: &mut LedgerMetadata,
+    holdings: &BTreeMap<BookieId, Holding>,
+    is_replaceable: impl Fn(BookieId) -> bool,
+) {
     let LedgerMetadata { fragments, replication, .. } = metadata;
     for index in 0..fragments.len() {
         let next = fragments.get(index + 1).and_then(|next| next.first.previous());
         let range = fragments[index].first..=next.unwrap_or(EntryId::MAX);
-        replace_missing(&mut fragments[index].ensemble, &range, *replication, holdings);
+        replace_missing(
+            &mut fragments[index].ensemble,
+            &range,
+            *replication,
+            holdings,
+            &is_replaceable,
+        );
     }
 }
 
@@ -102,9 +117,10 @@ fn replace_missing(
     range: &RangeInclusive<EntryId>,
     replication: Replication,
     holdings: &BTreeMap<BookieId, Holding>,
+    is_replaceable: impl Fn(BookieId) -> bool,
 ) {
     for place in 0..ensemble.len() {
-        if has_any(holdings, ensemble[place], range) {
+        if !is_replaceable(ensemble[place]) || has_any(holdings, ensemble[place], range) {
             continue;
         }
         let is_due = |entry: &u64| replication.write_set(*entry).any(|due| due == place);

@@ -1,5 +1,5 @@
-use inkfast_protocol::Replication;
 use inkfast_protocol::messages::{FragmentDescriptor, LedgerLabel};
+use inkfast_protocol::{Fragment, Replication};
 use uuid::Uuid;
 
 use super::*;
@@ -113,4 +113,29 @@ fn a_bookie_that_is_down_keeps_its_place() {
     let copy = Holding { writer: None, fragment: None, ..replica(&known) };
     let plan = plan(mirror(Some(&known)), vec![(OTHER, copy)]);
     assert_eq!(plan.ledgers[&known.ledger].fragments[0].ensemble, [down, OTHER]);
+}
+
+#[test]
+fn a_bookie_that_is_down_takes_no_other_place() {
+    let down = BookieId(Uuid::nil());
+    let mut known = segment(FIRST);
+    known.state = LedgerState::Closed { last: Some(EntryId::new(1)), length: 2 };
+    known.fragments.push(Fragment {
+        first: EntryId::new(1),
+        length_before: 1,
+        ensemble: vec![down],
+    });
+    let copy = Holding { writer: None, fragment: None, ..replica(&known) };
+    let plan = plan(mirror(Some(&known)), vec![(OTHER, copy)]);
+    let fragments = &plan.ledgers[&known.ledger].fragments;
+    assert_eq!([&fragments[0].ensemble, &fragments[1].ensemble], [&[OTHER], &[down]]);
+}
+
+#[test]
+fn an_old_tombstone_deletes_nothing_while_a_replica_is_down() {
+    let mut known = segment(5);
+    known.replication = Replication::new(2, 2, 2).unwrap();
+    known.fragments[0].ensemble = vec![BookieId(Uuid::from_u128(3)), NAMED];
+    let tombstone = Holding { ledger: 5, deleted: true, ..Holding::default() };
+    assert!(!plan(mirror(Some(&known)), vec![(NAMED, tombstone)]).is_deleted(known.ledger));
 }
