@@ -118,7 +118,9 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Survey, Error> {
 }
 
 fn clock_is_behind() -> Error {
-    Error::Invalid("this machine's clock is behind an earlier restore: set it".to_owned())
+    let why = "this machine's clock is behind an earlier restore: set it; if it is correct, wait 35 minutes for \
+               each recent restore without --bookies";
+    Error::Invalid(why.to_owned())
 }
 
 impl Sources<'_> {

@@ -121,10 +121,13 @@ pub enum RecoveryError {
 impl RecoveryError {
     /// Returns whether a retry cannot succeed, because the bookies have deleted or lost the entries.
     pub fn is_permanent(&self) -> bool {
-        let (Self::NotFenced { missing: refusals, .. }
-        | Self::Undecided { refusals, .. }
-        | Self::Unreadable { refusals, .. }
-        | Self::NotWritten { refusals, .. }) = self;
+        let refusals = match self {
+            Self::NotFenced { missing: refusals, .. }
+            | Self::Undecided { refusals, .. }
+            | Self::Unreadable { refusals, .. } => refusals,
+            // The entry has been read, and a spare bookie can store it.
+            Self::NotWritten { .. } => return false,
+        };
         let is_gone = |(_, refusal): &(BookieId, Refusal)| {
             matches!(refusal, Refusal::Deleted | Refusal::Absent | Refusal::Corrupt(_))
         };
