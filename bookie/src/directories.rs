@@ -223,6 +223,12 @@ impl LedgerDirectories {
         self.stores().filter_map(Store::limbo_end).max()
     }
 
+    /// Returns whether entries of a ledger may be missing, because of a lost disk or a gap in an index.
+    pub(crate) fn may_lack_entries(&self, ledger: LedgerId) -> bool {
+        let has_gap = |store: &Store| store.gap().borrow().is_some_and(|gap| gap.concerns(ledger));
+        self.stores().any(|store| store.is_in_limbo(ledger) || has_gap(store))
+    }
+
     /// Returns all stores, each with the free space of its directory.
     pub(crate) fn stores_with_free_space(
         &self,

@@ -26,10 +26,10 @@ impl BookieService {
         let find = |ledger| async move {
             Some((self.store_for(ledger, &[Right::Read]).await.ok()?.number(), ledger))
         };
-        // A replica in limbo may be incomplete, so its end would be too low.
-        let limbo_end = self.directories.limbo_end();
+        // The end of an incomplete replica would be too low.
         let ledgers = ledgers.into_iter().filter_map(LedgerId::new);
-        let finding: Vec<_> = ledgers.filter(|id| Some(*id) >= limbo_end).map(find).collect();
+        let finding: Vec<_> =
+            ledgers.filter(|id| !self.directories.may_lack_entries(*id)).map(find).collect();
         let mut found: Vec<_> =
             stream::iter(finding).buffer_unordered(LOOKUPS_MAX).filter_map(ready).collect().await;
         found.sort_unstable();

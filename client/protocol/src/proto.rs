@@ -180,7 +180,7 @@ pub struct FenceStatus {
     /// Whether the ledger's writer is certainly not connected to this bookie.
     #[prost(bool, tag = "5")]
     pub has_no_writer: bool,
-    /// Whether the bookie may have lost entries of the ledger with a disk. Bookies before 0.1.3 never set this field.
+    /// Whether the bookie may have lost a higher last add confirmed. Bookies before 0.1.3 never set this field.
     #[prost(bool, tag = "6")]
     pub is_in_limbo: bool,
 }

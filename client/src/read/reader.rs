@@ -177,8 +177,7 @@ impl LedgerReader {
     }
 
     /// Asks the bookies of the last ensemble for their last add confirmed, until every ack quorum
-    /// has a bookie that has answered and is not in limbo, or all have answered. Notes each answer,
-    /// also if there are too few.
+    /// has a bookie that has answered and is not in limbo. Notes each answer, also if there are too few.
     pub(super) async fn read_last_confirmed(&self, metadata: &LedgerMetadata) -> Result<(), Error> {
         let fragment = metadata.last_fragment();
         let requests = fragment.ensemble.iter().enumerate().map(|(place, &bookie)| async move {
@@ -186,7 +185,7 @@ impl LedgerReader {
             (place, bookie, answer)
         });
         let mut requests: FuturesUnordered<_> = requests.collect();
-        let (mut answered, mut in_limbo) = (Places::default(), Vec::new());
+        let mut answered = Places::default();
         let mut refusals: Vec<(BookieId, Refusal)> = Vec::new();
         // A fragment begins only after every entry before it is confirmed.
         self.note_confirmed(fragment.first.previous());
@@ -196,7 +195,8 @@ impl LedgerReader {
                     self.note_confirmed(end.confirmed);
                     self.known(|known| known.written = known.written.max(end.written));
                     if end.is_in_limbo {
-                        in_limbo.push((bookie, Refusal::Unknown("refilling a disk".to_owned())));
+                        let why = "it may have lost entries, see `inkfast status`".to_owned();
+                        refusals.push((bookie, Refusal::Unknown(why)));
                         continue;
                     }
                     answered.insert(place);
@@ -207,11 +207,6 @@ impl LedgerReader {
                 Err(refusal) => refusals.push((bookie, refusal)),
             }
         }
-        // No other bookie knows more.
-        if refusals.is_empty() {
-            return Ok(());
-        }
-        refusals.extend(in_limbo);
         if refusals.iter().any(|(_, refusal)| denial(refusal).is_some()) {
             self.confirm_denial().await?;
         }

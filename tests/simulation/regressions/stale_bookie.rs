@@ -1,6 +1,7 @@
-//! A bookie starts with an old or empty disk, and the servers that know better are slow.
+//! A bookie starts with an old, empty or corrupt disk, and the servers that know better are slow.
 
-use inkfast::{EntryId, Replication};
+use inkfast::{EntryId, ErrorKind, LedgerId, Replication};
+use inkfast_disk::Disk;
 
 use crate::process::simulate;
 use crate::scenario::{METASTORE, Scenario};
@@ -38,28 +39,108 @@ fn a_stale_bookie_answers_nothing_before_it_knows_that() {
 #[test]
 fn an_empty_bookie_does_not_shorten_an_open_ledger() {
     simulate("regressions::stale_bookie::an_empty_bookie_does_not_shorten_an_open_ledger", || {
-        let (mut scenario, [writer, reader]) = Scenario::start(3);
-        let (ledger, [emptied, complete, without]) = scenario.create(writer, Replication::DEFAULT);
-        for other in [writer, complete, emptied] {
-            scenario.cut(without, other, true);
-        }
-        scenario.cut(complete, emptied, true);
-        scenario.append(ledger, 10).unwrap();
-        scenario.run_for(1);
-        scenario.cut(writer, emptied, true);
-        scenario.cluster.kill(emptied, None);
-        scenario.run_for(20);
-        scenario.cluster.empty_disks(emptied);
-        scenario.cluster.start(emptied);
-        scenario.run_for(2);
-        assert!(scenario.cluster.is_serving(emptied));
-
-        // The two bookies without entries respond first.
-        scenario.cluster.change_link(complete, reader, |link| link.distance_ms = 100);
-        let client = scenario.client(reader);
-        let end = scenario.begin(reader, async move {
-            client.open_ledger(ledger).await.unwrap().last_add_confirmed().await.unwrap()
-        });
-        assert_eq!(scenario.finish(end), Some(EntryId::new(9)));
+        expect_the_end_after(|scenario, bookie, _| scenario.cluster.empty_disks(bookie));
     });
+}
+
+#[test]
+fn a_corrupt_journal_does_not_shorten_an_open_ledger() {
+    simulate(
+        "regressions::stale_bookie::a_corrupt_journal_does_not_shorten_an_open_ledger",
+        || {
+            expect_the_end_after(|scenario, bookie, ledger| {
+                scenario.cluster.disk(bookie, 0).remove("index.redb").unwrap();
+                (0..10).for_each(|entry| scenario.damage(bookie, ledger, EntryId::new(entry)));
+            });
+        },
+    );
+}
+
+#[test]
+fn a_bookie_in_limbo_knows_the_end_once_the_writer_has_resumed() {
+    simulate(
+        "regressions::stale_bookie::a_bookie_in_limbo_knows_the_end_once_the_writer_has_resumed",
+        || {
+            let (mut scenario, [writer, dead, reader]) = Scenario::start(3);
+            let (ledger, [emptied, down, _]) = scenario.create(writer, Replication::DEFAULT);
+            // This ledger cannot be recovered, so the limbo lasts.
+            let stuck = scenario.create_ledger(dead, Replication::DEFAULT);
+            scenario.append(stuck, 10).unwrap();
+            scenario.append(ledger, 10).unwrap();
+            scenario.run_for(1);
+            for machine in [dead, down, emptied] {
+                scenario.cluster.kill(machine, None);
+            }
+            scenario.run_for(20);
+            scenario.cluster.empty_disks(emptied);
+            scenario.cluster.start(emptied);
+            scenario.run_for(5);
+            scenario.append(ledger, 1).unwrap();
+            scenario.run_for(1);
+            assert_eq!(
+                last_add_confirmed(&mut scenario, reader, ledger),
+                Ok(Some(EntryId::new(10)))
+            );
+        },
+    );
+}
+
+#[test]
+fn an_open_ledger_without_replicas_does_not_read_as_empty() {
+    simulate(
+        "regressions::stale_bookie::an_open_ledger_without_replicas_does_not_read_as_empty",
+        || {
+            let (mut scenario, [writer, reader]) = Scenario::start(3);
+            let (ledger, [only]) = scenario.create(writer, Replication::new(1, 1, 1).unwrap());
+            scenario.append(ledger, 10).unwrap();
+            scenario.cluster.kill(writer, None);
+            scenario.cluster.kill(only, None);
+            scenario.run_for(20);
+            scenario.cluster.empty_disks(only);
+            scenario.cluster.start(only);
+            scenario.run_for(2);
+            assert!(scenario.cluster.is_serving(only));
+            assert_eq!(
+                last_add_confirmed(&mut scenario, reader, ledger),
+                Err(ErrorKind::Unavailable)
+            );
+        },
+    );
+}
+
+/// Lets one of the two bookies that have an open ledger's entries lose them. The other one responds last.
+fn expect_the_end_after(lose_entries: impl FnOnce(&mut Scenario, usize, LedgerId)) {
+    let (mut scenario, [writer, reader]) = Scenario::start(3);
+    let (ledger, [damaged, complete, without]) = scenario.create(writer, Replication::DEFAULT);
+    for other in [writer, complete, damaged] {
+        scenario.cut(without, other, true);
+    }
+    scenario.cut(complete, damaged, true);
+    scenario.append(ledger, 10).unwrap();
+    scenario.run_for(1);
+    // Otherwise damaged entries would look like a torn write at the end of the journal.
+    let later = scenario.create_ledger(writer, Replication::DEFAULT);
+    scenario.append(later, 1).unwrap();
+    scenario.cut(writer, damaged, true);
+    scenario.cluster.kill(damaged, None);
+    scenario.run_for(20);
+    lose_entries(&mut scenario, damaged, ledger);
+    scenario.cluster.start(damaged);
+    scenario.run_for(2);
+    assert!(scenario.cluster.is_serving(damaged));
+
+    scenario.cluster.change_link(complete, reader, |link| link.distance_ms = 100);
+    assert_eq!(last_add_confirmed(&mut scenario, reader, ledger), Ok(Some(EntryId::new(9))));
+}
+
+fn last_add_confirmed(
+    scenario: &mut Scenario,
+    reader: usize,
+    ledger: LedgerId,
+) -> Result<Option<EntryId>, ErrorKind> {
+    let client = scenario.client(reader);
+    let end = scenario.begin(reader, async move {
+        client.open_ledger(ledger).await.unwrap().last_add_confirmed().await
+    });
+    scenario.finish(end).map_err(|error| error.kind())
 }
