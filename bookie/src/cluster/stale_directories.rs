@@ -274,6 +274,8 @@ mod tests {
             let next = states[0].incomplete_below.unwrap();
             let directory = directories.open_directories().next().unwrap();
             publish_mark(&world.catalog, BOOKIE, directory, &mut states[0]).await.unwrap();
+            let (_, known) = world.catalog.directory(BOOKIE, world.journal).await.unwrap().unwrap();
+            assert_eq!(known.incomplete_below, Some(next));
             assert!(matches!(missing(&directories, next - 1).await, Refusal::Unknown(_)));
             assert_eq!(missing(&directories, next).await, Refusal::Absent);
         }

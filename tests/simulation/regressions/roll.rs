@@ -1,6 +1,6 @@
 //! A writer looks whether its log is its own while the log continues in another ledger.
 
-use futures::future::join;
+use futures::future::join3;
 use inkfast::LogOptions;
 
 use crate::process::simulate;
@@ -20,7 +20,12 @@ fn a_log_is_current_while_it_is_rolled() {
                 }
             };
             let look = async { while writer.ensure_linearizable().await.unwrap() < 100 {} };
-            join(write, look).await;
+            #[expect(
+                deprecated,
+                reason = "it does not wait for the appends, so it meets more rolls"
+            )]
+            let look_at_once = async { while writer.current().await.unwrap() < 100 {} };
+            join3(write, look, look_at_once).await;
             log.info().await.unwrap().segments
         });
         let segments = scenario.finish(written);
