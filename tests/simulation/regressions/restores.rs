@@ -1,4 +1,4 @@
-//! A restore misses what one bookie alone knows. That bookie returns, and the metastore is restored again.
+//! Restores of the metastore: beside a running writer, and again after one has missed what a single bookie knows.
 
 use std::time::SystemTime;
 
@@ -7,6 +7,7 @@ use futures::TryStreamExt;
 use inkfast::restore::{Request, survey};
 use inkfast::{Error, LedgerMetadata, Log};
 use inkfast_catalog::CatalogError;
+use inkfast_catalog::restore::Plan;
 use inkfast_metastore_server::first_number;
 use inkfast_wire::Endpoint;
 use uuid::Uuid;
@@ -20,7 +21,7 @@ const STEP_SECONDS: u64 = 20;
 
 #[test]
 fn a_deleted_log_does_not_return() {
-    simulate("regressions::second_restore::a_deleted_log_does_not_return", || {
+    simulate("regressions::restores::a_deleted_log_does_not_return", || {
         let (mut scenario, client, _) = lose_a_segment();
         call(&mut scenario, client, async |log| log.delete().await).unwrap();
         scenario.run_for(STEP_SECONDS);
@@ -32,7 +33,7 @@ fn a_deleted_log_does_not_return() {
 
 #[test]
 fn a_client_cannot_adopt_a_lost_segment() {
-    simulate("regressions::second_restore::a_client_cannot_adopt_a_lost_segment", || {
+    simulate("regressions::restores::a_client_cannot_adopt_a_lost_segment", || {
         let (mut scenario, machine, lost) = lose_a_segment();
         let client = scenario.client(machine);
         let forged = scenario.begin(machine, async move {
@@ -45,7 +46,7 @@ fn a_client_cannot_adopt_a_lost_segment() {
 
 #[test]
 fn records_that_a_restore_has_brought_back_stay() {
-    simulate("regressions::second_restore::records_that_a_restore_has_brought_back_stay", || {
+    simulate("regressions::restores::records_that_a_restore_has_brought_back_stay", || {
         let (mut scenario, [client]) = Scenario::start(3);
         let [informed, others @ ..] = bookies(&scenario);
         write(&mut scenario, client, "one");
@@ -57,6 +58,26 @@ fn records_that_a_restore_has_brought_back_stay() {
         assert_eq!(call(&mut scenario, client, read).unwrap(), ["one", "two"]);
         restore(&mut scenario);
         assert_eq!(call(&mut scenario, client, read).unwrap(), ["one", "two"]);
+    });
+}
+
+#[test]
+fn no_record_is_confirmed_after_the_survey() {
+    simulate("regressions::restores::no_record_is_confirmed_after_the_survey", || {
+        let (mut scenario, [old, new]) = Scenario::start(3);
+        let writer = call(&mut scenario, old, async |log| {
+            let writer = log.take_over().await.unwrap();
+            writer.append("one").await.unwrap().await.unwrap();
+            writer
+        });
+        let (cluster, first, plan) = lose_metastore_and_survey(&mut scenario);
+        let late = scenario.begin(old, async move { writer.append("late").await?.await });
+        scenario.run_for(STEP_SECONDS);
+        scenario.cluster.restore_metastore(cluster, first, plan);
+        scenario.run_for(STEP_SECONDS);
+        let outcome = scenario.finish(late);
+        assert!(outcome.is_err(), "{outcome:?}");
+        assert_eq!(call(&mut scenario, new, read).unwrap(), ["one"]);
     });
 }
 
@@ -93,6 +114,13 @@ fn restore_without(scenario: &mut Scenario, absent: usize) {
 
 /// Destroys the metastore, and rebuilds it from the bookies.
 fn restore(scenario: &mut Scenario) {
+    let (cluster, first, plan) = lose_metastore_and_survey(scenario);
+    scenario.cluster.restore_metastore(cluster, first, plan);
+    scenario.run_for(STEP_SECONDS);
+}
+
+/// Returns the cluster's id, the first number of its new metastore, and the plan.
+fn lose_metastore_and_survey(scenario: &mut Scenario) -> (Uuid, u64, Plan) {
     scenario.cluster.destroy_metastore();
     scenario.run_for(STEP_SECONDS);
     let operator = scenario.cluster.shape.operator();
@@ -108,8 +136,7 @@ fn restore(scenario: &mut Scenario) {
     });
     let (cluster, first, plan) = scenario.finish(surveyed);
     assert!(!plan.report().risks_loss(), "{:?}", plan.report());
-    scenario.cluster.restore_metastore(cluster, first, plan);
-    scenario.run_for(STEP_SECONDS);
+    (cluster, first, plan)
 }
 
 fn bookies(scenario: &Scenario) -> [usize; 3] {
