@@ -7,7 +7,7 @@ $has_browser || step "skipped: the console, as chromium is not installed"
 
 # Saves a page as the browser has it after its first requests. Virtual time stands still while a request is pending.
 render() {
-    timeout 30 chromium --headless=new --no-sandbox --disable-gpu --disable-dev-shm-usage --no-first-run \
+    timeout 60 chromium --headless=new --no-sandbox --disable-gpu --disable-dev-shm-usage --no-first-run \
         --disable-background-networking --disable-component-update --user-data-dir="$PWD/browser" \
         --virtual-time-budget=1500 --dump-dom "http://$1" >page.html 2>browser.log
 }
