@@ -188,6 +188,19 @@ impl Scenario {
         })
     }
 
+    /// Asks the bookies how far a ledger is confirmed.
+    pub(crate) fn last_add_confirmed(
+        &mut self,
+        reader: usize,
+        ledger: LedgerId,
+    ) -> Result<Option<EntryId>, Error> {
+        let client = self.client(reader);
+        let last = self.begin(reader, async move {
+            client.open_ledger(ledger).await?.last_add_confirmed().await
+        });
+        self.finish(last)
+    }
+
     /// Recovers a ledger and reads all of it. Returns how many entries it has.
     pub(crate) fn recover(&mut self, client: usize, ledger: LedgerId) -> u64 {
         let recovery = self.begin_recovery(client, ledger);

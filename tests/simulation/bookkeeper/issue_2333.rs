@@ -1,7 +1,7 @@
 //! A reader that asked for the last add confirmed was content with the answer of one bookie. That had
 //! missed all entries, and the ledger seemed to be empty.
 
-use inkfast::{EntryId, Error, LedgerId, Replication};
+use inkfast::{EntryId, Error, Replication};
 
 use crate::process::simulate;
 use crate::scenario::Scenario;
@@ -16,22 +16,11 @@ fn one_bookie_does_not_speak_for_the_others() {
 
         scenario.cut(reader, one, true);
         scenario.cut(reader, two, true);
-        let last = last_add_confirmed(&mut scenario, reader, ledger);
+        let last = scenario.last_add_confirmed(reader, ledger);
         assert!(matches!(last, Err(Error::NotEnoughBookies(_))), "{last:?}");
 
         scenario.cut(reader, one, false);
-        let last = last_add_confirmed(&mut scenario, reader, ledger);
+        let last = scenario.last_add_confirmed(reader, ledger);
         assert_eq!(last.unwrap(), Some(EntryId::new(9)));
     });
-}
-
-fn last_add_confirmed(
-    scenario: &mut Scenario,
-    reader: usize,
-    ledger: LedgerId,
-) -> Result<Option<EntryId>, Error> {
-    let client = scenario.client(reader);
-    let last = scenario
-        .begin(reader, async move { client.open_ledger(ledger).await?.last_add_confirmed().await });
-    scenario.finish(last)
 }

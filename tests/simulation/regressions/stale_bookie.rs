@@ -78,8 +78,8 @@ fn a_bookie_in_limbo_knows_the_end_once_the_writer_has_resumed() {
             scenario.append(ledger, 1).unwrap();
             scenario.run_for(1);
             assert_eq!(
-                last_add_confirmed(&mut scenario, reader, ledger),
-                Ok(Some(EntryId::new(10)))
+                scenario.last_add_confirmed(reader, ledger).unwrap(),
+                Some(EntryId::new(10))
             );
         },
     );
@@ -101,7 +101,7 @@ fn an_open_ledger_without_replicas_does_not_read_as_empty() {
             scenario.run_for(2);
             assert!(scenario.cluster.is_serving(only));
             assert_eq!(
-                last_add_confirmed(&mut scenario, reader, ledger),
+                scenario.last_add_confirmed(reader, ledger).map_err(|error| error.kind()),
                 Err(ErrorKind::Unavailable)
             );
         },
@@ -130,17 +130,5 @@ fn expect_the_end_after(lose_entries: impl FnOnce(&mut Scenario, usize, LedgerId
     assert!(scenario.cluster.is_serving(damaged));
 
     scenario.cluster.change_link(complete, reader, |link| link.distance_ms = 100);
-    assert_eq!(last_add_confirmed(&mut scenario, reader, ledger), Ok(Some(EntryId::new(9))));
-}
-
-fn last_add_confirmed(
-    scenario: &mut Scenario,
-    reader: usize,
-    ledger: LedgerId,
-) -> Result<Option<EntryId>, ErrorKind> {
-    let client = scenario.client(reader);
-    let end = scenario.begin(reader, async move {
-        client.open_ledger(ledger).await.unwrap().last_add_confirmed().await
-    });
-    scenario.finish(end).map_err(|error| error.kind())
+    assert_eq!(scenario.last_add_confirmed(reader, ledger).unwrap(), Some(EntryId::new(9)));
 }
