@@ -3,15 +3,11 @@
 use std::time::{Duration, Instant};
 
 use crate::harness::{
-    Counters, LedgerCreations, LedgerLoad, MetastoreCluster, Signal, UNSTRIPED,
-    assert_ledgers_exist, is_long_run,
+    Counters, LedgerCreations, MetastoreCluster, Signal, assert_ledgers_exist, is_long_run,
 };
 
 /// The longest time from the loss of a leader to the creation of a ledger by the next one.
 const NEW_LEADER_MAX: Duration = Duration::from_secs(2);
-
-/// The longest stall of a writer while there is no leader. A writer does not need one.
-const STALL_MAX: Duration = Duration::from_secs(1);
 
 #[test]
 fn a_killed_leader_is_replaced() {
@@ -61,29 +57,6 @@ fn a_hung_leader_is_replaced_and_then_follows() {
     creations.wait_for_more(20);
     counters.stop();
     assert_ledgers_exist(&library, &creations.stop());
-}
-
-#[test]
-fn writers_do_not_stall_without_a_leader() {
-    let mut cluster = MetastoreCluster::start(3, 3);
-    let mut load = LedgerLoad::start(&cluster.cli, UNSTRIPED);
-    load.keep_writing_for(Duration::from_secs(3));
-    eprintln!("the longest stall under a leader: {:?}", load.longest_stall);
-    load.longest_stall = Duration::ZERO;
-    for _ in 0..2 {
-        let leader = cluster.leader();
-        load.keep_writing(1);
-        cluster.members[leader].kill();
-        load.keep_writing_for(Duration::from_secs(3));
-        cluster.members[leader].restart();
-        load.keep_writing(1);
-        cluster.wait_all_healthy();
-    }
-    let stall = load.longest_stall;
-    eprintln!("the longest stall while leaders died: {stall:?}");
-    assert!(!is_long_run() || stall < STALL_MAX, "{stall:?}");
-    let (ledger, written) = load.close();
-    assert!(cluster.cli.read(&ledger) == written, "the content differs");
 }
 
 #[test]

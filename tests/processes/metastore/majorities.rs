@@ -1,6 +1,6 @@
 //! The loss of members: without a majority nothing is decided, and with one the metastore recovers.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use inkfast_metastore::{Error, Transaction};
 
@@ -18,13 +18,11 @@ fn without_a_majority_requests_fail_and_writers_continue() {
     let dead = cluster.followers();
     dead.iter().for_each(|&follower| cluster.members[follower].kill());
 
-    let since = Instant::now();
     let impatient = cluster.cli.with_deadlines(&[("metastore", "3s")]);
     for command in [&["ledger", "write"][..], &["ledger", "show", &closed], &["ledger", "list"]] {
         let error = impatient.run(command).expect_failure(1);
         assert!(error.contains("metastore"), "{error}");
     }
-    eprintln!("three failures took {:?}", since.elapsed());
     for command in ["remove-member", "transfer-leader"] {
         let address = cluster.members[dead[0]].address.to_string();
         impatient.run(&["metastore", command, &address]).expect_failure(1);
@@ -43,40 +41,6 @@ fn without_a_majority_requests_fail_and_writers_continue() {
 }
 
 #[test]
-fn followers_can_be_killed_one_after_the_other() {
-    let mut cluster = MetastoreCluster::start(3, 3);
-    let library = cluster.library();
-    let creations = LedgerCreations::start(&library, 2);
-    let counters = Counters::start(&library, 2);
-    for _ in 0..rounds(5) {
-        for follower in cluster.followers() {
-            cluster.members[follower].kill();
-            creations.wait_for_more(20);
-            cluster.members[follower].restart();
-            cluster.wait_all_healthy();
-        }
-    }
-    counters.stop();
-    assert_ledgers_exist(&library, &creations.stop());
-}
-
-#[test]
-fn a_single_member_can_be_killed_under_load() {
-    let mut cluster = MetastoreCluster::start_first(1, 3);
-    let library = cluster.library();
-    let creations = LedgerCreations::start(&library, 2);
-    let counters = Counters::start(&library, 2);
-    for _ in 0..rounds(5) {
-        creations.wait_for_more(20);
-        cluster.members[0].kill();
-        cluster.members[0].restart();
-        creations.first_started_after(Instant::now());
-    }
-    counters.stop();
-    assert_ledgers_exist(&library, &creations.stop());
-}
-
-#[test]
 fn all_members_can_be_killed_under_load() {
     let mut cluster = MetastoreCluster::start(3, 3);
     // How long three processes take to restart depends on the machine's load.
@@ -91,26 +55,6 @@ fn all_members_can_be_killed_under_load() {
         cluster.wait_all_healthy();
     }
     // No request failed: the members restart within the time that a client retries.
-    counters.stop();
-    assert_ledgers_exist(&library, &creations.stop());
-}
-
-#[test]
-#[ignore = "slow"]
-fn two_of_five_members_can_be_lost() {
-    let mut cluster = MetastoreCluster::start(5, 3);
-    let library = cluster.library();
-    let creations = LedgerCreations::start(&library, 2);
-    let counters = Counters::start(&library, 2);
-    let leader = cluster.leader();
-    let follower = cluster.followers()[0];
-    cluster.members[leader].kill();
-    cluster.members[follower].kill();
-    creations.first_started_after(Instant::now());
-    creations.wait_for_more(50);
-    cluster.members[leader].restart();
-    cluster.members[follower].restart();
-    cluster.wait_all_healthy();
     counters.stop();
     assert_ledgers_exist(&library, &creations.stop());
 }

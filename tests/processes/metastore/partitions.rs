@@ -1,6 +1,5 @@
 //! Network partitions between members, in one direction or in both.
 
-use std::thread;
 use std::time::{Duration, Instant};
 
 use inkfast_metastore::Transaction;
@@ -80,19 +79,4 @@ fn a_partition_in_any_direction_heals() {
     for unanswered in counters.stop_after_outage() {
         eprintln!("unanswered: {unanswered}");
     }
-}
-
-#[test]
-fn a_partitioned_follower_causes_no_election() {
-    let cluster = MetastoreCluster::start_behind_proxy(3, 0);
-    let library = cluster.library();
-    let counters = Counters::start(&library, 2);
-    let follower = cluster.followers()[0];
-    let before = cluster.wait_all_healthy();
-    cluster.proxy().partition(follower, Direction::Both);
-    thread::sleep(Duration::from_secs(5));
-    cluster.proxy().heal();
-    let after = cluster.wait_all_healthy();
-    assert_eq!(before.term, after.term, "there was an election");
-    counters.stop();
 }

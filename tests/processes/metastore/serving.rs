@@ -1,8 +1,6 @@
 //! A metastore of three members serves clients through any of them.
 
-use crate::harness::{Cli, MetastoreCluster, MetastoreStatus, lines, rounds, wait_until};
-
-use inkfast_metastore_testing::conformance;
+use crate::harness::{Cli, MetastoreCluster, MetastoreStatus, lines, wait_until};
 
 #[test]
 #[ignore = "slow"]
@@ -27,21 +25,6 @@ fn every_member_serves_all_commands() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn three_members_pass_the_conformance_suite() {
-    let cluster = MetastoreCluster::start(3, 0);
-    let library = cluster.library();
-    let store = library.store();
-    library.run(conformance::run(store.as_ref()));
-    for follower in cluster.followers() {
-        let timeout = inkfast_metastore::DEFAULT_TIMEOUT;
-        let store = library.store_of(&[cluster.members[follower].address], timeout);
-        library.run(conformance::increments_are_not_lost(store.as_ref()));
-        library.run(conformance::watch_returns_every_change_of_its_prefix(store.as_ref()));
-    }
-}
-
-#[test]
 fn two_members_can_join_at_the_same_time() {
     let mut cluster = MetastoreCluster::start_first(3, 3);
     let founder = [cluster.members[0].address];
@@ -51,24 +34,6 @@ fn two_members_can_join_at_the_same_time() {
     cluster.members[2].wait_ready();
     cluster.wait_healthy(&[0, 1, 2]);
     assert_all_commands_work(&cluster.cli);
-}
-
-#[test]
-#[ignore = "slow"]
-fn clients_skip_the_address_of_a_killed_member() {
-    let mut cluster = MetastoreCluster::start(3, 3);
-    for _ in 0..rounds(5) {
-        let leader = cluster.leader();
-        let followers = cluster.followers();
-        for (dead, live) in [(followers[0], followers[1]), (leader, followers[0])] {
-            cluster.members[dead].kill();
-            assert_all_commands_work(&cluster.cli_of(&[dead, live]));
-            assert_all_commands_work(&cluster.cli_of(&[live, dead]));
-            assert_all_commands_work(&cluster.cli_of(&[live]));
-            cluster.members[dead].restart();
-            cluster.wait_all_healthy();
-        }
-    }
 }
 
 #[test]

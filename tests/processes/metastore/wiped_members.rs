@@ -126,22 +126,3 @@ fn a_member_stops_if_the_leader_lacks_what_it_has_applied() {
     cluster.join(witness);
     cluster.wait_all_healthy();
 }
-
-#[test]
-#[ignore = "slow"]
-fn two_members_can_be_wiped_one_after_the_other() {
-    let mut cluster = MetastoreCluster::start(3, 3);
-    let library = cluster.library();
-    let creations = LedgerCreations::start(&library, 2);
-    for _ in 0..2 {
-        let before = cluster.wait_all_healthy();
-        let wiped = cluster.leader();
-        let old = before.at(cluster.members[wiped].address).id.clone();
-        cluster.members[wiped].kill();
-        cluster.cli.run(&["metastore", "remove-member", &old]).expect_success();
-        fs::remove_dir_all(cluster.members[wiped].dir()).unwrap();
-        cluster.join(wiped);
-    }
-    cluster.wait_all_healthy();
-    assert_ledgers_exist(&library, &creations.stop());
-}

@@ -88,6 +88,34 @@ fn leases_survive_a_change_of_the_leader() {
     });
 }
 
+#[test]
+fn a_partitioned_follower_causes_no_election() {
+    simulate("regressions::metastore_leader::a_partitioned_follower_causes_no_election", || {
+        let (mut scenario, [client]) = Scenario::start_with(3, 3);
+        let term = |scenario: &mut Scenario, member: usize| {
+            let config = scenario.cluster.client_config(client);
+            let address = scenario.cluster.address(member);
+            let report = scenario.begin(client, async move {
+                metastore::connect(&config, vec![address.clone()]).report(&address).await
+            });
+            scenario.finish(report).unwrap().status.term
+        };
+        // All members join in this time, and the first one leads.
+        scenario.run_for(20);
+        let before = term(&mut scenario, 0);
+
+        (0..2).for_each(|member| scenario.cut(member, 2, true));
+        let connected = scenario.client(client);
+        let looked = scenario.begin(client, assert_registered(connected));
+        scenario.finish(looked);
+        (0..2).for_each(|member| scenario.cut(member, 2, false));
+        scenario.run_for(10);
+        for member in 0..3 {
+            assert_eq!(term(&mut scenario, member), before, "there was an election");
+        }
+    });
+}
+
 /// Checks for ten seconds that three bookies are registered.
 async fn assert_registered(client: Client) {
     for _ in 0..100 {

@@ -34,6 +34,12 @@ fn client(nodes: &[TestNode], servers: &[MetastoreServer]) -> RemoteMetastore {
 async fn cluster_of_three_conforms() {
     let (nodes, servers) = start_three().await;
     conformance::run(&client(&nodes, &servers)).await;
+    // The first member has founded the cluster, so these clients know only a follower.
+    for follower in servers[1..].chunks(1) {
+        let store = client(&nodes, follower);
+        conformance::increments_are_not_lost(&store).await;
+        conformance::watch_returns_every_change_of_its_prefix(&store).await;
+    }
     stop_all(servers).await;
 }
 
