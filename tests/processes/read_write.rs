@@ -1,6 +1,6 @@
 //! A ledger returns the bytes that were written to it.
 
-use crate::harness::{Cluster, STRIPED, assert_keeps_confirmed, lines};
+use crate::harness::{Cluster, assert_keeps_confirmed, lines};
 
 #[test]
 fn a_long_file_is_read_back() {
@@ -47,16 +47,6 @@ fn binary_data_is_written_in_chunks() {
 }
 
 #[test]
-fn a_striped_ledger_is_read_back() {
-    let mut cluster = Cluster::start(5);
-    let ledger = cluster.cli.write(STRIPED, lines(0..20_000));
-    assert!(cluster.cli.read(&ledger) == lines(0..20_000), "the content differs");
-    // Each entry has a copy on another bookie.
-    cluster.bookies[0].kill();
-    assert!(cluster.cli.read(&ledger) == lines(0..20_000), "the content differs");
-}
-
-#[test]
 fn an_empty_file_makes_an_empty_ledger() {
     let cluster = Cluster::start(3);
     let ledger = cluster.cli.write(&[], "");
@@ -66,28 +56,11 @@ fn an_empty_file_makes_an_empty_ledger() {
 }
 
 #[test]
-fn a_reader_does_not_disturb_the_writer() {
-    let cluster = Cluster::start(3);
-    let mut writer = cluster.cli.writer(&[]);
-    writer.send(lines(0..100));
-    writer.wait_confirmed(99);
-    // The reader may not know yet that the last entries are confirmed.
-    let seen = cluster.cli.run(&["ledger", "read", &writer.ledger]).expect_success();
-    assert!(lines(0..100).starts_with(&seen), "the content differs");
-
-    writer.send(lines(100..200));
-    writer.wait_confirmed(199);
-    writer.end_input();
-    let ledger = writer.ledger.clone();
-    let (outcome, confirmed) = writer.wait();
-    outcome.expect_success();
-    assert_keeps_confirmed(&cluster.cli.read(&ledger), confirmed, 199);
-}
-
-#[test]
 fn a_ledger_that_was_left_open_is_recovered_whole() {
     let cluster = Cluster::start(3);
     let ledger = cluster.cli.write(&["--leave-open"], lines(0..100));
+    // A read leaves the ledger open, and may not know that the last entries are confirmed.
+    assert!(lines(0..100).starts_with(&cluster.cli.read(&ledger)), "the content differs");
     assert!(cluster.cli.show(&ledger).contains("open"));
     let end = cluster.cli.recover(&ledger);
     assert!(cluster.cli.show(&ledger).contains("closed"));

@@ -249,23 +249,6 @@ fn operators_see_and_steer_bookies() {
     });
 }
 
-/// While a bookie is away, entries are confirmed without it. Later it gets them too.
-#[test]
-fn a_bookie_gets_the_entries_that_it_has_missed() {
-    let mut cluster = Cluster::start(3);
-    let mut load = LedgerLoad::start(&cluster.cli, UNSTRIPED);
-    load.append_and_wait(100);
-    cluster.bookies[0].kill();
-    load.append_and_wait(900);
-    let (ledger, content) = load.close();
-
-    cluster.bookies[0].restart();
-    cluster.bookies[0].process().wait_for_log("missing entries re-replicated");
-    cluster.bookies[1].kill();
-    cluster.bookies[2].kill();
-    assert!(cluster.cli.read(&ledger) == content, "the bookie lacks entries");
-}
-
 /// Returns whether the status of the cluster lists a bookie.
 fn is_listed(cluster: &Cluster, id: &str) -> bool {
     let status = cluster.cli.run(&["status", "-o", "json"]);

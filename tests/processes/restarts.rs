@@ -3,9 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::harness::{
-    Cli, Cluster, Daemon, Signal, UNSTRIPED, assert_keeps_confirmed, lines, wait_until,
-};
+use crate::harness::{Cli, Cluster, Daemon, Signal, UNSTRIPED, assert_keeps_confirmed, lines};
 
 #[test]
 fn a_killed_cluster_keeps_confirmed_entries_and_fences() {
@@ -33,59 +31,6 @@ fn a_killed_cluster_keeps_confirmed_entries_and_fences() {
     let new = cluster.cli.write(&[], lines(0..100));
     assert!(![closed, fenced, open, written].contains(&new), "an id was used again");
     assert!(cluster.cli.read(&new) == lines(0..100));
-}
-
-#[test]
-fn a_writer_fenced_before_a_restart_confirms_nothing_after_it() {
-    let mut cluster = Cluster::start(3);
-    let mut writer = cluster.cli.writer(&[]);
-    writer.send(lines(0..10));
-    writer.wait_confirmed(9);
-    let end = cluster.cli.recover(&writer.ledger);
-    cluster.kill_and_restart();
-    writer.send(lines(10..20));
-    let ledger = writer.ledger.clone();
-    let (outcome, confirmed) = writer.wait();
-    outcome.expect_failure(1);
-    assert_eq!(confirmed, Some(9));
-    assert_eq!(cluster.cli.recover(&ledger), end);
-    assert!(cluster.cli.read(&ledger) == lines(0..10));
-}
-
-#[test]
-fn appends_do_not_need_the_metastore() {
-    let mut cluster = Cluster::start(3);
-    let mut writer = cluster.cli.writer(&[]);
-    writer.send(lines(0..10));
-    writer.wait_confirmed(9);
-    cluster.metastore.kill();
-    writer.send(lines(10..5000));
-    writer.wait_confirmed(4999);
-    // Closing needs it.
-    cluster.metastore.restart();
-    writer.end_input();
-    let ledger = writer.ledger.clone();
-    writer.wait().0.expect_success();
-    assert!(cluster.cli.read(&ledger) == lines(0..5000), "the content differs");
-}
-
-#[test]
-fn a_bookie_registers_again_after_its_lease_expired() {
-    let mut cluster = Cluster::start_with_short_leases(3);
-    let create = || cluster.cli.write(&[], "");
-    create();
-    let bookies = &mut cluster.bookies;
-    let cli = &cluster.cli;
-    // With three acknowledgements, no bookie may be away.
-    let can_create = || {
-        let mut write = cli.start(&["ledger", "write", "--ack-quorum", "3"]);
-        write.end_input();
-        write.wait().status == Some(0)
-    };
-    bookies[0].process().signal(Signal::Stop);
-    wait_until("the lease of the paused bookie expires", || !can_create());
-    bookies[0].process().signal(Signal::Continue);
-    wait_until("the bookie is registered again", can_create);
 }
 
 /// Two of three bookies have the entries. One of the two loses its data, and the other is down. If

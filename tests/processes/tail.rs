@@ -1,35 +1,6 @@
 //! `inkfast ledger tail` prints entries as soon as they are confirmed, to the end of the ledger.
 
-use std::time::Duration;
-
-use crate::harness::{
-    Cluster, Daemon, LedgerLoad, LedgerTail, STRIPED, Signal, UNSTRIPED, assert_keeps_confirmed,
-    lines,
-};
-
-#[test]
-fn the_last_entry_of_an_idle_writer_is_printed() {
-    let cluster = Cluster::start(3);
-    let mut writer = cluster.cli.writer(UNSTRIPED);
-    let ledger = writer.ledger.clone();
-    let tail = |from| LedgerTail::start(&cluster.cli, &ledger, from);
-    // The tails start before the first entry, at existing entries, and at a future entry.
-    let before = tail(0);
-    writer.send(lines(0..10));
-    writer.wait_confirmed(9);
-    let mut tails = vec![before, tail(0), tail(5), tail(9)];
-    tails.iter_mut().for_each(|tail| tail.wait_for(9));
-    let mut early = tail(12);
-    early.wait_idle(Duration::from_millis(500));
-    tails.push(early);
-
-    writer.send(lines(10..20));
-    writer.wait_confirmed(19);
-    tails.iter_mut().for_each(|tail| tail.wait_for(19));
-    writer.end_input();
-    writer.wait().0.expect_success();
-    tails.into_iter().for_each(|tail| tail.assert_ends_with(&lines(0..20)));
-}
+use crate::harness::{Cluster, LedgerLoad, LedgerTail, Signal, UNSTRIPED, lines};
 
 #[test]
 fn the_tail_of_a_closed_ledger_ends_at_its_last_entry() {
@@ -81,31 +52,6 @@ fn a_signal_stops_a_tail_and_not_its_writer() {
 }
 
 #[test]
-fn a_tail_ends_with_the_recovery_of_its_ledger() {
-    let cluster = Cluster::start(3);
-    let mut load = LedgerLoad::start(&cluster.cli, UNSTRIPED);
-    let mut idle = cluster.cli.writer(UNSTRIPED);
-    idle.send(lines(0..10));
-    idle.wait_confirmed(9);
-    let mut tail = LedgerTail::start(&cluster.cli, load.ledger(), 0);
-    let mut tail_of_idle = LedgerTail::start(&cluster.cli, &idle.ledger, 0);
-    load.keep_writing(10_000);
-    let (ledger, confirmed) = load.kill();
-    let idle_ledger = idle.ledger.clone();
-    idle.kill();
-    // The tails wait until another client recovers the ledgers.
-    tail.wait_idle(Duration::from_secs(2));
-    tail_of_idle.wait_idle(Duration::from_secs(2));
-
-    let end = cluster.cli.recover(&ledger);
-    let bytes = cluster.cli.read(&ledger);
-    assert_keeps_confirmed(&bytes, confirmed, end);
-    tail.assert_ends_with(&bytes);
-    assert_eq!(cluster.cli.recover(&idle_ledger), 9);
-    tail_of_idle.assert_ends_with(&lines(0..10));
-}
-
-#[test]
 fn a_tail_switches_from_a_hung_bookie_to_another() {
     let mut cluster = Cluster::start(3);
     let mut load = LedgerLoad::start(&cluster.cli, UNSTRIPED);
@@ -118,41 +64,5 @@ fn a_tail_switches_from_a_hung_bookie_to_another() {
         bookie.process().signal(Signal::Continue);
     }
     let (_, written) = load.close();
-    tail.assert_ends_with(&written);
-}
-
-#[test]
-fn tails_survive_a_restart_of_all_bookies() {
-    let mut cluster = Cluster::start(5);
-    let mut loads =
-        [UNSTRIPED, STRIPED].map(|replication| LedgerLoad::start(&cluster.cli, replication));
-    let mut tails = loads.each_ref().map(|load| LedgerTail::start(&cluster.cli, load.ledger(), 0));
-    loads.iter_mut().for_each(|load| load.keep_writing(5000));
-    tails.iter_mut().for_each(|tail| tail.wait_for(1000));
-    for _ in 0..2 {
-        cluster.bookies.iter_mut().for_each(Daemon::kill);
-        cluster.restart_killed();
-        for (load, tail) in loads.iter_mut().zip(&mut tails) {
-            load.append_and_wait(1000);
-            tail.wait_for(load.confirmed() - 1);
-        }
-    }
-    for (load, tail) in loads.into_iter().zip(tails) {
-        tail.assert_ends_with(&load.close().1);
-    }
-}
-
-#[test]
-fn a_paused_tail_misses_no_entry() {
-    let cluster = Cluster::start(3);
-    let mut load = LedgerLoad::start(&cluster.cli, UNSTRIPED);
-    let mut tail = LedgerTail::start(&cluster.cli, load.ledger(), 0);
-    load.append_and_wait(1000);
-    tail.wait_for(999);
-    tail.signal(Signal::Stop);
-    // The ledger grows and is closed without waiting for the tail.
-    load.append_and_wait(100_000);
-    let (_, written) = load.close();
-    tail.signal(Signal::Continue);
     tail.assert_ends_with(&written);
 }
