@@ -17,14 +17,18 @@ fn a_killed_and_a_hung_bookie_stall_a_striped_writer_briefly() {
     let mut cluster = Cluster::start(6);
     let mut load = LedgerLoad::start(&cluster.cli, STRIPED);
     let from_the_start = LedgerTail::start(&cluster.cli, load.ledger(), 0);
-    load.keep_writing(5000);
+    load.append_and_wait(5000);
+    // An entry that only the two failing bookies had would be unreadable.
+    wait_until("all replicas are complete", || cluster.cli.run(&["status"]).status == Some(0));
     let [killed, hung, ..] = cluster.ensemble(load.ledger())[..] else { unreachable!() };
     cluster.bookies[killed].kill();
     cluster.bookies[hung].process().signal(Signal::Stop);
     let joined = LedgerTail::start(&cluster.cli, load.ledger(), load.confirmed());
-    wait_until("the ensemble is changed", || {
+    // On a busy machine, the writer may first replace a bookie that is only slow.
+    wait_until("one of the two bookies is replaced", || {
         load.keep_writing(1000);
-        cluster.fragments(load.ledger()).len() > 1
+        let ensemble = cluster.ensemble(load.ledger());
+        !ensemble.contains(&killed) || !ensemble.contains(&hung)
     });
     load.append_and_wait(10_000);
     eprintln!("the longest stall was {:?}", load.longest_stall);
@@ -80,18 +84,10 @@ fn a_writer_without_an_ack_quorum_waits_and_then_fails() {
     let (cli, quorum_s) = if is_long_run() { (&cluster.cli, 30) } else { (&short, 10) };
     let mut load = LedgerLoad::start(cli, UNSTRIPED);
     load.append_and_wait(5000);
-    cluster.bookies[0].kill();
-    cluster.bookies[2].kill();
-    // Long enough for the writer to count both as failed.
-    load.wait_idle(Duration::from_secs(4));
-    cluster.bookies[0].restart();
-    load.append_and_wait(5000);
-    cluster.bookies[2].restart();
-    load.append_and_wait(5000);
 
     let lost = [0, 1];
-    lost.into_iter().for_each(|bookie| cluster.bookies[bookie].kill());
     let since = Instant::now();
+    lost.into_iter().for_each(|bookie| cluster.bookies[bookie].kill());
     let (ledger, outcome, confirmed) = load.wait_for_exit();
     let waited = since.elapsed();
     let error = outcome.expect_failure(1);

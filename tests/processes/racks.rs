@@ -18,6 +18,22 @@ fn misplaced(cluster: &Cluster) -> usize {
     json(cluster, &["ledger", "list", "--state", "misplaced"]).as_array().unwrap().len()
 }
 
+/// Runs `bookie rebalance` and returns its plan. The command is repeated while it takes a bookie for down, which
+/// happens on a busy machine, because it then leaves ledgers out.
+fn rebalance(cluster: &Cluster, flags: &[&str]) -> Value {
+    let args = [&["bookie", "rebalance", "-o", "json"], flags].concat();
+    let mut plan = Value::Null;
+    wait_until("all bookies respond to a rebalance", || {
+        let outcome = cluster.cli.run(&args);
+        let is_complete = !outcome.stderr.contains("under-replicated ledgers are not moved");
+        if is_complete {
+            plan = serde_json::from_slice(&outcome.expect_success()).unwrap();
+        }
+        is_complete
+    });
+    plan
+}
+
 /// Adds a bookie to each rack. The rack of a bookie is its index modulo three.
 fn grow(cluster: &mut Cluster) {
     for rack in RACKS {
@@ -128,11 +144,11 @@ fn a_rebalance_fills_new_bookies_within_their_group() {
         ledgers.iter().filter(|(it, _)| cluster.ensemble(it).contains(&bookie)).count()
     };
     cluster.cli.run(&["status", "--wait", "1m"]).expect_success();
-    assert_eq!(json(&cluster, &["bookie", "rebalance", "--dry-run"])["ledgers"], 6);
+    assert_eq!(rebalance(&cluster, &["--dry-run"])["ledgers"], 6);
     assert_eq!(count(&cluster, new), 0);
-    cluster.cli.run(&["bookie", "rebalance"]).expect_success();
+    rebalance(&cluster, &[]);
     assert_eq!([0, new, fast].map(|bookie| count(&cluster, bookie)), [6, 6, 0]);
-    assert_eq!(json(&cluster, &["bookie", "rebalance"])["ledgers"], 0);
+    assert_eq!(rebalance(&cluster, &[])["ledgers"], 0);
     // Each ledger had these two, and has at least one other.
     cluster.bookies[..2].iter_mut().for_each(|bookie| bookie.kill());
     for (ledger, content) in &ledgers {

@@ -4,7 +4,7 @@ use std::fs;
 use std::ops::Range;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use inkfast::{CreateOptions, EntryId, Error, LedgerId, Replication};
+use inkfast::{Client, CreateOptions, EntryId, Error, LedgerId, Replication};
 use serde_json::Value;
 
 use crate::harness::{
@@ -18,7 +18,7 @@ const STRIPED_OVER_FOUR: &[&str] = &["--ensemble", "4", "--write-quorum", "3", "
 #[test]
 #[ignore = "slow"]
 fn the_ledgers_of_a_lost_bookie_are_repaired() {
-    let mut cluster = Cluster::start_with_short_leases(7);
+    let mut cluster = start_to_lose(3, 7);
     cluster.cli.run(&["bookie", "repairs", "--delay", "1"]).expect_success();
     let mut ledgers: Vec<(String, Vec<u8>)> = (0..30)
         .map(|number| {
@@ -63,36 +63,19 @@ fn the_ledgers_of_a_lost_bookie_are_repaired() {
 #[ignore = "slow"]
 fn many_ledgers_are_repaired_though_a_second_bookie_is_lost() {
     let count = if is_long_run() { 2000 } else { 400 };
-    let mut cluster = Cluster::start_with_short_leases(5);
+    let mut cluster = start_to_lose(2, 5);
     cluster.cli.run(&["bookie", "repairs", "--delay", "1"]).expect_success();
     let library = Library::new(cluster.home().join("certs"), vec![cluster.metastore.address]);
     let client = library.client();
-    let write = |number: usize| {
-        let client = client.clone();
-        async move {
-            // Every tenth one is left without its writer. With two bookies lost, only entries that all three
-            // have acknowledged can be recovered.
-            let is_abandoned = number.is_multiple_of(10);
-            let acks = if is_abandoned { 3 } else { 2 };
-            let replication = Replication::new(3, 3, acks).unwrap();
-            let options = CreateOptions::default().with_replication(replication);
-            let writer = client.create_ledger(options).await.unwrap();
-            let ledger = writer.id();
-            for entry in 0..3 {
-                writer.append(format!("entry {entry} of {number}")).await.unwrap().await.unwrap();
-            }
-            if !is_abandoned {
-                writer.close().await.unwrap();
-            }
-            (ledger, number)
-        }
-    };
+    let write = |number: usize| write_numbered(client.clone(), number);
     let write_all = |numbers: Range<usize>| {
         library.run(stream::iter(numbers).map(write).buffer_unordered(64).collect::<Vec<_>>())
     };
     let mut ledgers = write_all(0..count);
     let mut load = LedgerLoad::start(&cluster.cli, UNSTRIPED);
     load.append_and_wait(1000);
+    // An entry that only the two lost bookies had could not be repaired.
+    wait_until("all replicas are complete", || cluster.cli.run(&["status"]).status == Some(0));
     cluster.bookies[0].kill();
     for bookie in &mut cluster.bookies[1..] {
         bookie.process().wait_for_log("finished a repair round");
@@ -106,6 +89,14 @@ fn many_ledgers_are_repaired_though_a_second_bookie_is_lost() {
     load.append_and_wait(1000);
 
     let lost = [0, 1].map(|lost| cluster.bookies[lost].id.clone().unwrap());
+    // The timeout applies to each ledger, so the speed of the repairs does not matter.
+    for (ledger, _) in &ledgers {
+        wait_until("the ledger is repaired", || {
+            library.run(client.ledger_metadata(*ledger)).is_ok_and(|metadata| {
+                metadata.bookies().iter().all(|bookie| !lost.contains(&bookie.to_string()))
+            })
+        });
+    }
     for id in &lost {
         wait_until("the ledgers are repaired", || !is_listed(&cluster, id));
     }
@@ -127,6 +118,36 @@ fn many_ledgers_are_repaired_though_a_second_bookie_is_lost() {
     }
     let (ledger, content) = load.close();
     assert!(cluster.cli.read(&ledger) == content, "ledger {ledger}: wrong bytes");
+}
+
+/// Starts a cluster in which only the first bookies, which the test kills, have short leases. On a busy machine, the
+/// others would lose such leases too.
+fn start_to_lose(lost: usize, bookies: usize) -> Cluster {
+    let mut cluster = Cluster::start(0);
+    for bookie in 0..bookies {
+        let flags: &[&str] = if bookie < lost { &["--lease", "3s"] } else { &[] };
+        cluster.add_bookie_with(flags);
+    }
+    cluster
+}
+
+/// Writes a ledger whose three entries contain a number. Returns the ledger and the number.
+async fn write_numbered(client: Client, number: usize) -> (LedgerId, usize) {
+    // Every tenth one is left without its writer. With two bookies lost, only entries that all three
+    // have acknowledged can be recovered.
+    let is_abandoned = number.is_multiple_of(10);
+    let acks = if is_abandoned { 3 } else { 2 };
+    let replication = Replication::new(3, 3, acks).unwrap();
+    let options = CreateOptions::default().with_replication(replication);
+    let writer = client.create_ledger(options).await.unwrap();
+    let ledger = writer.id();
+    for entry in 0..3 {
+        writer.append(format!("entry {entry} of {number}")).await.unwrap().await.unwrap();
+    }
+    if !is_abandoned {
+        writer.close().await.unwrap();
+    }
+    (ledger, number)
 }
 
 /// Entry N is on places N and N+1 of three. Two bookies are lost, and so is every third entry.

@@ -13,7 +13,7 @@ use super::library::Library;
 use super::metastore_status::MetastoreStatus;
 use super::process::{Outcome, Process, Signal};
 use super::proxy::UdpProxy;
-use super::wait_until;
+use super::{TIMEOUT, wait_until};
 
 /// A cluster in a temporary directory. Some members of its metastore may not have started yet.
 pub(crate) struct MetastoreCluster {
@@ -119,9 +119,10 @@ impl MetastoreCluster {
         Cli::new(self.home(), write_config(self.home(), &file, addresses, "certs"))
     }
 
-    /// Returns the client library with the addresses of all members.
+    /// Returns the client library with the addresses of all members. Its requests have a long timeout, because
+    /// the duration of an election or a restart depends on the machine's load.
     pub(crate) fn library(&self) -> Library {
-        Library::new(self.home().join("certs"), self.addresses())
+        Library::new(self.home().join("certs"), self.addresses()).with_timeout(TIMEOUT)
     }
 
     /// Waits until a running member leads, and returns it.

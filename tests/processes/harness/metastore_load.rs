@@ -63,11 +63,13 @@ impl<'a> LedgerCreations<'a> {
         first.expect("it was waited for")
     }
 
-    /// Waits until this many more ledgers are created.
+    /// Waits until this many more ledgers are created. The timeout applies to each of them.
     pub(crate) fn wait_for_more(&self, ledgers: usize) {
         let count = || self.log.created.lock().unwrap().len();
-        let goal = count() + ledgers;
-        wait_until("more ledgers are created", || count() >= goal);
+        let before = count();
+        for created in before..before + ledgers {
+            wait_until("another ledger is created", || count() > created);
+        }
     }
 
     /// Returns the ledgers that are created so far.

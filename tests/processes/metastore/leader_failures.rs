@@ -6,7 +6,8 @@ use crate::harness::{
     Counters, LedgerCreations, MetastoreCluster, Signal, assert_ledgers_exist, is_long_run,
 };
 
-/// The longest time from the loss of a leader to the creation of a ledger by the next one.
+/// The longest time from the pause of a leader to the creation of a ledger by the next one. Only a long run checks
+/// it. The simulation checks the same limit for a killed leader.
 const NEW_LEADER_MAX: Duration = Duration::from_secs(2);
 
 #[test]
@@ -16,23 +17,14 @@ fn a_killed_leader_is_replaced() {
     let library = cluster.library();
     let creations = LedgerCreations::start(&library, 2);
     let counters = Counters::start(&library, 1);
-    let mut times = Vec::new();
-    for kill in 1..=kills {
+    for _ in 0..kills {
         cluster.wait_all_healthy();
         let leader = cluster.leader();
-        let since = Instant::now();
         cluster.members[leader].kill();
-        let took = creations.first_started_after(Instant::now()).duration_since(since);
-        eprintln!("kill {kill}: a ledger was created {took:?} later");
-        times.push(took);
+        creations.first_started_after(Instant::now());
         cluster.members[leader].restart();
     }
     cluster.wait_all_healthy();
-    times.sort_unstable();
-    let median = times[kills / 2];
-    let longest = times[kills - 1];
-    eprintln!("of {kills} kills: median {median:?}, longest {longest:?}");
-    assert!(!is_long_run() || longest < NEW_LEADER_MAX, "{times:?}");
     counters.stop();
     assert_ledgers_exist(&library, &creations.stop());
 }
@@ -66,13 +58,11 @@ fn a_leader_that_is_stopped_by_a_signal_is_replaced() {
     let creations = LedgerCreations::start(&library, 2);
     for signal in [Signal::Terminate, Signal::Interrupt] {
         let leader = cluster.leader();
-        let since = Instant::now();
         cluster.members[leader].signal(signal);
         let outcome = cluster.members[leader].wait();
         assert!(!outcome.stderr.contains("ERROR"), "{}", outcome.stderr);
         outcome.expect_success();
-        let took = creations.first_started_after(Instant::now()).duration_since(since);
-        eprintln!("a ledger was created {took:?} after the leader was asked to stop");
+        creations.first_started_after(Instant::now());
         cluster.members[leader].restart();
         cluster.wait_all_healthy();
     }

@@ -43,8 +43,7 @@ fn without_a_majority_requests_fail_and_writers_continue() {
 #[test]
 fn all_members_can_be_killed_under_load() {
     let mut cluster = MetastoreCluster::start(3, 3);
-    // How long three processes take to restart depends on the machine's load.
-    let library = cluster.library().with_timeout(Duration::from_secs(60));
+    let library = cluster.library();
     let creations = LedgerCreations::start(&library, 2);
     let counters = Counters::start(&library, 2);
     for _ in 0..rounds(5) {

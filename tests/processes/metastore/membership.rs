@@ -1,7 +1,7 @@
 //! Changes of the membership under load.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use inkfast_metastore::DEFAULT_TIMEOUT;
 
@@ -86,7 +86,10 @@ fn a_removed_member_that_restarts_does_not_disturb_the_others() {
     let dead = cluster.followers()[0];
     cluster.members[dead].kill();
     creations.wait_for_more(20);
-    cluster.metastore_command("remove-member", dead).expect_success();
+    // On a busy machine, a change of the members can take longer than the default deadline.
+    let patient = cluster.cli.with_deadlines(&[("metastore", "60s")]);
+    let address = cluster.members[dead].address.to_string();
+    patient.run(&["metastore", "remove-member", &address]).expect_success();
     cluster.wait_all_healthy();
 
     // The member does not know that it was removed.
@@ -94,7 +97,7 @@ fn a_removed_member_that_restarts_does_not_disturb_the_others() {
     let others: Vec<_> = (0..3).filter(|&member| member != dead).collect();
     creations.wait_for_more(100);
     cluster.wait_healthy(&others);
-    cluster.metastore_command("add-member", dead).expect_success();
+    patient.run(&["metastore", "add-member", &address]).expect_success();
     cluster.wait_all_healthy();
     counters.stop();
     assert_ledgers_exist(&library, &creations.stop());
@@ -120,21 +123,17 @@ fn leadership_can_be_transferred_to_any_member() {
     let library = cluster.library();
     let creations = LedgerCreations::start(&library, 2);
     let counters = Counters::start(&library, 2);
-    let mut longest = Duration::ZERO;
     for round in 0..6 {
         let next = round % 3;
         let address = cluster.members[next].address;
         let id = cluster.wait_all_healthy().at(address).id.clone();
         let name = if round < 3 { id.clone() } else { address.to_string() };
-        let since = Instant::now();
         cluster.cli.run(&["metastore", "transfer-leader", &name]).expect_success();
-        longest = longest.max(since.elapsed());
         let settled = cluster.wait_all_healthy();
         assert_eq!(settled.leader().unwrap().id, id, "{settled:?}");
         cluster.cli.run(&["metastore", "transfer-leader", &name]).expect_success();
         creations.wait_for_more(10);
     }
-    eprintln!("the longest transfer: {longest:?}");
     counters.stop();
     assert_ledgers_exist(&library, &creations.stop());
 }

@@ -12,7 +12,7 @@ use crate::harness::{Cluster, Signal, is_long_run};
 /// The most bytes that a start may read: the log since the last checkpoint, which is 64 MiB and the
 /// records written during the checkpoint, and parts of the index.
 const READ_BYTES_MAX: u64 = 200 << 20;
-/// Generous, for a machine under load.
+/// The longest start. Only a long run checks it, on a machine that does nothing else.
 const READY_MAX: Duration = Duration::from_secs(10);
 const MEMORY_MAX_KIB: u64 = 400 << 10;
 
@@ -25,7 +25,7 @@ fn restart(cluster: &mut Cluster, bookie: usize) -> u64 {
     let took = started.elapsed();
     let read = proc_value(bookie.process().pid(), "io", "rchar");
     eprintln!("ready after {took:?}, {} KiB read", read >> 10);
-    assert!(took < READY_MAX, "ready only after {took:?}");
+    assert!(!is_long_run() || took < READY_MAX, "ready only after {took:?}");
     read
 }
 
