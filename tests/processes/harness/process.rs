@@ -3,8 +3,10 @@
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
@@ -86,6 +88,7 @@ impl Process {
             command.env("INKFAST_CONFIG", config);
         }
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(File::create(&log).unwrap());
+        command.process_group(shared_group());
         let mut child = spawn_alone(&mut command);
 
         let (input, to_write) = channel();
@@ -230,6 +233,20 @@ impl fmt::Display for Outcome {
         let Self { name, status, stdout, stderr } = self;
         write!(f, "{name}: status {status:?}, {} bytes of output; {stderr}", stdout.len())
     }
+}
+
+/// Returns the process group of all commands.
+///
+/// The group of the tests is orphaned when the shell that started them exits. If it had a paused process then, the
+/// system would send SIGHUP to all its members. This group is not orphaned while the tests run. Ctrl-C does not
+/// reach it, so its leader kills it when the tests end and thereby close the leader's input.
+fn shared_group() -> i32 {
+    static LEADER: LazyLock<Child> = LazyLock::new(|| {
+        let mut leader = Command::new("bash");
+        leader.args(["-c", "trap '' HUP; read -r; kill -KILL 0"]).process_group(0);
+        spawn_alone(leader.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()))
+    });
+    i32::try_from(LEADER.id()).unwrap()
 }
 
 /// Spawns one process at a time. Between `fork` and `exec` a child has copies of all sockets of
