@@ -5,7 +5,7 @@ use std::num::NonZeroU8;
 use std::path::Path;
 use std::time::Duration;
 
-use inkfast_wire::{Identity, Net, Role};
+use inkfast_wire::{Identity, IdentityError, Net, Role, check_no_key};
 
 use crate::Error;
 
@@ -108,6 +108,8 @@ fn admin_identity(certs: &Path, name: Option<&str>) -> Result<Identity, Error> {
         certs.join(name.map_or_else(|| "admin.pem".to_owned(), |name| format!("admin-{name}.pem")))
     };
     let name = name.filter(|name| path(Some(name)).exists() || !path(None).exists());
+    let invalid = |error: IdentityError| Error::Invalid(error.to_string());
+    check_no_key("the path of the certificates", path(name)).map_err(invalid)?;
     if !path(name).exists() {
         return Err(Error::Invalid(format!(
             "this requires an admin certificate, but {} is missing: copy it and its .key from the directory \
@@ -115,7 +117,7 @@ fn admin_identity(certs: &Path, name: Option<&str>) -> Result<Identity, Error> {
             path(name).display()
         )));
     }
-    Identity::load(certs, Role::Admin, name).map_err(|error| Error::Invalid(error.to_string()))
+    Identity::load(certs, Role::Admin, name).map_err(invalid)
 }
 
 /// Limits on the entry bytes that a client buffers across all of its ledgers, and on its connections. QUIC buffers

@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::{Deserializer, Value};
 use tempfile::TempDir;
 
-use crate::harness::{Cluster, Process, assert_keeps_confirmed, lines};
+use crate::harness::{Cluster, Process, assert_keeps_confirmed, create_certs, lines};
 
 #[test]
 fn invalid_quorums_are_a_usage_error() {
@@ -138,4 +138,28 @@ fn contains(value: &Value, wanted: &Value) -> bool {
             Value::Object(fields) => fields.values().any(|value| contains(value, wanted)),
             _ => false,
         }
+}
+
+#[test]
+fn a_key_in_place_of_a_path_or_a_name_is_not_quoted() {
+    let home = TempDir::new().unwrap();
+    create_certs(home.path(), "certs");
+    let key = fs::read_to_string(home.path().join("certs/client.key")).unwrap();
+    let run = |config: &str, args: &[&str]| {
+        let outcome = Process::start(home.path(), Some(config.as_ref()), args).wait();
+        let error = outcome.expect_failure(2);
+        assert!(error.contains("contains a private key"), "{error}");
+        assert!(!error.contains(key.lines().nth(1).unwrap()), "{error}");
+    };
+    run(&key, &["status"]);
+    run("client.toml", &["status", "--config", &key]);
+    let configure = |keys: String| {
+        let text = format!("metastore = ['127.0.0.1:0']\n{keys}");
+        fs::write(home.path().join("client.toml"), text).unwrap();
+    };
+    configure(format!("certs = '''{key}'''"));
+    run("client.toml", &["log", "list"]);
+    run("client.toml", &["access", "close"]);
+    configure(format!("certs = 'certs'\nidentity = '''{key}'''"));
+    run("client.toml", &["log", "list"]);
 }

@@ -30,6 +30,7 @@ use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
 use clap::Parser;
+use inkfast_wire::check_no_key;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::Layer;
@@ -53,6 +54,9 @@ mod survey;
 const SERVER_LEVELS: &str = "info,openraft=error,openraft::raft=off";
 
 fn main() -> ExitCode {
+    if let Err(error) = std::env::args_os().try_for_each(|it| check_no_key("an argument", it)) {
+        return fail(&CommandError::Usage(error.to_string()));
+    }
     let arguments = Arguments::parse();
     let levels = if arguments.starts_servers() { SERVER_LEVELS } else { "error" };
     log_to_stderr(levels, &arguments);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU8;
 use std::path::{Path, PathBuf};
 
-use inkfast_wire::Identity;
+use inkfast_wire::{Identity, check_no_key};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 
@@ -91,6 +91,8 @@ impl Config {
 
 /// Reads a TOML file. Errors, including unknown keys, report the line number.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T, Error> {
+    check_no_key("the path of the configuration file", path)
+        .map_err(|error| Error::Invalid(error.to_string()))?;
     let name = path.display();
     let text = std::fs::read_to_string(path).map_err(|error| {
         Error::Invalid(format!("cannot read the configuration file {name}: {error}"))

@@ -9,13 +9,14 @@ use std::{
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ED25519, PublicKeyData,
+    KeyUsagePurpose, PKCS_ED25519, PublicKeyData, SerialNumber,
 };
+use ring::rand::{SecureRandom, SystemRandom};
 use rustls::pki_types::CertificateDer;
 
 use crate::{
     IdentityError, PeerName, Role, Signer, StoredCertificate,
-    credentials::{read, read_certificates},
+    credentials::{PEM_ADVICE, read, read_certificates},
     names::{check_label, file_stem, role_name},
 };
 
@@ -74,7 +75,12 @@ impl CertificateAuthority {
         let bad = |error: String| IdentityError::bad(&path, error);
         let certificates = read_certificates(&path)?;
         let key = String::from_utf8_lossy(&read(&key_path)?).into_owned();
-        let key = KeyPair::from_pem(&key).map_err(|error| IdentityError::bad(&key_path, error))?;
+        let key = KeyPair::from_pem(&key).map_err(|_| {
+            IdentityError::bad(
+                &key_path,
+                format!("no unencrypted PKCS #8 key in PEM: {PEM_ADVICE}"),
+            )
+        })?;
         for certificate in certificates {
             let decoded = webpki::EndEntityCert::try_from(&certificate)
                 .map_err(|error| bad(error.to_string()))?;
@@ -247,12 +253,22 @@ fn params(
     let mut params = CertificateParams::new(names)?;
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
+    params.serial_number = Some(serial_number()?);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
     // Valid from yesterday, because the clocks of the machines may differ.
     params.not_before = epoch + now.saturating_sub(DAY);
     params.not_after = epoch + now + validity;
     Ok(params)
+}
+
+/// Returns a random, positive number of exactly 20 bytes. DER omits leading zeros, and a simulation repeats only if
+/// each handshake has the same size as in the last run.
+fn serial_number() -> Result<SerialNumber, rcgen::Error> {
+    let mut bytes = [0; 20];
+    SystemRandom::new().fill(&mut bytes).map_err(|_| rcgen::Error::RingUnspecified)?;
+    bytes[0] = 0x40 | (bytes[0] & 0x3f);
+    Ok(SerialNumber::from_slice(&bytes))
 }
 
 /// Replaces files, one right after the other, each atomically. On Unix, only their owner can read them.
@@ -289,4 +305,22 @@ fn write_new(path: &Path, content: &str) -> io::Result<()> {
 
 fn write_error(path: &Path, error: &io::Error) -> IdentityError {
     IdentityError::Write { path: path.into(), why: error.to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    /// Of serial numbers that are merely random, one in 256 is shorter.
+    #[test]
+    fn certificates_with_the_same_names_have_the_same_size() {
+        let size = |_| {
+            let params = authority_params("main").unwrap();
+            params.self_signed(&new_key().unwrap()).unwrap().der().len()
+        };
+        let sizes: BTreeSet<_> = (0..2000).map(size).collect();
+        assert_eq!(sizes.len(), 1, "{sizes:?}");
+    }
 }

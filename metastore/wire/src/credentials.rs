@@ -14,11 +14,16 @@ use crate::{
     CertificateState, IdentityError, PeerName, Role,
     algorithms::{SUPPORTED_KEYS, explain_unsupported_key},
     chain::Chain,
+    names::check_no_key,
     quic_config::{client_config, server_config},
 };
 
 /// The protocol's name in TLS. Peers that speak another protocol fail in the TLS handshake.
 const ALPN: &[u8] = b"inkfast";
+
+/// The advice that replaces the error of a PEM parser. Such an error quotes the text that it cannot parse, and any file
+/// may hold a private key.
+pub(crate) const PEM_ADVICE: &str = "check that it is complete and has its original line breaks";
 
 /// What a connection needs to prove the name of this process and to verify its peer.
 pub(crate) struct Credentials {
@@ -125,7 +130,8 @@ impl Part<'_> {
             return Ok(vec![CertificateDer::from(self.bytes.to_vec())]);
         }
         let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(self.bytes).collect();
-        let certificates = certificates.map_err(|error| IdentityError::bad(self.path, error))?;
+        let certificates = certificates
+            .map_err(|_| IdentityError::bad(self.path, format!("invalid PEM: {PEM_ADVICE}")))?;
         if certificates.is_empty() {
             return Err(IdentityError::bad(self.path, "no PEM certificate found"));
         }
@@ -137,11 +143,11 @@ impl Part<'_> {
             return PrivateKeyDer::try_from(self.bytes.to_vec())
                 .map_err(|error| IdentityError::bad(self.path, error));
         }
-        PrivateKeyDer::from_pem_slice(self.bytes).map_err(|error| {
+        PrivateKeyDer::from_pem_slice(self.bytes).map_err(|_| {
             // The word is in the label of PKCS #8, and in a header of the older formats.
             let why = match self.contains(b"ENCRYPTED") {
                 true => "the key is encrypted: decrypt it with `openssl pkey`".to_owned(),
-                false => format!("no valid PEM private key: {error}"),
+                false => format!("no valid PEM private key: {PEM_ADVICE}"),
             };
             IdentityError::bad(self.path, why)
         })
@@ -163,6 +169,7 @@ pub(crate) fn file_name(path: &Path) -> String {
 }
 
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, IdentityError> {
+    check_no_key("the path of the certificates", path)?;
     fs::read(path)
         .map_err(|error| IdentityError::Read { path: path.into(), why: error.to_string() })
 }

@@ -186,7 +186,7 @@ pub use frame::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES, Frame, FrameBatch};
 pub use handshake::PROTOCOL_VERSIONS;
 pub use identity::Identity;
 pub use loopback::loopback_warning;
-pub use names::{IdentityError, PeerName, Role, check_label};
+pub use names::{IdentityError, PeerName, Role, check_label, check_no_key};
 pub use net::{Net, SocketFactory, socket_buffer_bytes};
 pub use remote::{Remote, Target};
 pub use serve::{Service, serve, serve_with};

@@ -1,6 +1,7 @@
 //! Process names, as stated in certificates.
 
 use std::{
+    ffi::OsStr,
     fmt,
     path::{Path, PathBuf},
     str::FromStr,
@@ -113,6 +114,7 @@ pub(crate) fn role_name(cluster: &str, role: Role) -> String {
 
 /// Checks that a cluster's or a process's name can be a DNS label.
 pub fn check_label(label: &str) -> Result<(), IdentityError> {
+    check_no_key("the name", label)?;
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     let has_outer_hyphen = label.starts_with('-') || label.ends_with('-');
     let has_valid_length = (1..=LABEL_BYTES_MAX).contains(&label.len());
@@ -121,6 +123,17 @@ pub fn check_label(label: &str) -> Result<(), IdentityError> {
         return Err(IdentityError::Name { name: label.into(), why: why.into() });
     }
     Ok(())
+}
+
+/// Fails if a path or a name has the text of a private key, which any later error would quote. `what` describes the
+/// value.
+pub fn check_no_key(what: &str, value: impl AsRef<OsStr>) -> Result<(), IdentityError> {
+    if !value.as_ref().to_string_lossy().contains("PRIVATE KEY-----") {
+        return Ok(());
+    }
+    let why = "the value contains a private key; save the key in the directory of certificates, and pass a path or \
+               a name";
+    Err(IdentityError::bad(Path::new(what), why))
 }
 
 /// Returns the name of an identity's two files without the extension.

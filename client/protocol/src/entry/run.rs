@@ -7,6 +7,8 @@
 //! A run is only an encoding. Unpacking returns exactly the bytes of the entries that were packed, so bookies may
 //! store the same entry in different runs.
 
+use std::fmt;
+
 use bytes::{Bytes, BytesMut};
 
 use super::{ENTRY_HEADER_BYTES, Entry, EntryError, EntryHeader, VERSION};
@@ -25,7 +27,7 @@ const RUN_BYTES_MAX: usize = 16 << 10;
 /// One or more consecutive entries of a ledger, with a verified checksum. A single entry has its own encoding.
 ///
 /// Clones share the underlying buffer.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Run {
     bytes: Bytes,
     first: EntryId,
@@ -136,6 +138,13 @@ impl Run {
 impl From<Entry> for Run {
     fn from(entry: Entry) -> Self {
         Self::new(&entry.header, 1, entry.bytes)
+    }
+}
+
+/// Omits the payloads, because runs appear in traces.
+impl fmt::Debug for Run {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "entries {} to {} of ledger {}", self.first, self.last(), self.ledger())
     }
 }
 

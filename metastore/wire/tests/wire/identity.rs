@@ -2,7 +2,9 @@
 
 use std::{fs, os::unix::fs::PermissionsExt};
 
-use inkfast_wire::{CertificateAuthority, Identity, IdentityError, PeerName, Role};
+use inkfast_wire::{
+    CertificateAuthority, Identity, IdentityError, PeerName, Role, StoredCertificate,
+};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use tempfile::TempDir;
 
@@ -173,4 +175,47 @@ fn identity_is_made_from_pem_or_der_in_memory() {
             assert!(error.contains(expected), "{expected}: {error}");
         }
     }
+}
+
+/// Returns whether a text has six consecutive characters of a key's body, as they are or as byte values.
+fn quotes_key(text: &str, body: &str) -> bool {
+    body.as_bytes().windows(6).any(|part| {
+        let values = format!("{part:?}");
+        text.contains(str::from_utf8(part).unwrap())
+            || text.contains(values.trim_matches(['[', ']']))
+    })
+}
+
+#[test]
+fn no_error_quotes_a_malformed_key() {
+    let certs = Certs::new("main");
+    let dir = certs.dir.path();
+    let key = fs::read_to_string(dir.join("client.key")).unwrap();
+    let [begin, body, end] = key.lines().collect::<Vec<_>>()[..] else { panic!("three lines") };
+    let malformed = [
+        format!("{begin} {body} {end}\n"),
+        format!("{begin}\\n{body}\\n{end}\\n"),
+        format!("{begin}{body}\n{end}\n"),
+        format!("{begin}\n{body}\n"),
+        format!("{begin}\n{body}\n\n{body}\n{end}\n"),
+        format!("{begin}\n{body}\n-----END {body}-----\n"),
+        format!("{begin}\n!{body}\n{end}\n"),
+    ];
+    // A key can also be copied to a certificate's file, by mistake or as part of a bundle.
+    for file in ["client.key", "client.pem", "ca.key", "ca.pem"] {
+        let good = fs::read(dir.join(file)).unwrap();
+        for text in &malformed {
+            fs::write(dir.join(file), text).unwrap();
+            let errors = [
+                Identity::load(dir, Role::Client, None).err(),
+                CertificateAuthority::open(dir).err(),
+            ];
+            let shown = format!("{errors:?} {:?}", StoredCertificate::list(dir));
+            assert!(!quotes_key(&shown, body), "{file}: {shown}");
+        }
+        fs::write(dir.join(file), good).unwrap();
+    }
+    fs::write(dir.join("client.key"), &malformed[0]).unwrap();
+    let error = load_error(Identity::load(dir, Role::Client, None));
+    assert!(error.contains("client.key: ") && error.contains("line breaks"), "{error}");
 }

@@ -39,6 +39,12 @@ fn a_run_ends_at_its_limits() {
 }
 
 #[test]
+fn traces_show_no_payloads() {
+    let run = pack_all(&entries(&[5, 5, 5])).remove(0);
+    assert_eq!(format!("{run:?}"), "entries 10 to 12 of ledger 7");
+}
+
+#[test]
 fn the_format_is_stable() {
     let run = pack_all(&entries(&[1, 0, 2])).remove(0);
     let numbers = [7_u64, 10, 3, 1, 1000].map(u64::to_le_bytes).concat();
