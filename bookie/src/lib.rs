@@ -102,7 +102,7 @@
 //!   still serves reads. The same applies if its directory is removed or replaced. An error before
 //!   the write, such as running out of file descriptors, only delays it. The retries stop after a
 //!   minute unless the error is a shortage of resources.
-//! * All sealed journal segments are verified about once a week, if the scrub rate allows it.
+//! * The whole journal is verified about once a week, if the scrub rate allows it.
 //! * A client that is slow, or does not read its responses, delays only itself.
 //! * Empty directories become a new bookie unless another bookie is running at the same address, or
 //!   [`Options::checks_place`] refuses them.

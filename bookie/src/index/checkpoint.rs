@@ -40,7 +40,7 @@ pub(crate) struct SegmentInfo {
     /// Other reasons to keep the segment: one for each ledger whose state (writer, fence, deletion)
     /// has a record there, and one each time that damage was found there which the index lacks.
     pub(crate) pins: u32,
-    /// When the whole segment was last read and found sound, in Unix milliseconds.
+    /// When the segment was last read to its end at that time and found sound, in Unix milliseconds.
     pub(crate) verified_at_ms: Option<u64>,
 }
 

@@ -22,6 +22,9 @@ const ROUND: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The time until corrupt segments are verified again, if they have more corrupt entries than can be named. The named
 /// ones are repaired meanwhile.
 const OVERFLOW_ROUND: Duration = Duration::from_secs(300);
+/// How often the scrub requests a checkpoint. It knows only the segments that the index has, and a quiet bookie
+/// makes no checkpoints on its own.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// How much is read in one turn of the executor.
 const STEP_BYTES: u32 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
 /// The most damaged entries that are remembered by name. More are only counted.
@@ -31,7 +34,7 @@ const LEDGERS_PER_TURN: usize = 256;
 
 /// Verifies the journal of a store for as long as the store is open, at this many bytes a second.
 ///
-/// Each segment is due a week after it was last verified, found damaged, or written by this
+/// Each segment is due a week after it was last verified, found damaged, or created by this
 /// process. All others are due at once. The segment that has waited the longest comes first.
 pub(crate) async fn run(store: Store, bytes_per_second: NonZeroU64) {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -124,11 +127,13 @@ pub(crate) struct Scrub {
     began: Instant,
     /// The same moment, in Unix milliseconds.
     began_ms: u64,
-    /// When this process has read each segment, or has first seen that it ended after being written
-    /// here. The index only knows the sound ones, and only after a checkpoint.
+    /// When the scrub last requested a checkpoint, or else when it began.
+    checkpoint_at: Instant,
+    /// When this process has read each segment, or has first seen one that it created. The index
+    /// only knows the sound ones, and only after a checkpoint.
     read_at_ms: BTreeMap<SegmentNumber, u64>,
-    /// The first segment that this process has written.
-    first_written: Option<SegmentNumber>,
+    /// The newest segment that an earlier process may have written to.
+    last_inherited: Option<SegmentNumber>,
 }
 
 impl Scrub {
@@ -138,8 +143,9 @@ impl Scrub {
             bytes_per_second,
             began: Instant::now(),
             began_ms: now_ms,
+            checkpoint_at: Instant::now(),
             read_at_ms: BTreeMap::new(),
-            first_written: None,
+            last_inherited: None,
         }
     }
 
@@ -149,23 +155,36 @@ impl Scrub {
         if self.is_paused() {
             return Ok(false);
         }
+        if self.checkpoint_at.elapsed() >= CHECKPOINT_INTERVAL {
+            self.checkpoint_at = Instant::now();
+            self.store.checkpoint().await?;
+        }
         let Some((segments, growing)) = self.store.segments().await? else { return Ok(false) };
         self.read_at_ms.retain(|number, _| segments.contains_key(number));
         self.store.damage.lock().retain(|number, _| is_live(&segments, *number));
         let now = self.now_ms();
-        let first_written = *self.first_written.get_or_insert(growing);
-        for number in segments.keys().filter(|number| (first_written..growing).contains(number)) {
+        let last_inherited = *self.last_inherited.get_or_insert(growing);
+        for number in segments.keys().filter(|number| **number > last_inherited) {
             self.read_at_ms.entry(*number).or_insert(now);
         }
-        let ended = segments.range(..growing).filter(|(_, info)| !info.is_dead());
-        let due = ended.map(|(number, info)| (self.last_read(*number, info), *number, info.bytes));
+        let live = segments.iter().filter(|(_, info)| !info.is_dead());
+        let due = live.map(|(number, info)| (self.last_read(*number, info), *number, info.bytes));
         let overflowed = self.store.damage.overflowed();
         let round = |segment| if overflowed.contains(&segment) { OVERFLOW_ROUND } else { ROUND };
-        let Some((_, segment, end)) =
+        let Some((_, segment, mut end)) =
             due.filter(|(at, segment, _)| self.is_due(*at, round(*segment))).min()
         else {
             return Ok(false);
         };
+        if segment == growing {
+            // The result replaces what reads have found in the segment, so it must cover the newest records too.
+            self.store.checkpoint().await?;
+            let known = self.store.segments().await?;
+            let Some(info) = known.and_then(|(mut all, _)| all.remove(&segment)) else {
+                return Ok(false);
+            };
+            end = info.bytes;
+        }
         self.read_at_ms.insert(segment, self.now_ms());
         let Some(damage) = self.read(segment, end).await? else { return Ok(false) };
         if damage.is_empty() {

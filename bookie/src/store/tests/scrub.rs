@@ -20,7 +20,7 @@ impl World {
     async fn with_segments() -> Self {
         let world = Self::new().await;
         world.fill([1, 2]).await;
-        assert!(world.ended_segments().await.len() >= 3);
+        assert!(world.all_segments().await.len() >= 4);
         world
     }
 
@@ -34,10 +34,8 @@ impl World {
         self.store.checkpoint().await.unwrap();
     }
 
-    async fn ended_segments(&self) -> BTreeMap<SegmentNumber, SegmentInfo> {
-        let (mut segments, growing) = self.store.segments().await.unwrap().unwrap();
-        segments.retain(|number, _| *number < growing);
-        segments
+    async fn all_segments(&self) -> BTreeMap<SegmentNumber, SegmentInfo> {
+        self.store.segments().await.unwrap().unwrap().0
     }
 
     fn scrub(&self, now_ms: u64) -> Scrub {
@@ -54,9 +52,9 @@ impl World {
         count
     }
 
-    /// Returns when each ended segment was last found sound.
+    /// Returns when each segment was last found sound.
     async fn verified_at(&self) -> Vec<Option<u64>> {
-        self.ended_segments().await.values().map(|info| info.verified_at_ms).collect()
+        self.all_segments().await.values().map(|info| info.verified_at_ms).collect()
     }
 
     async fn damage(&self, ledger: u64, id: u64) {
@@ -66,13 +64,13 @@ impl World {
 }
 
 #[tokio::test(start_paused = true)]
-async fn ended_segments_are_read_at_the_configured_rate_and_again_after_a_week() {
+async fn segments_are_read_at_the_configured_rate_and_again_after_a_week() {
     let world = World::with_segments().await;
-    let ended = world.ended_segments().await;
-    let bytes: u64 = ended.values().map(|info| u64::from(info.bytes)).sum();
+    let segments = world.all_segments().await;
+    let bytes: u64 = segments.values().map(|info| u64::from(info.bytes)).sum();
     let mut scrub = world.scrub(NOW_MS);
     let began = Instant::now();
-    assert_eq!(world.verify(&mut scrub).await, ended.len());
+    assert_eq!(world.verify(&mut scrub).await, segments.len());
     let took = began.elapsed();
     let expected = Duration::from_millis(bytes * 1000 / BYTES_PER_SECOND - 100);
     let is_at_rate = expected <= took && took < expected + Duration::from_secs(1);
@@ -85,7 +83,7 @@ async fn ended_segments_are_read_at_the_configured_rate_and_again_after_a_week()
     advance(6 * DAY).await;
     assert_eq!(world.verify(&mut scrub).await, 0);
     advance(DAY).await;
-    assert_eq!(world.verify(&mut scrub).await, ended.len());
+    assert_eq!(world.verify(&mut scrub).await, segments.len());
     for (before, after) in verified.iter().zip(world.verified_at().await) {
         assert!(after > *before);
     }
@@ -94,11 +92,11 @@ async fn ended_segments_are_read_at_the_configured_rate_and_again_after_a_week()
 #[tokio::test(start_paused = true)]
 async fn segments_written_by_this_process_are_due_after_a_week() {
     let world = World::with_segments().await;
-    let before = world.ended_segments().await.len();
+    let before = world.all_segments().await.len();
     let mut scrub = world.scrub(NOW_MS);
     assert_eq!(world.verify(&mut scrub).await, before);
     world.fill([3, 4]).await;
-    let all = world.ended_segments().await.len();
+    let all = world.all_segments().await.len();
     assert!(all > before + 2);
     assert_eq!(world.verify(&mut scrub).await, 0);
     advance(6 * DAY).await;
@@ -108,14 +106,14 @@ async fn segments_written_by_this_process_are_due_after_a_week() {
 
     // The next process verifies them at once.
     world.fill([5, 6]).await;
-    let written = world.ended_segments().await.len() - all;
+    let written = world.all_segments().await.len() - all;
     assert_eq!(world.verify(&mut world.scrub(NOW_MS + 9 * 86_400_000)).await, written);
 }
 
 #[tokio::test(start_paused = true)]
 async fn scrub_continues_after_a_restart_with_the_segment_that_waits_longest() {
     let world = World::with_segments().await;
-    let count = world.ended_segments().await.len();
+    let count = world.all_segments().await.len();
     assert!(world.scrub(NOW_MS).verify_next().await.unwrap());
     world.store.checkpoint().await.unwrap();
     let first = world.verified_at().await[0].unwrap();
@@ -132,7 +130,7 @@ async fn scrub_continues_after_a_restart_with_the_segment_that_waits_longest() {
 #[tokio::test(start_paused = true)]
 async fn damaged_entries_are_found_by_name() {
     let world = World::with_segments().await;
-    let count = world.ended_segments().await.len();
+    let count = world.all_segments().await.len();
     let damaged = [(1, 2), (1, 20), (2, 2), (2, 21), (2, 22)];
     for (ledger, id) in damaged {
         world.damage(ledger, id).await;
@@ -148,7 +146,7 @@ async fn damaged_entries_are_found_by_name() {
         segments.insert(world.location(ledger, id).await.segment);
     }
     assert!(segments.len() >= 2, "{segments:?}");
-    for (number, info) in world.ended_segments().await {
+    for (number, info) in world.all_segments().await {
         assert_eq!(info.verified_at_ms.is_none(), segments.contains(&number), "{number}");
     }
     // An entry that is repaired is sound in the next round.
@@ -156,6 +154,32 @@ async fn damaged_entries_are_found_by_name() {
     advance(7 * DAY).await;
     assert_eq!(world.verify(&mut scrub).await, count);
     assert_eq!(world.store.damaged_entries().entries.len(), damaged.len() - 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quiet_bookie_finds_corruption_in_the_segment_that_it_still_writes() {
+    let world = World::new().await;
+    let mut scrub = world.scrub(NOW_MS);
+    world.add(&writer(1), &entry(1, 0, &"x".repeat(2000))).await.unwrap();
+    world.damage(1, 0).await;
+    for _ in 0..7 {
+        advance(DAY).await;
+        while scrub.verify_next().await.unwrap() {}
+    }
+    assert_eq!(world.store.damaged_entries().entries, [(ledger(1), EntryId::FIRST)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn corruption_that_a_read_found_after_the_last_checkpoint_is_not_forgotten() {
+    let world = World::new().await;
+    let payload = "x".repeat(2000);
+    world.add(&writer(1), &entry(1, 0, &payload)).await.unwrap();
+    world.store.checkpoint().await.unwrap();
+    world.add(&writer(1), &entry(1, 1, &payload)).await.unwrap();
+    world.damage(1, 1).await;
+    world.store.damage.add(world.location(1, 1).await.segment, (ledger(1), EntryId::new(1)));
+    assert!(world.scrub(NOW_MS).verify_next().await.unwrap());
+    assert_eq!(world.store.damaged_entries().entries, [(ledger(1), EntryId::new(1))]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -172,7 +196,7 @@ async fn lost_segment_damages_all_its_entries_and_some_are_only_counted() {
     }
     let DamagedEntries { entries, unnamed } = world.store.damaged_entries();
     assert_eq!(entries.len() as u64 + unnamed, expected);
-    let unreadable = world.ended_segments().await.into_keys().nth(1).unwrap();
+    let unreadable = world.all_segments().await.into_keys().nth(1).unwrap();
     world.disk.fail_reads(&unreadable.to_string(), true);
     world.verify(&mut world.scrub(NOW_MS)).await;
     let damaged = world.store.damaged_entries();
@@ -183,7 +207,7 @@ async fn lost_segment_damages_all_its_entries_and_some_are_only_counted() {
 #[tokio::test(start_paused = true)]
 async fn scrub_reads_the_disk_and_not_the_page_cache() {
     let world = World::with_segments().await;
-    for number in world.ended_segments().await.into_keys() {
+    for number in world.all_segments().await.into_keys() {
         world.disk.corrupt_cache(&number.to_string(), 6000..6100);
     }
     world.verify(&mut world.scrub(NOW_MS)).await;
