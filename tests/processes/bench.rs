@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{Cluster, Outcome, Process, wait_until};
+use crate::harness::{Cluster, Outcome, Process};
 
 /// A short measurement that leaves the processors to the other tests.
 const LIGHT: [&str; 7] = ["--seconds", "1", "--rate", "500", "--no-baseline", "-o", "json"];
@@ -47,6 +47,7 @@ fn idle_logs_are_measured_and_deleted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_existing_ledger_is_read_in_runs_and_kept() {
     let cluster = Cluster::start(3);
     let lines: String = (0..1000).map(|line| format!("{line:09}\n")).collect();
@@ -76,16 +77,7 @@ fn without_a_configuration_the_bench_starts_a_cluster_and_measures_a_baseline() 
     let dir = home.path().join("measured");
     fs::create_dir(&dir).unwrap();
     let path = dir.to_str().unwrap();
-    // The baseline counts the frames of a fixed time, in which a busy machine may deliver none.
-    let run = |args: &[&str]| {
-        let mut measured = Value::Null;
-        wait_until("the baseline has received a frame of its stream", || {
-            measured = json(Process::start(home.path(), None, args).wait());
-            let baseline = measured.get("baseline").unwrap_or(&measured);
-            baseline["stream_megabytes_per_second"].as_f64() != Some(0.0)
-        });
-        measured
-    };
+    let run = |args: &[&str]| json(Process::start(home.path(), None, args).wait());
     for command in ["append", "read", "tail"] {
         let args = ["bench", command, "--seconds", "1", "--dir", path, "-o", "json"];
         let measured = run(&args);

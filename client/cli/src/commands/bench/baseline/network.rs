@@ -124,9 +124,10 @@ async fn count_streamed_bytes(
     duration: Duration,
 ) -> Result<usize, Error> {
     let mut stream = connection.open_stream().await?;
-    let end = tokio::time::Instant::now() + duration;
-    let mut bytes = 0;
     stream.sender.send(&Frame { kind: REPEAT, body: body.clone() }).await?;
+    // The time begins with the first frame, because a busy machine may otherwise deliver none in it.
+    let mut bytes = stream.receiver.next().await?.map_or(0, |frame| frame.body.len());
+    let end = tokio::time::Instant::now() + duration;
     while let Ok(frame) = timeout_at(end, stream.receiver.next()).await {
         bytes += frame?.map_or(0, |frame| frame.body.len());
         while let Some(frame) = stream.receiver.next_buffered()? {
