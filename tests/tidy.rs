@@ -47,6 +47,7 @@ const LAYERS: &[(&str, &str, MayUse)] = &[
     ("inkfast-c", "client/c", Only(&["inkfast", "inkfast-testing"])),
     ("inkfast-cli", "client/cli", AllBelow),
     ("inkfast-tests", "tests", AllBelow),
+    ("inkfast-simulation", "tests/simulation", AllBelow),
 ];
 
 /// The one dependency from a lower crate to a higher one. The examples in the documentation of the

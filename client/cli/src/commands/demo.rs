@@ -17,7 +17,7 @@ mod console;
 mod workload;
 
 const LOG: &str = "demo";
-const SAMPLE_LINES: u64 = 50_000;
+const SAMPLE_LINES: u64 = 10_000;
 
 #[derive(clap::Args)]
 pub(crate) struct DemoArgs {

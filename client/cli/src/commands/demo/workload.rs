@@ -12,8 +12,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 /// A short retention limits the disk usage, and the time of a repair.
 const SEGMENT_AGE: Duration = Duration::from_secs(20);
 const RETENTION_AGE: Duration = Duration::from_secs(180);
-/// How often a writer appends the records that are due.
-const TICK: Duration = Duration::from_millis(50);
+/// How often a writer appends the records that are due. Few, larger batches suit a build that is not optimised.
+const TICK: Duration = Duration::from_millis(250);
 /// How long a standby waits before it takes over, and a consumer before it retries.
 const FAILOVER_DELAY: Duration = Duration::from_secs(1);
 
