@@ -128,6 +128,7 @@ async fn readers_see_the_last_entry_of_an_idle_writer() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_thousand_writers_of_one_client_survive_the_loss_of_a_bookie() {
     let (mut cluster, client) = start(4).await;
     let mut writers = Vec::new();

@@ -156,6 +156,7 @@ async fn a_segment_that_ends_while_it_is_unreadable_keeps_the_times_of_its_recor
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_roll_does_not_fence_a_writer_whose_bookies_an_operator_has_made_read_only() {
     let (cluster, client) = start(3).await;
     let writer = client.log("orders").take_over().await.unwrap();

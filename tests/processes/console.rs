@@ -33,6 +33,7 @@ fn page(home: &Path, url: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_console_shows_the_cluster_and_names_as_text() {
     if !has_browser() {
         return;
@@ -64,6 +65,7 @@ fn the_console_shows_the_cluster_and_names_as_text() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_console_of_each_daemon_works_behind_a_proxy_with_a_prefix() {
     if !has_browser() {
         return;

@@ -111,6 +111,7 @@ fn the_command_prints_the_figures_of_the_console_as_far_as_it_may_read() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rebalances_and_drains_show_their_progress() {
     let mut cluster = Cluster::start(3);
     let http = restart_with_http(&mut cluster.metastore, &[]);

@@ -7,6 +7,7 @@ use crate::harness::{Cluster, Signal, UNSTRIPED, lines, wait_until};
 /// Each disk is replaced as soon as the status says that no copy is missing. All entries survive, though no
 /// original copy is left.
 #[test]
+#[ignore = "slow"]
 fn the_disks_of_all_bookies_can_be_replaced_one_after_the_other() {
     let mut cluster = Cluster::start(3);
     let mut ledgers: Vec<(String, Vec<u8>)> = (0..6)

@@ -26,11 +26,13 @@ fn run(queue: usize, scenario: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn procedures_stop_at_the_first_failing_step() {
     run(0, &["failing_steps"]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn procedures_with_clean_stops_lose_no_record() {
     run(1, &["procedures", "TERM"]);
 }

@@ -8,7 +8,7 @@
 //! with the awaited event, or fails after a timeout. A failing test prints the logs of its
 //! processes.
 //!
-//! Tests that take much processor time are ignored as "slow", and `scripts/check` runs them.
+//! Tests that take much processor time are ignored as "slow", and `scripts/check slow-tests` runs them.
 //!
 //! With `INKFAST_LONG` set, outages last as long as real ones, leaders are killed a hundred times,
 //! and long stalls are failures. `INKFAST_SEED` repeats the random choices of a run.

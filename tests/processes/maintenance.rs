@@ -6,6 +6,7 @@ use std::fs;
 use crate::harness::{Cluster, Daemon, Process, Signal, UNSTRIPED, lines, wait_until};
 
 #[test]
+#[ignore = "slow"]
 fn idle_writers_resume_on_replaced_disks_as_often_as_needed() {
     let mut cluster = Cluster::start(3);
     let mut ledger = cluster.cli.writer(UNSTRIPED);

@@ -104,6 +104,7 @@ fn a_cluster_keeps_its_data_and_ports_and_can_grow() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_of_three_metastores_can_be_stopped_and_killed() {
     let home = TempDir::new().unwrap();
     let args = ["--metastores", "3"];

@@ -56,6 +56,7 @@ fn strict_racks_reject_a_cluster_with_one_rack() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_write_set_has_copies_in_two_racks() {
     let racks = ["a", "a", "a", "b", "b", "b"];
     let mut cluster = Cluster::start_in_racks(&racks.map(Some));

@@ -11,6 +11,7 @@ use crate::harness::{Cluster, Library, lines, wait_until};
 const SEGMENT_BYTES: u64 = 1000;
 
 #[test]
+#[ignore = "slow"]
 fn a_log_is_taken_over_and_rolled_without_one_of_three_bookies() {
     let mut cluster = Cluster::start(3);
     let library = Library::new(cluster.home().join("certs"), vec![cluster.metastore.address]);

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::env;
 use std::iter::once;
-use std::ops::Range;
-use std::sync::{Mutex, OnceLock};
+use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -18,12 +17,8 @@ pub(crate) const RETENTION: &str = "nothing_is_deleted_by_mistake";
 pub(crate) const RESTORE: &str = "a_restore_loses_no_record";
 pub(crate) const SERVICE: &str = "the_documentation_can_be_followed_literally";
 pub(crate) const RACKS: &str = "the_loss_of_a_rack_loses_no_record";
+pub(crate) const ALL_RUNS: [&str; 5] = [GENERAL, RETENTION, RESTORE, SERVICE, RACKS];
 
-/// The seeds that `cargo test` runs. They are cheap, and differ much: the second is about the metastore and loses
-/// data, and in the third the operator drains a bookie and replaces disks.
-const QUICK_SEEDS: [u64; 3] = [54, 8, 9];
-/// The seeds of which `cargo test` makes only the runs about retention, restores and a service, which are much cheaper.
-const CHEAP_SEEDS: Range<u64> = 0..6;
 /// After this many seeds, everything must have happened at least once.
 const ALL_EVENTS_SEEDS: usize = 64;
 /// Random seeds are lower, so that they are short.
@@ -108,37 +103,42 @@ const RACK_EVENTS: [&str; 5] = [
 /// The seeds of an exploration that are left, and what the others have shown.
 struct Exploration {
     seeds: Box<dyn Iterator<Item = u64> + Send>,
-    deadline: Option<Instant>,
     runs: usize,
     counts: BTreeMap<String, u64>,
     failed: Vec<(&'static str, u64)>,
 }
 
-/// Runs the seeds that the environment asks for, and expects that none breaks a promise.
+/// The test of one kind of run. It makes that run for one fixed seed, unless the environment asks for others.
 ///
 /// `INKFAST_SEED` is a seed, or `random` for new ones each time. With `INKFAST_HOURS`, the seeds after it
-/// follow for this long.
-pub(crate) fn explore(tests: &[&'static str]) {
-    let is_general = tests.contains(&GENERAL);
+/// follow for this long. With either, the general test also makes the other runs of each seed.
+pub(crate) fn test(name: &'static str, run: fn(u64, Option<&[usize]>) -> Report, fixed_seed: u64) {
+    if process::is_alone(name, move || run_one(run)) {
+        return;
+    }
     let first = env::var("INKFAST_SEED").ok().map(|seed| match seed.as_str() {
         "random" => fastrand::u64(..RANDOM_SEEDS_END),
         seed => seed.parse().unwrap(),
     });
     let hours = env::var("INKFAST_HOURS").ok().map(|hours| hours.parse::<f64>().unwrap());
-    let started = Instant::now();
-    let seeds: Box<dyn Iterator<Item = u64> + Send> = match (first, hours) {
+    let tests: &[&str] = if name == GENERAL { &ALL_RUNS } else { &[name] };
+    match (first, hours) {
         (first, Some(hours)) => {
             let first = first.unwrap_or(0);
             println!("running seeds from {first} on for {hours} hours");
-            Box::new(first..)
+            let end = Instant::now() + Duration::from_secs_f64(hours * 3600.0);
+            explore(tests, (first..).take_while(move |_| Instant::now() < end));
         }
-        (Some(seed), None) => Box::new(once(seed)),
-        (None, None) if is_general => Box::new(QUICK_SEEDS.into_iter()),
-        (None, None) => Box::new(CHEAP_SEEDS),
-    };
-    let deadline = hours.map(|hours| started + Duration::from_secs_f64(hours * 3600.0));
+        (Some(seed), None) => explore(tests, once(seed)),
+        (None, None) => explore(&[name], once(fixed_seed)),
+    }
+}
+
+/// Makes some kinds of runs for each seed, and expects that none breaks a promise.
+pub(crate) fn explore(tests: &[&'static str], seeds: impl Iterator<Item = u64> + Send + 'static) {
+    let started = Instant::now();
     let (counts, failed) = (BTreeMap::new(), Vec::new());
-    let exploration = Mutex::new(Exploration { seeds, deadline, runs: 0, counts, failed });
+    let exploration = Mutex::new(Exploration { seeds: Box::new(seeds), runs: 0, counts, failed });
     let workers = thread::available_parallelism().map_or(1, usize::from);
     thread::scope(|scope| {
         for _ in 0..workers {
@@ -149,12 +149,15 @@ pub(crate) fn explore(tests: &[&'static str]) {
     let seconds = started.elapsed().as_secs_f64();
     println!("{runs} seeds in {seconds:.0} s, with:");
     counts.iter().for_each(|(event, count)| println!("{count:>12} {event}"));
-    if let Some((test, seed)) = failed.first() {
+    // Shortening repeats a run for each fault, which would hold up `cargo test` for many minutes.
+    if let Some((test, seed)) = failed.first()
+        && env::var_os("INKFAST_HOURS").is_some()
+    {
         shorten(test, *seed);
     }
     assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
     if runs >= ALL_EVENTS_SEEDS {
-        let general = faults::kinds().chain(EXPECTED_EVENTS).filter(|_| is_general);
+        let general = faults::kinds().chain(EXPECTED_EVENTS).filter(|_| tests.contains(&GENERAL));
         let retention = RETENTION_EVENTS.into_iter().filter(|_| tests.contains(&RETENTION));
         let restore = RESTORE_EVENTS.into_iter().filter(|_| tests.contains(&RESTORE));
         let service = SERVICE_EVENTS.into_iter().filter(|_| tests.contains(&SERVICE));
@@ -165,8 +168,8 @@ pub(crate) fn explore(tests: &[&'static str]) {
     }
 }
 
-/// Runs the first of the quick seeds twice, and expects the same datagrams.
-pub(crate) fn repeat(test: &str) {
+/// Makes a run twice, and expects the same datagrams.
+pub(crate) fn repeat(test: &str, seed: u64) {
     let report = |outcome: &Outcome| {
         let output = &outcome.output;
         let (counts, rest) =
@@ -176,14 +179,7 @@ pub(crate) fn repeat(test: &str) {
         let counts: Vec<_> = counts.lines().filter(is_of_run).collect();
         format!("{} {}", counts.join("\n"), &rest[..8])
     };
-    let again = run_seed(test, QUICK_SEEDS[0]);
-    assert_eq!(report(first_run(test)), report(&again));
-}
-
-/// Returns the first run of the first quick seed, which two tests share.
-fn first_run(test: &str) -> &'static Outcome {
-    static FIRST_RUN: OnceLock<Outcome> = OnceLock::new();
-    FIRST_RUN.get_or_init(|| run_seed(test, QUICK_SEEDS[0]))
+    assert_eq!(report(&run_seed(test, seed)), report(&run_seed(test, seed)), "{test}");
 }
 
 fn run_seed(test: &str, seed: u64) -> Outcome {
@@ -194,9 +190,6 @@ fn run_seeds(tests: &[&'static str], exploration: &Mutex<Exploration>) {
     loop {
         let seed = {
             let mut exploration = exploration.lock().unwrap();
-            if exploration.deadline.is_some_and(|deadline| Instant::now() > deadline) {
-                return;
-            }
             let Some(seed) = exploration.seeds.next() else { return };
             exploration.runs += 1;
             seed
@@ -206,8 +199,7 @@ fn run_seeds(tests: &[&'static str], exploration: &Mutex<Exploration>) {
 }
 
 fn run_and_note(test: &'static str, seed: u64, exploration: &Mutex<Exploration>) {
-    let is_shared = test == GENERAL && seed == QUICK_SEEDS[0];
-    let outcome = if is_shared { first_run(test) } else { &run_seed(test, seed) };
+    let outcome = run_seed(test, seed);
     let mut exploration = exploration.lock().unwrap();
     for line in outcome.output.lines() {
         if let Some((count, event)) = line.strip_prefix("count ").and_then(|it| it.split_once(' '))
@@ -242,13 +234,14 @@ fn shorten(test: &str, seed: u64) {
         RETENTION => " --retention",
         RESTORE => " --restore",
         SERVICE => " --service",
+        RACKS => " --racks",
         _ => "",
     };
     println!("for its events: INKFAST_FAULTS={list} scripts/simulate {seed}{option}");
 }
 
 /// Runs the seed of this process.
-pub(crate) fn run_one(run: fn(u64, Option<&[usize]>) -> Report) {
+fn run_one(run: fn(u64, Option<&[usize]>) -> Report) {
     let seed = env::var("INKFAST_SEED").unwrap().parse().unwrap();
     let faults = env::var("INKFAST_FAULTS").ok().map(|faults| {
         let faults = faults.split(',').filter(|fault| !fault.is_empty());

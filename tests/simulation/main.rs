@@ -35,44 +35,47 @@ mod trace;
 mod workloads;
 mod world;
 
-use explore::{GENERAL, RACKS, RESTORE, RETENTION, SERVICE};
+use explore::{ALL_RUNS, GENERAL, RACKS, RESTORE, RETENTION, SERVICE};
 
 #[test]
 fn random_faults_break_no_promise() {
-    if !process::is_alone(GENERAL, || explore::run_one(run::run)) {
-        explore::explore(&[GENERAL, RETENTION, RESTORE, SERVICE, RACKS]);
-    }
+    explore::test(GENERAL, run::run, 54);
 }
 
 #[test]
 fn nothing_is_deleted_by_mistake() {
-    if !process::is_alone(RETENTION, || explore::run_one(run::retention::run)) {
-        explore::explore(&[RETENTION]);
-    }
+    explore::test(RETENTION, run::retention::run, 0);
 }
 
 #[test]
 fn a_restore_loses_no_record() {
-    if !process::is_alone(RESTORE, || explore::run_one(run::restore::run)) {
-        explore::explore(&[RESTORE]);
-    }
+    explore::test(RESTORE, run::restore::run, 0);
 }
 
 #[test]
 fn the_documentation_can_be_followed_literally() {
-    if !process::is_alone(SERVICE, || explore::run_one(run::service::run)) {
-        explore::explore(&[SERVICE]);
-    }
+    explore::test(SERVICE, run::service::run, 0);
 }
 
 #[test]
 fn the_loss_of_a_rack_loses_no_record() {
-    if !process::is_alone(RACKS, || explore::run_one(run::racks::run)) {
-        explore::explore(&[RACKS]);
-    }
+    explore::test(RACKS, run::racks::run, 0);
 }
 
 #[test]
 fn same_seed_gives_the_same_datagrams() {
-    explore::repeat(GENERAL);
+    explore::repeat(RETENTION, 1);
+}
+
+/// Seed 8 is about the metastore and loses data. In seed 9, the operator drains a bookie and replaces disks.
+#[test]
+#[ignore = "slow"]
+fn more_seeds_break_no_promise() {
+    explore::explore(&ALL_RUNS, 1..10);
+}
+
+#[test]
+#[ignore = "slow"]
+fn same_seed_gives_the_same_datagrams_in_every_kind_of_run() {
+    ALL_RUNS.into_iter().for_each(|test| explore::repeat(test, 54));
 }

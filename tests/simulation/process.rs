@@ -9,6 +9,8 @@ use std::process::{Command, Stdio, exit};
 use std::thread;
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex};
+
 use crate::world::{current_machine, elapsed, ticks};
 
 /// The variable that names the test in its own process.
@@ -32,7 +34,7 @@ pub(crate) fn simulate(test: &str, simulation: fn()) {
 }
 
 /// Calls `simulation` if this process was started for the test. Returns false otherwise.
-pub(crate) fn is_alone(test: &str, simulation: fn()) -> bool {
+pub(crate) fn is_alone(test: &str, simulation: impl FnOnce() + Send + 'static) -> bool {
     if env::var(ALONE).as_deref() != Ok(test) {
         return false;
     }
@@ -57,15 +59,26 @@ pub(crate) fn is_alone(test: &str, simulation: fn()) -> bool {
 }
 
 /// Runs a test in a process of its own, with more variables in its environment.
+///
+/// Only one simulation runs for each processor. With more, the longest would still run alone at the end.
 pub(crate) fn run(test: &str, variables: &[(&str, String)]) -> Outcome {
+    static RUNNING: Mutex<usize> = Mutex::new(0);
+    static ENDED: Condvar = Condvar::new();
+    let processors = thread::available_parallelism().map_or(1, usize::from);
+    let mut running = RUNNING.lock();
+    ENDED.wait_while(&mut running, |running| *running >= processors);
+    *running += 1;
+    drop(running);
     let program = env::current_exe().expect("a running program has a path");
     let output = Command::new(program)
         .args([test, "--exact", "--nocapture"])
         .env(ALONE, test)
         .envs(variables.iter().map(|(name, value)| (name, value)))
         .stdin(Stdio::null())
-        .output()
-        .expect("a program can run itself");
+        .output();
+    *RUNNING.lock() -= 1;
+    ENDED.notify_one();
+    let output = output.expect("a program can run itself");
     let text = [output.stdout, output.stderr].concat();
     let output_text = String::from_utf8_lossy(&text).into_owned();
     Outcome { succeeded: output.status.success(), output: output_text }

@@ -54,6 +54,7 @@ fn assert_ids_not_reused(cli: &Cli, before: &BTreeSet<LedgerId>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_taken_under_load_can_be_restored() {
     let mut cluster = MetastoreCluster::start(3, 3);
     let written = cluster.cli.write(&[], lines(0..500));
@@ -93,6 +94,7 @@ fn a_backup_taken_under_load_can_be_restored() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restored_metastore_can_be_backed_up_and_restored() {
     let mut cluster = MetastoreCluster::start_first(1, 3);
     let ledger = cluster.cli.write(&[], lines(0..10));
@@ -187,6 +189,7 @@ fn a_restored_log_continues_behind_a_gap() {
 
 /// The old members are a majority of the old cluster, and have its id.
 #[test]
+#[ignore = "slow"]
 fn members_from_before_a_restore_are_left_alone() {
     const REFUSED: &str = "data from before a restore";
     let mut cluster = MetastoreCluster::start(3, 1);
@@ -264,6 +267,7 @@ fn a_restore_during_a_refill_loses_no_entry() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_last_of_three_members_can_be_restored_from_its_directory() {
     let mut cluster = MetastoreCluster::start(3, 3);
     let library = cluster.library();

@@ -1,8 +1,11 @@
-//! Invalid commands, and commands without a reachable metastore.
+//! Invalid commands and requests, and commands without a reachable metastore.
 
+use std::time::Duration;
+
+use inkfast_metastore::{Error, Metastore, Scan, Transaction, Version};
 use tempfile::TempDir;
 
-use crate::harness::{Cli, Member, Process, create_certs, write_config};
+use crate::harness::{Cli, Member, MetastoreCluster, Process, create_certs, write_config};
 
 #[test]
 fn invalid_arguments_have_exit_status_2() {
@@ -80,4 +83,39 @@ fn commands_need_a_configured_cluster() {
         let error = error.wait().expect_failure(2);
         assert!(error.contains("--config") && error.contains("INKFAST_CONFIG"), "{error}");
     }
+}
+
+#[test]
+fn every_member_rejects_invalid_requests() {
+    let cluster = MetastoreCluster::start(3, 0);
+    let library = cluster.library();
+    for member in &cluster.members {
+        let store = library.store_of(&[member.address], inkfast_metastore::DEFAULT_TIMEOUT);
+        library.run(assert_rejects_invalid_requests(store.as_ref()));
+    }
+    cluster.wait_all_healthy();
+}
+
+async fn assert_rejects_invalid_requests(store: &dyn Metastore) {
+    let assert_bad_request = |outcome: Result<Version, Error>| {
+        assert!(matches!(outcome, Err(Error::BadRequest { .. })), "{outcome:?}");
+    };
+    let key = "k".repeat(inkfast_metastore::KEY_BYTES_MAX + 1);
+    assert_bad_request(store.commit(Transaction::new().put(key, "")).await);
+    let value = vec![0; inkfast_metastore::VALUE_BYTES_MAX + 1];
+    assert_bad_request(store.commit(Transaction::new().put("bad/large", value)).await);
+    assert_bad_request(store.commit(Transaction::new().put("", "")).await);
+    assert_eq!(store.get("bad/large").await, Ok(None));
+
+    let never = Version::new(u64::MAX >> 1);
+    let outcome = store.commit(Transaction::new().replace("bad/absent", never, "")).await;
+    assert!(matches!(outcome, Err(Error::Conflict { found: None, .. })), "{outcome:?}");
+    let outcome = store.watch("bad/", never).await;
+    assert!(matches!(outcome, Err(Error::BadRequest { .. })), "{outcome:?}");
+    let lease = store.grant_lease(Duration::from_secs(10)).await.unwrap();
+    store.end_lease(lease).await.unwrap();
+    let outcome = store.commit(Transaction::new().put_leased("bad/leased", "", lease)).await;
+    assert_eq!(outcome, Err(Error::LeaseNotFound));
+    let page = store.scan(Scan::new("bad/")).await.unwrap();
+    assert!(page.entries.is_empty(), "{page:?}");
 }

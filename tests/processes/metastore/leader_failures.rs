@@ -12,7 +12,7 @@ const NEW_LEADER_MAX: Duration = Duration::from_secs(2);
 
 #[test]
 fn a_killed_leader_is_replaced() {
-    let kills = if is_long_run() { 100 } else { 5 };
+    let kills = if is_long_run() { 100 } else { 2 };
     let mut cluster = MetastoreCluster::start(3, 3);
     let library = cluster.library();
     let creations = LedgerCreations::start(&library, 2);

@@ -80,3 +80,22 @@ fn a_change_is_audited_although_its_connection_ends_first() {
         is_proposed
     });
 }
+
+#[test]
+#[ignore = "slow"]
+fn followers_can_be_killed_one_after_the_other() {
+    let mut cluster = MetastoreCluster::start(3, 3);
+    let library = cluster.library();
+    let creations = LedgerCreations::start(&library, 2);
+    let counters = Counters::start(&library, 2);
+    for _ in 0..rounds(5) {
+        for follower in cluster.followers() {
+            cluster.members[follower].kill();
+            creations.wait_for_more(20);
+            cluster.members[follower].restart();
+            cluster.wait_all_healthy();
+        }
+    }
+    counters.stop();
+    assert_ledgers_exist(&library, &creations.stop());
+}

@@ -104,6 +104,7 @@ fn a_removed_member_that_restarts_does_not_disturb_the_others() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_killed_leader_can_be_removed() {
     let mut cluster = MetastoreCluster::start(3, 3);
     let library = cluster.library();
@@ -139,6 +140,7 @@ fn leadership_can_be_transferred_to_any_member() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_killed_while_it_joins_continues_after_a_restart() {
     let mut cluster = MetastoreCluster::start_first(3, 3);
     let library = cluster.library();
@@ -166,6 +168,7 @@ fn a_member_killed_while_it_joins_continues_after_a_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_that_have_all_moved_find_each_other() {
     let mut cluster = MetastoreCluster::start(3, 0);
     let ids = |status: MetastoreStatus| {

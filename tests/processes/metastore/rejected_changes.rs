@@ -30,6 +30,7 @@ fn an_unknown_member_cannot_be_removed_or_lead() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_killed_member_cannot_lead() {
     let mut cluster = MetastoreCluster::start(3, 3);
     let dead = cluster.followers()[0];
@@ -41,6 +42,7 @@ fn a_killed_member_cannot_lead() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_removal_that_would_destroy_the_majority_is_refused() {
     let mut cluster = MetastoreCluster::start(3, 3);
     let (leader, followers) = (cluster.leader(), cluster.followers());

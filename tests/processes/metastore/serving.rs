@@ -37,6 +37,7 @@ fn two_members_can_join_at_the_same_time() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_killed_metastore_serves_again_with_a_majority() {
     let mut cluster = MetastoreCluster::start(3, 3);
     let ledger = cluster.cli.write(&[], lines(0..100));

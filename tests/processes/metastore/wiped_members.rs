@@ -70,6 +70,7 @@ fn a_founder_that_lost_its_disk_does_not_replace_its_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_wiped_member_replaces_the_one_at_its_address() {
     let mut cluster = MetastoreCluster::start(3, 3);
     let library = cluster.library();

@@ -40,13 +40,19 @@ fn payload_bytes(entry: u64) -> usize {
 
 #[test]
 fn no_confirmed_entry_is_lost_while_bookies_are_killed() {
-    kill_bookies_under_load(Cluster::start(BOOKIES));
+    kill_bookies_under_load(Cluster::start(BOOKIES), 5);
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_confirmed_entry_is_lost_in_many_kills() {
+    kill_bookies_under_load(Cluster::start(BOOKIES), 40);
 }
 
 #[test]
 #[ignore = "slow"]
 fn no_confirmed_entry_is_lost_with_buffered_io() {
-    kill_bookies_under_load(Cluster::start_with_buffered_io(BOOKIES));
+    kill_bookies_under_load(Cluster::start_with_buffered_io(BOOKIES), 40);
 }
 
 #[test]
@@ -65,21 +71,20 @@ fn a_bookie_with_buffered_io_opens_no_direct_descriptor() {
     }
 }
 
-fn kill_bookies_under_load(mut cluster: Cluster) {
-    let time = Duration::from_secs(if is_long_run() { 3600 } else { 20 });
+fn kill_bookies_under_load(mut cluster: Cluster, rounds: usize) {
+    let rounds = if is_long_run() { rounds * 150 } else { rounds };
     let seed = seed();
     let (library, client) = library(&cluster);
     let load = Load::start(&library, &client, seed);
     let mut random = Random::new(seed);
-    let since = Instant::now();
     let mut kills = 0;
     let mut slowest_start = Duration::ZERO;
-    while since.elapsed() < time {
+    for round in 1..=rounds {
         load.wait_for_progress();
         thread::sleep(Duration::from_millis(random.below(400)));
         let one = usize::try_from(random.below(BOOKIES as u64)).unwrap();
         // Sometimes all bookies, as in a power failure.
-        let killed = if random.below(5) == 0 { 0..BOOKIES } else { one..one + 1 };
+        let killed = if round.is_multiple_of(5) { 0..BOOKIES } else { one..one + 1 };
         cluster.bookies[killed.clone()].iter_mut().for_each(|bookie| bookie.kill());
         kills += killed.len();
         for bookie in &mut cluster.bookies[killed] {

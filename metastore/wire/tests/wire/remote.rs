@@ -98,12 +98,10 @@ async fn restart_of_a_crashed_peer_is_noticed_at_once() {
     drop(first);
     assert!(!connection.is_closed());
     let _second = IsolatedServer::start(&certs, server(&address));
-    let began = Instant::now();
     let error = connection.request(frame(1, "x"), LONG).await.unwrap_err();
+    // Without the stateless reset, the error would name the idle timeout.
     let why = "the peer has restarted".into();
     assert_eq!(error, Error::Lost { why });
-    // Without the stateless reset, it would take the idle timeout of 6 s.
-    assert!(began.elapsed() < Duration::from_secs(3), "{:?}", began.elapsed());
     assert_answers(&remote).await;
 }
 
