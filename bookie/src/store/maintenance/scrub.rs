@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::damage::{DamagedEntries, DamagedRanges};
 use crate::index::{EntryLocation, Index, SegmentInfo};
@@ -25,6 +25,8 @@ const OVERFLOW_ROUND: Duration = Duration::from_secs(300);
 /// How often the scrub requests a checkpoint. It knows only the segments that the index has, and a quiet bookie
 /// makes no checkpoints on its own.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// How long the scrub waits for a checkpoint.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How much is read in one turn of the executor.
 const STEP_BYTES: u32 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
 /// The most damaged entries that are remembered by name. More are only counted.
@@ -157,7 +159,7 @@ impl Scrub {
         }
         if self.checkpoint_at.elapsed() >= CHECKPOINT_INTERVAL {
             self.checkpoint_at = Instant::now();
-            self.store.checkpoint().await?;
+            unless_stuck(self.store.checkpoint()).await?;
         }
         let Some((segments, growing)) = self.store.segments().await? else { return Ok(false) };
         self.read_at_ms.retain(|number, _| segments.contains_key(number));
@@ -178,7 +180,7 @@ impl Scrub {
         };
         if segment == growing {
             // The result replaces what reads have found in the segment, so it must cover the newest records too.
-            self.store.checkpoint().await?;
+            unless_stuck(self.store.checkpoint()).await?;
             let known = self.store.segments().await?;
             let Some(info) = known.and_then(|(mut all, _)| all.remove(&segment)) else {
                 return Ok(false);
@@ -191,6 +193,10 @@ impl Scrub {
             self.store.damage.lock().remove(&segment);
             self.store.set_verified(segment, self.now_ms()).await?;
         } else {
+            if segment == growing {
+                // If its header is corrupt, the next start cannot read the repairs and appends that it gets.
+                unless_stuck(self.store.leave_segment()).await?;
+            }
             self.report(segment, damage).await?;
         }
         Ok(true)
@@ -238,7 +244,11 @@ impl Scrub {
             tracing::error!(%segment, offset = start, bytes, "journal corrupt");
         }
         let damaged = self.find_entries(segment, damage).await?;
-        tracing::error!(%segment, %damaged, "entries corrupt; other bookies may have replicas");
+        if damaged == DamagedEntries::default() {
+            tracing::info!(%segment, "corrupt entries were already replaced or deleted");
+        } else {
+            tracing::error!(%segment, %damaged, "entries corrupt; other bookies may have replicas");
+        }
         self.store.damage.lock().insert(segment, damaged);
         Ok(())
     }
@@ -290,6 +300,13 @@ impl Scrub {
     fn now_ms(&self) -> u64 {
         self.began_ms + millis(self.began.elapsed())
     }
+}
+
+/// Waits for a checkpoint for a limited time. On a full disk there is none, and the scrub continues without it.
+async fn unless_stuck(
+    checkpoint: impl Future<Output = Result<(), Refusal>>,
+) -> Result<(), Refusal> {
+    timeout(CHECKPOINT_TIMEOUT, checkpoint).await.unwrap_or(Ok(()))
 }
 
 fn is_live(segments: &BTreeMap<SegmentNumber, SegmentInfo>, segment: SegmentNumber) -> bool {

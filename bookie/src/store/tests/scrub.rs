@@ -167,6 +167,8 @@ async fn a_quiet_bookie_finds_corruption_in_the_segment_that_it_still_writes() {
         while scrub.verify_next().await.unwrap() {}
     }
     assert_eq!(world.store.damaged_entries().entries, [(ledger(1), EntryId::FIRST)]);
+    world.add(&writer(1), &entry(1, 1, "next")).await.unwrap();
+    assert!(world.location(1, 1).await.segment > world.location(1, 0).await.segment);
 }
 
 #[tokio::test(start_paused = true)]
