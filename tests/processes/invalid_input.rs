@@ -160,6 +160,8 @@ fn a_key_in_place_of_a_path_or_a_name_is_not_quoted() {
     configure(format!("certs = '''{key}'''"));
     run("client.toml", &["log", "list"]);
     run("client.toml", &["access", "close"]);
+    configure(format!("certs = 'certs'\ndeadlines = '''{key}'''"));
+    run("client.toml", &["log", "list"]);
     configure(format!("certs = 'certs'\nidentity = '''{key}'''"));
     run("client.toml", &["log", "list"]);
 }

@@ -137,7 +137,12 @@ fn deadlines<'de, D: Deserializer<'de>>(from: D) -> Result<Deadlines, D::Error> 
 fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     toml::from_str(text).map_err(|error| {
         let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-        format!("line {}: {}", before.matches('\n').count() + 1, error.message())
+        let line = before.matches('\n').count() + 1;
+        // The message quotes a value of the wrong type.
+        match check_no_key("the setting", error.message()) {
+            Ok(()) => format!("line {line}: {}", error.message()),
+            Err(error) => format!("line {line}: {error}"),
+        }
     })
 }
 
