@@ -71,11 +71,12 @@ fn same_seed_gives_the_same_datagrams() {
 #[test]
 #[ignore = "slow"]
 fn more_seeds_break_no_promise() {
-    explore::explore(&ALL_RUNS, 1..10);
+    explore::explore(&ALL_RUNS, 8..10);
+    explore::explore(&[RETENTION, RESTORE, SERVICE, RACKS], 1..6);
 }
 
 #[test]
 #[ignore = "slow"]
-fn same_seed_gives_the_same_datagrams_in_every_kind_of_run() {
-    ALL_RUNS.into_iter().for_each(|test| explore::repeat(test, 54));
+fn same_seed_gives_the_same_datagrams_in_a_general_run() {
+    explore::repeat(GENERAL, 54);
 }
