@@ -1,5 +1,7 @@
 //! A bookie starts with an old, empty or corrupt disk, and the servers that know better are slow.
 
+use std::time::Duration;
+
 use inkfast::{EntryId, ErrorKind, LedgerId, Replication};
 use inkfast_disk::Disk;
 
@@ -18,6 +20,11 @@ fn a_stale_bookie_answers_nothing_before_it_knows_that() {
             scenario.cluster.start(stale);
             scenario.run_for(2);
 
+            // A client reads from an unregistered bookie only if it has read there before.
+            let earlier = scenario.create_ledger(old, Replication::DEFAULT);
+            let recovery = scenario.begin_recovery(new, earlier);
+            scenario.finish(recovery);
+
             scenario.cut(old, without, true);
             scenario.append(ledger, 10).unwrap();
             scenario.cluster.kill(old, None);
@@ -27,11 +34,17 @@ fn a_stale_bookie_answers_nothing_before_it_knows_that() {
             scenario.cluster.change_link(stale, METASTORE, |link| link.distance_ms = 500);
             scenario.cluster.start(stale);
 
-            // Two of three bookies lack the entries, which would be enough to end the ledger.
-            let recovery = scenario.begin_recovery(new, ledger);
-            scenario.run_for(20);
+            // Two of three bookies lack the entries, which would be enough to end the ledger. The bookie needs only a
+            // second for its check, which a single recovery could spend in its backoff.
+            let mut recoveries = Vec::new();
+            for _ in 0..80 {
+                recoveries.push(scenario.begin_recovery(new, ledger));
+                scenario.cluster.run_for(Duration::from_millis(250));
+            }
             scenario.cluster.start(two);
-            assert_eq!(scenario.finish(recovery), 10);
+            for recovery in recoveries {
+                assert_eq!(scenario.finish(recovery), 10);
+            }
         },
     );
 }
