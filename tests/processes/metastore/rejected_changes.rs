@@ -42,7 +42,6 @@ fn a_killed_member_cannot_lead() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn a_removal_that_would_destroy_the_majority_is_refused() {
     let mut cluster = MetastoreCluster::start(3, 3);
     let (leader, followers) = (cluster.leader(), cluster.followers());
