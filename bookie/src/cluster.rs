@@ -4,13 +4,13 @@
 
 pub(crate) mod garbage_collection;
 pub(crate) mod mirror;
+pub(crate) mod moved_replicas;
+pub(crate) mod newcomer;
 pub(crate) mod own_replicas;
 pub(crate) mod placement;
-pub(crate) mod places;
 pub(crate) mod predecessor;
 pub(crate) mod registration;
 pub(crate) mod repair;
 pub(crate) mod replica_checks;
 pub(crate) mod retention;
 pub(crate) mod stale_directories;
-pub(crate) mod unneeded_copies;

@@ -25,8 +25,8 @@ use crate::cluster::own_replicas::OwnReplicas;
 use crate::cluster::registration::Registrar;
 use crate::cluster::repair::Repairs;
 use crate::cluster::{
-    garbage_collection, mirror, placement, replica_checks, retention, stale_directories,
-    unneeded_copies,
+    garbage_collection, mirror, moved_replicas, placement, replica_checks, retention,
+    stale_directories,
 };
 use crate::directories::identity::BookieIdentity;
 use crate::directories::ownership::ClaimedDirectories;
@@ -390,7 +390,7 @@ fn start_repairs(
     let retention = retention::run(client.clone(), bookie);
     let placement = placement::run(catalog.clone(), repairer.clone(), bookie);
     let removal =
-        unneeded_copies::run(catalog.clone(), bookie, directories.clone(), writers.clone());
+        moved_replicas::run(catalog.clone(), bookie, directories.clone(), writers.clone());
     let directories = directories.clone();
     let repairs = Repairs { client, repairer, catalog, bookie, directories, awaiting_end };
     [

@@ -49,7 +49,7 @@ mod tests;
 
 /// The timeout for asking a store whether it has a ledger. It is shorter than the add timeout of
 /// clients.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A handle to the ledger directories of a bookie. Clones are handles to the same ones.
 #[derive(Clone)]
@@ -60,7 +60,7 @@ struct Shared {
     /// Why each of the other directories cannot be used, and which are missing.
     unavailable: Vec<String>,
     /// Whether some corrupt entries could not be repaired from other replicas.
-    has_lost_copies: AtomicBool,
+    has_lost_replicas: AtomicBool,
     /// The revision of the mirror of the catalog, while that is kept up to date.
     mirrored: watch::Sender<Option<u64>>,
     /// Ends the mirror's pause between two writes.
@@ -144,7 +144,7 @@ impl LedgerDirectories {
         let directories = Self(Arc::new(Shared {
             open,
             unavailable: unavailable.iter().map(ToString::to_string).collect(),
-            has_lost_copies: AtomicBool::new(false),
+            has_lost_replicas: AtomicBool::new(false),
             mirrored: watch::Sender::default(),
             mirror_awaited: Notify::new(),
             assignments: Mutex::default(),
@@ -224,7 +224,7 @@ impl LedgerDirectories {
     }
 
     /// Returns whether entries of a ledger may be missing, because of a lost disk or a gap in an index.
-    pub(crate) fn may_lack_entries(&self, ledger: LedgerId) -> bool {
+    pub(crate) fn may_miss_entries(&self, ledger: LedgerId) -> bool {
         let has_gap = |store: &Store| store.gap().borrow().is_some_and(|gap| gap.concerns(ledger));
         self.stores().any(|store| store.is_in_limbo(ledger) || has_gap(store))
     }
@@ -242,7 +242,7 @@ impl LedgerDirectories {
         // Errors are ignored: a store that has failed acknowledges nothing more, and a hanging disk
         // must not keep the others from being used.
         let fencing = self.stores().map(|store| store.fence_writers_below(first));
-        join_all(fencing.map(|fencing| timeout(ANSWER_TIMEOUT, fencing))).await;
+        join_all(fencing.map(|fencing| timeout(RESPONSE_TIMEOUT, fencing))).await;
     }
 
     /// Sets whether writers are refused because an operator wants that.
@@ -276,7 +276,7 @@ impl LedgerDirectories {
     fn faults(&self) -> Vec<String> {
         let mut faults = self.0.unavailable.clone();
         faults.extend(self.0.open.iter().filter_map(OpenDirectory::fault));
-        if self.0.has_lost_copies.load(Ordering::Relaxed) {
+        if self.0.has_lost_replicas.load(Ordering::Relaxed) {
             let why = "corrupt entries could not be repaired from other replicas yet; the \
                        bookie's log lists them";
             faults.push(why.to_owned());
@@ -319,8 +319,8 @@ impl LedgerDirectories {
     }
 
     /// Records whether some corrupt entries could not be repaired from other replicas.
-    pub(crate) fn set_has_lost_copies(&self, has_lost_copies: bool) {
-        self.0.has_lost_copies.store(has_lost_copies, Ordering::Relaxed);
+    pub(crate) fn set_has_lost_replicas(&self, has_lost_replicas: bool) {
+        self.0.has_lost_replicas.store(has_lost_replicas, Ordering::Relaxed);
     }
 
     /// Watches whether the bookie is read-only.

@@ -40,7 +40,7 @@ pub struct RebuildReport {
     /// The number of entries in the new index.
     pub entries: u64,
     /// The number of problems in the journal.
-    pub damages: usize,
+    pub corruptions: usize,
 }
 
 /// Reads a whole data directory, and reports its contents and problems. Blocks.
@@ -62,8 +62,8 @@ pub async fn rebuild_index(dir: &Path) -> Result<RebuildReport, Error> {
         let why = report.problems.first().map_or_else(String::new, |it| it.description.clone());
         return Err(Error::directory(dir, why));
     }
-    let damages = report.problems.iter().filter(|problem| problem.in_journal).count();
-    if damages > 0 && matches!(report.index, IndexReport::Sound(_)) {
+    let corruptions = report.problems.iter().filter(|problem| problem.in_journal).count();
+    if corruptions > 0 && matches!(report.index, IndexReport::Sound(_)) {
         let why = "the journal is corrupt but the index is intact; the index is kept, because a \
                    rebuild would lose information";
         return Err(Error::directory(dir, why));
@@ -92,7 +92,7 @@ pub async fn rebuild_index(dir: &Path) -> Result<RebuildReport, Error> {
     task.await.map_err(|error| refused(error.to_string()))?;
     let (ledgers, entries) =
         count_indexed(&*disk, report.journal).map_err(|error| refused(error.to_string()))?;
-    Ok(RebuildReport { ledgers, entries, damages })
+    Ok(RebuildReport { ledgers, entries, corruptions })
 }
 
 /// Returns the number of ledgers and of entries in an index.

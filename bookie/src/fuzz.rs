@@ -144,7 +144,7 @@ fn an_index() -> Vec<u8> {
         segments: [(SEGMENT, 1 << 20)].into(),
         verified: [(SEGMENT, 77)].into(),
         gap: None,
-        damaged: BTreeSet::new(),
+        corrupt: BTreeSet::new(),
         ledgers: [(ledger, index::StoredLedger { fenced: true, ..Default::default() })].into(),
         entries: [(ledger, (0..600).map(location).collect())].into(),
         emptied: BTreeSet::new(),

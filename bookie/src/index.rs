@@ -7,7 +7,7 @@
 //!
 //! The index is a redb database. Its locations are grouped, many entries to a row. Its
 //! file has a checksum for each page (`pages`), so that any changed bit is an error and never looks
-//! like a missing entry. After [`IndexError::Damaged`] the file has to be removed and rebuilt.
+//! like a missing entry. After [`IndexError::Corrupt`] the file has to be removed and rebuilt.
 //!
 //! All calls block, and so does dropping the last handle.
 //!
@@ -133,7 +133,7 @@ impl Index {
 
             // The rows of ledgers and entries come first: they tell how the live bytes change.
             let mut delta = LiveBytesDelta::default();
-            checkpoint.damaged.iter().for_each(|segment| delta.pin_damaged(*segment));
+            checkpoint.corrupt.iter().for_each(|segment| delta.pin_corrupt(*segment));
             let mut ledgers = tables.open_table(LEDGERS)?;
             for (id, ledger) in &checkpoint.ledgers {
                 rows::set_ledger(&mut ledgers, *id, ledger, &mut delta)?;
@@ -156,8 +156,8 @@ impl Index {
     }
 
     /// Waits until the file is found to be damaged.
-    pub(crate) async fn damaged(&self) {
-        self.0.damaged().await;
+    pub(crate) async fn corrupt(&self) {
+        self.0.corrupt().await;
     }
 
     /// Returns the position up to which the index knows the journal; none before the first checkpoint.

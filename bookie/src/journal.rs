@@ -91,7 +91,7 @@
 mod append;
 mod batch_memory;
 mod buffer;
-mod damage;
+mod corruption;
 mod error;
 mod limits;
 mod position;
@@ -111,7 +111,7 @@ mod tests;
 mod write_task;
 
 pub use append::{Append, DurableAppend, DurableBatch};
-pub use damage::{JournalDamage, ReplayReport, TornTail};
+pub use corruption::{JournalCorruption, ReplayReport, TornTail};
 pub use error::JournalError;
 pub(crate) use limits::segment_bytes;
 pub use limits::{APPEND_BYTES_MAX, BATCH_BYTES_MAX, QUEUE_BYTES_MAX, SEGMENT_BYTES_MAX};

@@ -47,7 +47,7 @@ pub(crate) struct DirectoryMetrics {
     read_bytes: Counter,
     pub(crate) read_seconds: Histogram,
     waiting_bytes: Gauge,
-    damaged_entries: Gauge,
+    corrupt_entries: Gauge,
     free_bytes: Gauge,
     capacity_bytes: Gauge,
     writable: Gauge,
@@ -66,7 +66,7 @@ struct LoadCounts {
 /// The gauges of a directory, which are published every second.
 pub(crate) struct DirectoryState {
     pub(crate) waiting_bytes: usize,
-    pub(crate) damaged_entries: u64,
+    pub(crate) corrupt_entries: u64,
     /// None if the space could not be measured lately.
     pub(crate) space: Option<Space>,
     pub(crate) is_writable: bool,
@@ -93,7 +93,7 @@ impl DirectoryMetrics {
             read_bytes: counter!("inkfast_bookie_read_bytes_total", &labels),
             read_seconds: histogram!("inkfast_bookie_read_seconds", &labels),
             waiting_bytes: gauge!("inkfast_bookie_waiting_bytes", &labels),
-            damaged_entries: gauge!("inkfast_bookie_damaged_entries", &labels),
+            corrupt_entries: gauge!("inkfast_bookie_damaged_entries", &labels),
             free_bytes: gauge!("inkfast_bookie_free_bytes", &labels),
             capacity_bytes: gauge!("inkfast_bookie_capacity_bytes", &labels),
             writable: gauge!("inkfast_bookie_writable", &labels),
@@ -115,7 +115,7 @@ impl DirectoryMetrics {
             read_bytes: Counter::noop(),
             read_seconds: Histogram::noop(),
             waiting_bytes: Gauge::noop(),
-            damaged_entries: Gauge::noop(),
+            corrupt_entries: Gauge::noop(),
             free_bytes: Gauge::noop(),
             capacity_bytes: Gauge::noop(),
             writable: Gauge::noop(),
@@ -159,7 +159,7 @@ impl DirectoryMetrics {
 
     pub(crate) fn publish(&self, state: &DirectoryState) {
         self.waiting_bytes.set(state.waiting_bytes as f64);
-        self.damaged_entries.set(state.damaged_entries as f64);
+        self.corrupt_entries.set(state.corrupt_entries as f64);
         if let Some(space) = state.space {
             self.free_bytes.set(space.free_bytes as f64);
             self.capacity_bytes.set(space.capacity_bytes as f64);

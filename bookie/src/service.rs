@@ -150,10 +150,10 @@ impl BookieService {
             false => self.store_for(ledger, &[Right::Read, Right::Delete]).await?,
         };
         // Before the status, because a refill may end in between.
-        let may_lack_entries = self.directories.may_lack_entries(ledger);
+        let may_miss_entries = self.directories.may_miss_entries(ledger);
         // All entries before this one are confirmed, and the later ones were sent to the present disk.
         let resumed_at =
-            self.writers.resumes_at(ledger).filter(|_| may_lack_entries && !request.fence);
+            self.writers.resumes_at(ledger).filter(|_| may_miss_entries && !request.fence);
         let status = store.status(ledger).await?;
         tracing::debug!(%ledger, fenced = status.fenced, "ledger status read");
         let last_add_confirmed =
@@ -165,7 +165,7 @@ impl BookieService {
             has_writer,
             last_entry: status.last.map(EntryId::get),
             has_no_writer: !has_writer,
-            is_in_limbo: may_lack_entries && resumed_at.is_none(),
+            is_in_limbo: may_miss_entries && resumed_at.is_none(),
         })
     }
 

@@ -25,7 +25,7 @@ use crate::metrics::DirectoryMetrics;
 
 use commands::{Command, REOPENING, StatusSender};
 use inventory::Prefixes;
-use maintenance::scrub::DamagedSegments;
+use maintenance::scrub::CorruptSegments;
 use supervisor::Supervisor;
 
 #[cfg(test)]
@@ -88,7 +88,7 @@ pub(crate) struct Store {
     limbo_below: Arc<AtomicU64>,
     durable_batch: Arc<AtomicU64>,
     /// The damage that the scrub has found.
-    damage: Arc<DamagedSegments>,
+    corruption: Arc<CorruptSegments>,
     prefixes: Arc<Prefixes>,
     /// About how many bytes were moved to other bookies since compaction last reclaimed them.
     moved_bytes: Arc<AtomicU64>,
@@ -172,7 +172,7 @@ impl Store {
             limbo_below,
             durable_batch,
             queries: Arc::new(Semaphore::new(QUERIES_MAX)),
-            damage: Arc::default(),
+            corruption: Arc::default(),
             prefixes: Arc::default(),
             moved_bytes: Arc::default(),
             metrics,
@@ -336,9 +336,9 @@ impl Store {
         &self,
         command: impl FnOnce(oneshot::Sender<T>) -> Command,
     ) -> Result<T, Refusal> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.commands.send(command(reply)).await.map_err(|_| stopped())?;
-        answer.await.map_err(|_| stopped())
+        response.await.map_err(|_| stopped())
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
-use inkfast_catalog::replication_status::{BookieCopies, ReplicationStatus};
+use inkfast_catalog::replication_status::{BookieReplicas, ReplicationStatus};
 use inkfast_protocol::messages::{CheckReplicas, ReplicaProgress, ReplicaSpans};
 use inkfast_protocol::replica::Progress;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, Refusal};
@@ -76,10 +76,10 @@ impl Client {
     ) -> Result<ReplicationStatus, Error> {
         let mut status = self.catalog().replication_status().await?;
         let connections = self.bookies().connections();
-        join_all(status.bookies.iter_mut().map(|(id, copies)| probe(connections, *id, copies)))
+        join_all(status.bookies.iter_mut().map(|(id, replicas)| probe(connections, *id, replicas)))
             .await;
         let unverified = self.catalog().unverified_ledgers(&status, observe).await?;
-        let running = status.bookies.iter().filter(|(_, copies)| copies.has_responded());
+        let running = status.bookies.iter().filter(|(_, replicas)| replicas.has_responded());
         let running = running.map(|(bookie, _)| *bookie).collect();
         let replicas =
             unverified.iter().map(|(ledger, bookies)| (ledger, bookies.clone())).collect();
@@ -89,11 +89,11 @@ impl Client {
             pending.into_iter().for_each(|bookie| status.note_incomplete(bookie, metadata));
         }
         for (bookie, response) in audit.bookies {
-            let copies = status.bookies.entry(bookie).or_default();
+            let replicas = status.bookies.entry(bookie).or_default();
             match response {
-                Response::Checked { is_refilling } => copies.is_refilling = is_refilling,
+                Response::Checked { is_refilling } => replicas.is_refilling = is_refilling,
                 Response::Unsupported => {}
-                Response::Failed(refusal) => copies.unresponsive = Some(refusal),
+                Response::Failed(refusal) => replicas.unresponsive = Some(refusal),
             }
         }
         Ok(status)
@@ -101,14 +101,14 @@ impl Client {
 }
 
 /// Probes a registered bookie. A bookie that is just restarting gets a moment.
-async fn probe(connections: &Connections, bookie: BookieId, copies: &mut BookieCopies) {
-    let Some(registration) = &copies.registration else { return };
+async fn probe(connections: &Connections, bookie: BookieId, replicas: &mut BookieReplicas) {
+    let Some(registration) = &replicas.registration else { return };
     let (began, mut backoff) = (Instant::now(), RECHECK_BACKOFF);
     loop {
         match connections.probe(bookie, registration).await {
-            Ok(it) => return (copies.faults, copies.has_mirror) = (it.faults, it.has_mirror),
+            Ok(it) => return (replicas.faults, replicas.has_mirror) = (it.faults, it.has_mirror),
             Err(_) if began.elapsed() < LAG_MAX => backoff.wait().await,
-            Err(refusal) => return copies.unresponsive = Some(refusal),
+            Err(refusal) => return replicas.unresponsive = Some(refusal),
         }
     }
 }

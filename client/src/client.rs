@@ -195,14 +195,14 @@ impl Client {
         let placement = Placement { strict_racks: options.strict_racks, ..options.placement() };
         let prepared =
             self.prepare_ledger(writer, Rule { replication: options.replication, placement });
-        let PreparedLedger { metadata, away } = prepared.await?;
+        let PreparedLedger { metadata, unwritable } = prepared.await?;
         let metadata = LedgerMetadata {
             namespace: options.namespace,
             request,
             custom: placement.added_to(options.custom_metadata),
             ..metadata
         };
-        let created = match (self.catalog.create_without(&away, &metadata).await?, request) {
+        let created = match (self.catalog.create_without(&unwritable, &metadata).await?, request) {
             (Some(version), _) => VersionedLedger { version, value: metadata },
             (None, Some(request)) => self.created_before(request, writer).await?,
             (None, None) => return Err(Error::Invalid("a ledger id was used twice".to_owned())),
@@ -214,7 +214,7 @@ impl Client {
             return Err(Error::AlreadyCreated { request, ledger: created.value.ledger });
         }
         let catalog = self.catalog.clone();
-        Ok(LedgerWriter::start(&self.bookies, catalog, created, away))
+        Ok(LedgerWriter::start(&self.bookies, catalog, created, unwritable))
     }
 
     /// Opens a ledger for reading, even while it is being written. Does not fence its writer.

@@ -10,12 +10,12 @@ use inkfast_protocol::{Group, LedgerMetadata, Placement, Replication};
 use crate::Error;
 
 pub(crate) use choose::{Candidate, Purpose, Vacancies, ensemble, improvement, replacements};
-pub(crate) use incomplete::incomplete_ensemble;
+pub(crate) use degraded::degraded_ensemble;
 pub use topology::{Misplacement, Topology};
 
 pub mod balance;
 mod choose;
-mod incomplete;
+mod degraded;
 #[cfg(test)]
 mod tests;
 mod topology;

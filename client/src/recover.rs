@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use crate::Error;
-use crate::bookies::read_stream::{self, ReadAnswer, ReadStream};
+use crate::bookies::read_stream::{self, ReadResponse, ReadStream};
 use crate::bookies::{AddEvent, Bookies, Connections, SendQueue, denial, unconfirmed};
 use crate::placement::{self, Purpose, Rule, Vacancies};
 
@@ -111,8 +111,8 @@ struct RecoveryDriver<'a> {
 impl RecoveryDriver<'_> {
     /// Fails if an event is a denial that the metastore confirms. Makes any other denial a temporary refusal.
     async fn check_denial(&self, event: &mut Event, goal: Goal) -> Result<(), Error> {
-        let (Event::Fenced { answer: Err(refusal), .. }
-        | Event::Read { answer: ReadAnswer { copy: Err(refusal), .. }, .. }
+        let (Event::Fenced { response: Err(refusal), .. }
+        | Event::Read { response: ReadResponse { copy: Err(refusal), .. }, .. }
         | Event::NotWritten { refusal, .. }) = event
         else {
             return Ok(());
@@ -195,8 +195,8 @@ impl RecoveryDriver<'_> {
 
 /// A bookie's response, or the end of its stream.
 enum Event {
-    Fenced { round: Round, place: usize, answer: Result<Option<EntryId>, Refusal> },
-    Read { round: Round, place: usize, answer: ReadAnswer },
+    Fenced { round: Round, place: usize, response: Result<Option<EntryId>, Refusal> },
+    Read { round: Round, place: usize, response: ReadResponse },
     Written { target: WriteTarget, entries: RangeInclusive<EntryId> },
     NotWritten { target: WriteTarget, refusal: Refusal },
 }
@@ -211,13 +211,13 @@ struct WriteTarget {
 
 fn on_event(recovery: &mut Recovery, event: Event) {
     match event {
-        Event::Fenced { round, place, answer: Ok(confirmed) } => {
+        Event::Fenced { round, place, response: Ok(confirmed) } => {
             recovery.on_fenced(round, place, confirmed);
         }
-        Event::Fenced { round, place, answer: Err(refusal) } => {
+        Event::Fenced { round, place, response: Err(refusal) } => {
             recovery.on_fence_refused(round, place, refusal);
         }
-        Event::Read { round, place, answer: ReadAnswer { entry, copy, .. } } => match copy {
+        Event::Read { round, place, response: ReadResponse { entry, copy, .. } } => match copy {
             Ok(copy) => recovery.on_copy(round, copy),
             Err(refusal) => recovery.on_read_refused(round, place, entry, refusal),
         },
@@ -240,7 +240,7 @@ fn choose_bookies(bookies: &Bookies, recovery: &Recovery) -> BTreeMap<usize, Boo
     let vacancies =
         Vacancies { ensemble, sites: &registry.sites(ensemble), places: recovery.vacant_places() };
     let rule = Rule { replication: recovery.replication(), placement: recovery.placement() };
-    placement::replacements(&candidates, rule, &vacancies, Purpose::Restore)
+    placement::replacements(&candidates, rule, &vacancies, Purpose::Repair)
 }
 
 /// The ledger's metadata in the metastore, which may be unavailable for a while.
@@ -330,8 +330,8 @@ impl Streams {
         let ledger = self.ledger;
         let events = self.events.clone();
         self.spawn(async move {
-            let answer = connections.fence(bookie, ledger, deadline).await;
-            let _ = events.send(Event::Fenced { round, place, answer }).await;
+            let response = connections.fence(bookie, ledger, deadline).await;
+            let _ = events.send(Event::Fenced { round, place, response }).await;
         });
     }
 
@@ -356,13 +356,13 @@ impl Streams {
         let connections = self.bookies.connections().clone();
         let deadline = connections.deadlines().read.saturating_mul(self.patience());
         let stream = ReadStream { bookie, ledger: self.ledger, fence: true, deadline };
-        let (sender, mut answers) = mpsc::channel(1);
+        let (sender, mut responses) = mpsc::channel(1);
         self.spawn(read_stream::run(connections, stream, requested, sender));
         let events = self.events.clone();
         self.spawn(async move {
-            while let Some(answers) = answers.recv().await {
-                for answer in answers {
-                    if events.send(Event::Read { round, place, answer }).await.is_err() {
+            while let Some(responses) = responses.recv().await {
+                for response in responses {
+                    if events.send(Event::Read { round, place, response }).await.is_err() {
                         return;
                     }
                 }

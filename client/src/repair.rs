@@ -19,16 +19,16 @@ use crate::bookies::Bookies;
 use crate::placement::Topology;
 use crate::{Error, LedgerReader, UnreadableEntry};
 
-use copies::Copies;
 use pace::Pace;
 use plans::Move;
+use transfer::Transfer;
 
-mod copies;
 mod pace;
 mod plans;
 mod rebalance;
 #[cfg(test)]
 mod tests;
+mod transfer;
 
 /// How many small ledgers are repaired at the same time. A large one is repaired alone.
 const LEDGERS_MAX: u32 = 32;
@@ -153,7 +153,7 @@ impl Repairer {
 
     /// Copies missing entries to a bookie of their ensemble. The range must be
     /// within one fragment. Unconfirmed entries may be among them: such a copy is like a late add of the writer.
-    pub async fn restore(
+    pub async fn fetch(
         &self,
         known: &VersionedLedger,
         place: usize,
@@ -186,8 +186,8 @@ impl Repairer {
         let running =
             ensemble.filter(|bookie| connections.registry().registration(**bookie).is_some());
         let asked = running.map(|bookie| connections.may_have_writer(*bookie, ledger));
-        let answers = futures::future::join_all(asked).await;
-        Ok(answers.is_empty() || answers.iter().any(|answer| *answer != Ok(false)))
+        let responses = futures::future::join_all(asked).await;
+        Ok(responses.is_empty() || responses.iter().any(|response| *response != Ok(false)))
     }
 
     /// Copies the entries of the first moves, one fragment after another. Returns these moves.
@@ -243,12 +243,12 @@ impl Repairer {
         // Otherwise the reader would stop at the last add confirmed that the bookies know.
         reader.note_confirmed(Some(last));
         let mut entries = pin!(reader.read(range));
-        let mut copies = Copies::new(&self.bookies, &known.value, replacements);
+        let mut transfer = Transfer::new(&self.bookies, &known.value, replacements);
         let mut is_read = false;
-        while !(is_read && copies.are_written()) {
+        while !(is_read && transfer.are_written()) {
             tokio::select! {
-                took = copies.written() => self.pace.on_written(took?),
-                entry = entries.next(), if !is_read && copies.has_room() => match entry {
+                took = transfer.written() => self.pace.on_written(took?),
+                entry = entries.next(), if !is_read && transfer.has_room() => match entry {
                     Some(Err(Error::Unreadable { lost: unreadable, .. }))
                         if known.value.forced_end.is_some() && self.is_gone(&unreadable, &replaced, lost) =>
                     {
@@ -257,7 +257,7 @@ impl Repairer {
                     }
                     Some(entry) => {
                         let entry = entry?;
-                        if copies.send(&entry) {
+                        if transfer.send(&entry) {
                             self.pace.take(entry.bytes().len()).await;
                         }
                     }

@@ -39,8 +39,8 @@ pub struct Request {
     pub accepts_loss: bool,
 }
 
-/// The outcome of a survey of the bookies.
-pub struct Survey {
+/// A restore that is ready to be written.
+pub struct Prepared {
     /// The catalog of the new metastore.
     pub plan: Plan,
     /// The bookie whose mirror the plan starts from, instead of the backup.
@@ -62,11 +62,11 @@ struct Sources<'a> {
 }
 
 /// Asks the bookies for everything that they know. Fails if none responds, or if one still reaches a metastore.
-pub fn survey(endpoint: &Endpoint, request: Request) -> BoxFuture<'_, Result<Survey, Error>> {
+pub fn prepare(endpoint: &Endpoint, request: Request) -> BoxFuture<'_, Result<Prepared, Error>> {
     run(endpoint, request).boxed()
 }
 
-async fn run(endpoint: &Endpoint, request: Request) -> Result<Survey, Error> {
+async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
     let Request { backup: mut snapshot, bookies, first_number, is_dry_run, accepts_loss } = request;
     let (responding, failures) = Default::default();
     let mut sources = Sources { endpoint, responding, failures, silent_addresses: 0 };
@@ -75,11 +75,11 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Survey, Error> {
     let (mut mirror, mut asked) = (None, Vec::new());
     // A mirror may name a bookie that has a newer one.
     loop {
-        let places = snapshot.places().filter(|(id, _)| !sources.responding.contains_key(id));
-        let places: Vec<_> =
-            places.map(|(id, at)| (Some(id), at)).filter(|it| !asked.contains(it)).collect();
-        asked.extend(places.clone());
-        sources.add(places).await;
+        let addresses = snapshot.addresses().filter(|(id, _)| !sources.responding.contains_key(id));
+        let addresses: Vec<_> =
+            addresses.map(|(id, at)| (Some(id), at)).filter(|it| !asked.contains(it)).collect();
+        asked.extend(addresses.clone());
+        sources.add(addresses).await;
         let Some(newest) =
             sources.newest_mirror().filter(|it| it.mirror_revision() > snapshot.revision)
         else {
@@ -98,7 +98,7 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Survey, Error> {
         let inventory = sources.inventory(None, has_mirror).await?;
         let (is_exact, plan) = (inventory.can_close, Plan::new(snapshot.clone(), inventory)?);
         if plan.report().risks_loss() {
-            return Ok(Survey { plan, mirror, failures: sources.failures, is_exact });
+            return Ok(Prepared { plan, mirror, failures: sources.failures, is_exact });
         }
     }
     let fence_below = (!is_dry_run).then_some(first_number);
@@ -114,7 +114,7 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Survey, Error> {
         stream::iter(closings.map(FutureExt::boxed)).buffer_unordered(CLOSINGS_MAX).boxed();
     let closed: Vec<_> = closings.try_collect().await?;
     closed.into_iter().for_each(|metadata| plan.set_closed(metadata));
-    Ok(Survey { plan, mirror, failures: sources.failures, is_exact })
+    Ok(Prepared { plan, mirror, failures: sources.failures, is_exact })
 }
 
 fn clock_is_behind() -> Error {
@@ -124,10 +124,10 @@ fn clock_is_behind() -> Error {
 }
 
 impl Sources<'_> {
-    async fn add(&mut self, places: Vec<(Option<BookieId>, Vec<String>)>) {
+    async fn add(&mut self, bookies: Vec<(Option<BookieId>, Vec<String>)>) {
         let connecting =
-            places.iter().map(|(id, at)| Source::connect(self.endpoint, *id, at.clone()));
-        for ((_, addresses), connected) in places.iter().zip(join_all(connecting).await) {
+            bookies.iter().map(|(id, at)| Source::connect(self.endpoint, *id, at.clone()));
+        for ((_, addresses), connected) in bookies.iter().zip(join_all(connecting).await) {
             match connected {
                 Ok(source) => drop(self.responding.insert(source.id, source)),
                 Err(error) => drop(self.failures.insert(addresses.join(", "), error.to_string())),
@@ -168,7 +168,7 @@ impl Sources<'_> {
         has_mirror: bool,
     ) -> Result<Inventory, Error> {
         // All fences come first: an entry that is confirmed later could be on bookies that have listed theirs.
-        try_join_all(self.responding.values_mut().map(|source| source.survey(fence_below))).await?;
+        try_join_all(self.responding.values_mut().map(|source| source.query(fence_below))).await?;
         let mut inventory = Inventory { has_mirror, ..Inventory::default() };
         for source in self.responding.values() {
             match source.holdings(!has_mirror).await {
@@ -185,7 +185,7 @@ impl Sources<'_> {
         }
         self.responding.retain(|id, _| inventory.bookies.contains_key(id));
         inventory.silent_addresses = self.silent_addresses;
-        inventory.can_close = self.responding.values().all(Source::is_surveyed);
+        inventory.can_close = self.responding.values().all(Source::can_close);
         Ok(inventory)
     }
 
@@ -197,7 +197,7 @@ impl Sources<'_> {
     ) -> Result<LedgerMetadata, Error> {
         let holders = |entry: u64| {
             let holders = holdings.iter().filter(move |(_, holding)| holding.last >= Some(entry));
-            holders.filter_map(|(id, _)| self.responding.get(id)).filter(|it| it.is_surveyed())
+            holders.filter_map(|(id, _)| self.responding.get(id)).filter(|it| it.can_close())
         };
         let mut stored = BTreeMap::new();
         for source in holders(closing.from().get()).collect::<Vec<_>>() {

@@ -109,7 +109,7 @@ impl RemoteMetastore {
                     let waited = since.elapsed();
                     tracing::warn!(members, ?waited, "metastore unavailable, waiting");
                 }
-                answered => return answered.map(drop),
+                responded => return responded.map(drop),
             }
             timeout = WAIT_MAX.min(2 * timeout);
         }
@@ -150,14 +150,14 @@ impl RemoteMetastore {
             return vec![("all addresses".to_owned(), Err(Error::unavailable(conflict.clone())))];
         }
         for _ in 0..STATUS_ROUNDS {
-            let has_answered = |address: &str| {
+            let has_responded = |address: &str| {
                 all.iter().any(|(asked, answer)| {
                     asked == address || answer.as_ref().is_ok_and(|it| it.status.address == address)
                 })
             };
             let mut asked = JoinSet::new();
             for member in self.leader.members().all() {
-                if !has_answered(member.address()) {
+                if !has_responded(member.address()) {
                     asked.spawn(
                         async move { (member.address().to_owned(), report_of(&member).await) },
                     );
@@ -261,7 +261,7 @@ impl RemoteMetastore {
     async fn call_any(&self, request: Request) -> Result<Answer, Error> {
         match self.leader.ask_any(request, self.timeout).await {
             Err(Error::Refused { why }) => Err(Error::Unavailable { why }),
-            answered => answered,
+            responded => responded,
         }
     }
 }

@@ -20,8 +20,8 @@ const APPENDS: [&str; 4] = ["append", "confirmation", "log.append", "log confirm
 pub(crate) struct Oracle {
     state: Arc<Mutex<State>>,
     /// The answers of the metastore, which are checked at the end.
-    pub(crate) metastore: metastore::Answers,
-    pub(crate) logs: logs::Answers,
+    pub(crate) metastore: metastore::Responses,
+    pub(crate) logs: logs::Responses,
 }
 
 #[derive(Default)]

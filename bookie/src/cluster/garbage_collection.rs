@@ -27,7 +27,7 @@ const ROUND: Duration = Duration::from_secs(3600);
 /// How long after a deletion an entry may still arrive. Then no writer uses the ledger any more.
 const LATE_MAX: Duration = Duration::from_secs(1800);
 /// The timeout for asking a store which ledgers it has.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a deletion waits for the mirror of the catalog.
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(3);
 /// How many ledgers are collected at once.
@@ -162,7 +162,7 @@ impl Collector {
     /// Returns the ledgers that a store has live records of, among some. Skips a store that has
     /// failed or hangs, so that the others are collected.
     async fn live_ledgers(&self, store: &Store, ledgers: Vec<LedgerId>) -> Vec<LedgerId> {
-        if let Ok(Ok(live)) = timeout(ANSWER_TIMEOUT, store.live_ledgers(ledgers)).await {
+        if let Ok(Ok(live)) = timeout(RESPONSE_TIMEOUT, store.live_ledgers(ledgers)).await {
             return live;
         }
         self.has_skipped_store.store(true, Ordering::Relaxed);

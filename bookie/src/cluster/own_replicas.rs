@@ -11,7 +11,7 @@ use std::time::Duration;
 use inkfast::repair::Repairer;
 use inkfast::{Client, Error};
 use inkfast_catalog::CatalogError;
-use inkfast_catalog::incomplete::{Holding, MissingEntries};
+use inkfast_catalog::incomplete::{MissingEntries, ReplicaRecord};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::READ_ENTRIES_MAX;
 use inkfast_protocol::replica::{Span, is_verified};
@@ -70,20 +70,20 @@ impl OwnReplicas {
         end: EntryId,
     ) -> Result<Completion, Error> {
         let (catalog, ledger) = (self.client.catalog(), known.value.ledger);
-        let Some(mut holding) = catalog.holding(self.bookie, ledger).await? else {
+        let Some(mut record) = catalog.replica_record(self.bookie, ledger).await? else {
             return Ok(Completion::Final);
         };
         let store = self.store(ledger).await?;
         let refill_end = known.value.refill_end(self.bookie, self.writers.resumes_at(ledger));
         let end = end.max(refill_end.unwrap_or_else(|| known.value.last_fragment().first));
         let awaits_end = refill_end.is_none() && store.is_in_limbo(ledger);
-        let fetched = self.fetch_missing(&store, known, end, &mut holding).await;
+        let fetched = self.fetch_missing(&store, known, end, &mut record).await;
         if awaits_end {
             // Also after an error: a recovery may be needed to tell which entries exist.
             return Ok(Completion::AwaitsEnd);
         }
         if let Err(error) = fetched {
-            catalog.mark_copy(self.bookie, ledger).await?;
+            catalog.mark_replica(self.bookie, ledger).await?;
             return Err(error);
         }
         let is_closed = known.value.entry_count().is_some();
@@ -91,9 +91,9 @@ impl OwnReplicas {
             store.note_refilled(ledger, confirmed).await;
         }
         let must_record =
-            holding.missing.is_some() || is_closed && !is_verified(known, holding.version);
+            record.missing.is_some() || is_closed && !is_verified(known, record.version);
         if must_record
-            && !catalog.record_complete(self.bookie, self.process, known, holding.version).await?
+            && !catalog.record_complete(self.bookie, self.process, known, record.version).await?
         {
             return Ok(Completion::NotRecorded);
         }
@@ -121,21 +121,20 @@ impl OwnReplicas {
         store: &Store,
         known: &VersionedLedger,
         end: EntryId,
-        holding: &mut Holding,
+        record: &mut ReplicaRecord,
     ) -> Result<(), Error> {
         let (catalog, ledger) = (self.client.catalog(), known.value.ledger);
         let mut replica = known.value.replica(self.bookie);
         replica.spans.iter_mut().for_each(|span| span.end = span.end.min(end));
         let progress = store.progress(&replica, Instant::now() + COMPARISON_TIME).await;
         let from = progress.map_err(|refusal| not_examined(ledger, &refusal))?.complete_below;
-        if holding.missing.is_none() && end.get().saturating_sub(from.get()) > UNMARKED_ENTRIES_MAX
-        {
-            catalog.mark_copy(self.bookie, ledger).await?;
+        if record.missing.is_none() && end.get().saturating_sub(from.get()) > UNMARKED_ENTRIES_MAX {
+            catalog.mark_replica(self.bookie, ledger).await?;
             // A writer's mark comes with new metadata, so it is not cleared by mistake.
-            *holding = catalog.holding(self.bookie, ledger).await?.unwrap_or(*holding);
+            *record = catalog.replica_record(self.bookie, ledger).await?.unwrap_or(*record);
         }
         for span in replica.spans {
-            self.fetch_span(store, known, Span { first: span.first.max(from), ..span }, holding)
+            self.fetch_span(store, known, Span { first: span.first.max(from), ..span }, record)
                 .await?;
         }
         Ok(())
@@ -146,7 +145,7 @@ impl OwnReplicas {
         store: &Store,
         known: &VersionedLedger,
         span: Span,
-        holding: &mut Holding,
+        record: &mut ReplicaRecord,
     ) -> Result<(), Error> {
         let (ledger, fragment) = (known.value.ledger, known.value.fragment_of(span.first));
         let count = span.end.get().saturating_sub(fragment.first.get());
@@ -168,7 +167,7 @@ impl OwnReplicas {
                         if let Some((first, last)) = run.replace((entry, entry)) {
                             self.fetch(known, span.place, first, last).await?;
                             let bytes = (last.get() - first.get() + 1) * entry_bytes;
-                            self.publish_progress(ledger, holding, bytes).await?;
+                            self.publish_progress(ledger, record, bytes).await?;
                         }
                     }
                 }
@@ -184,19 +183,19 @@ impl OwnReplicas {
     async fn publish_progress(
         &self,
         ledger: LedgerId,
-        holding: &mut Holding,
+        record: &mut ReplicaRecord,
         bytes: u64,
     ) -> Result<(), Error> {
-        let Some(missing) = holding.missing.filter(|_| bytes >= RUN_BYTES / 2) else {
+        let Some(missing) = record.missing.filter(|_| bytes >= RUN_BYTES / 2) else {
             return Ok(());
         };
         let missing = MissingEntries { bytes_max: missing.bytes_max.saturating_sub(bytes) };
         let catalog = self.client.catalog();
         // If another mark is there, it stays, and the replica is compared once more.
         if let Some(version) =
-            catalog.replace_mark(self.bookie, ledger, holding.version, missing).await?
+            catalog.replace_mark(self.bookie, ledger, record.version, missing).await?
         {
-            *holding = Holding { version, missing: Some(missing) };
+            *record = ReplicaRecord { version, missing: Some(missing) };
         }
         Ok(())
     }
@@ -207,18 +206,18 @@ impl OwnReplicas {
             sleep(CORRUPTION_INTERVAL).await;
             let mut corrupt = BTreeMap::<LedgerId, Vec<EntryId>>::new();
             for (ledger, entry) in
-                self.directories.stores().flat_map(|store| store.damaged_entries().entries)
+                self.directories.stores().flat_map(|store| store.corrupt_entries().entries)
             {
                 corrupt.entry(ledger).or_default().push(entry);
             }
-            let mut has_lost_copies = false;
+            let mut has_lost_replicas = false;
             for (ledger, entries) in corrupt {
                 if let Err(error) = self.replace(ledger, entries).await {
                     tracing::warn!(%ledger, %error, "corrupt replicas not replaced, retrying later");
-                    has_lost_copies = true;
+                    has_lost_replicas = true;
                 }
             }
-            self.directories.set_has_lost_copies(has_lost_copies);
+            self.directories.set_has_lost_replicas(has_lost_replicas);
         }
     }
 
@@ -282,7 +281,7 @@ impl OwnReplicas {
         first: EntryId,
         last: EntryId,
     ) -> Result<(), Error> {
-        self.repairer.restore(known, place, self.bookie, first..=last).await?;
+        self.repairer.fetch(known, place, self.bookie, first..=last).await?;
         tracing::info!(ledger = %known.value.ledger, %first, %last, "missing entries re-replicated");
         Ok(())
     }

@@ -97,7 +97,7 @@ impl Repairs {
     }
 
     async fn repair_all(&self, recoveries: &Recoveries) {
-        let mut away_since = BTreeMap::new();
+        let mut down_since = BTreeMap::new();
         let mut before = Bookies::default();
         // Delays the next round while nothing can be repaired and no bookie changes its state.
         let mut backoff = Backoff::from_millis(2000, 60_000);
@@ -105,7 +105,7 @@ impl Repairs {
         loop {
             sleep(INTERVAL).await;
             let repaired = async {
-                let bookies = self.find_bookies(&mut away_since).await?;
+                let bookies = self.find_bookies(&mut down_since).await?;
                 let is_new =
                     bookies != before || recoveries.has_progress.swap(false, Ordering::Relaxed);
                 if !is_new && Instant::now() < next_at {
@@ -170,20 +170,20 @@ impl Repairs {
         Ok(complete > 0)
     }
 
-    /// Returns the bookies by state. `away_since` tracks since when each bookie is down.
+    /// Returns the bookies by state. `down_since` tracks since when each bookie is down.
     async fn find_bookies(
         &self,
-        away_since: &mut BTreeMap<BookieId, Instant>,
+        down_since: &mut BTreeMap<BookieId, Instant>,
     ) -> Result<Bookies, Error> {
         let registered = self.catalog.registrations().await?;
         let running: BTreeSet<BookieId> = registered.iter().map(|(bookie, _)| *bookie).collect();
-        let mut away = self.catalog.bookies().await?;
-        away.retain(|bookie| !running.contains(bookie));
+        let mut down = self.catalog.bookies().await?;
+        down.retain(|bookie| !running.contains(bookie));
         let delay = self.catalog.repair_settings().await?.delay();
         let now = Instant::now();
-        let since = |bookie| (bookie, away_since.get(&bookie).copied().unwrap_or(now));
-        *away_since = away.into_iter().map(since).collect();
-        let lost = away_since.iter().filter(|(_, since)| since.elapsed() >= delay);
+        let since = |bookie| (bookie, down_since.get(&bookie).copied().unwrap_or(now));
+        *down_since = down.into_iter().map(since).collect();
+        let lost = down_since.iter().filter(|(_, since)| since.elapsed() >= delay);
         let lost = lost.map(|(bookie, _)| *bookie).collect();
         Ok(Bookies { running, lost, drained: self.catalog.drained_bookies().await? })
     }
@@ -196,19 +196,19 @@ impl Repairs {
             return Ok(BTreeMap::new());
         }
         let status = self.catalog.replication_status().await?;
-        let mut lacking = status.under_replicated();
+        let mut under_replicated = status.under_replicated();
         let mut due = BTreeSet::new();
         for bookie in lost.union(drained) {
-            let ledgers = status.bookies.get(bookie).map(|copies| &copies.ledgers[..]);
+            let ledgers = status.bookies.get(bookie).map(|replicas| &replicas.ledgers[..]);
             for ledger in ledgers.unwrap_or_default() {
                 if owner(*ledger, &bookies.running) == Some(self.bookie) {
-                    lacking.entry(*ledger).or_default().insert(*bookie);
+                    under_replicated.entry(*ledger).or_default().insert(*bookie);
                     due.insert(*ledger);
                 }
             }
         }
-        lacking.retain(|ledger, _| due.contains(ledger));
-        Ok(lacking.into_iter().map(|(ledger, without)| (ledger, without.len())).collect())
+        under_replicated.retain(|ledger, _| due.contains(ledger));
+        Ok(under_replicated.into_iter().map(|(ledger, without)| (ledger, without.len())).collect())
     }
 
     /// Recovers the open ledgers that block a repair, once they have had no writer for a while.

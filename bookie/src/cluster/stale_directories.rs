@@ -124,7 +124,7 @@ async fn check_one(
     if let Some(complete_from) = state.complete_from() {
         directory.enter_limbo(complete_from).await;
         // Before the bookie is registered, so that its copies never count as whole.
-        catalog.mark_copies_below(bookie, complete_from).await?;
+        catalog.mark_replicas_below(bookie, complete_from).await?;
     }
     Ok(Some(state))
 }

@@ -15,7 +15,7 @@ use uuid::Uuid;
 use super::config::{Config, Options};
 use super::{rejoin, standby};
 use crate::Error;
-use crate::cluster::places::NewPlace;
+use crate::cluster::newcomer::NewBookie;
 use crate::cluster::predecessor::Predecessor;
 use crate::cluster::registration::fence_writers;
 use crate::cluster::repair::follow_operator;
@@ -92,7 +92,7 @@ async fn admit(
     if options.rejoins_in_place && checked.bookie().is_none() {
         checked.rejoined = rejoin::last_at(catalog, &addresses).await?;
     }
-    let place = NewPlace { catalog, endpoint, dir: &config.dirs[0], name, addresses };
+    let place = NewBookie { catalog, endpoint, dir: &config.dirs[0], name, addresses };
     let Some(bookie) = checked.bookie() else {
         return place.check(options.checks_place).await;
     };

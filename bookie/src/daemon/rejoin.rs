@@ -8,7 +8,7 @@ use inkfast_wire::Endpoint;
 use tokio::time::sleep;
 
 use crate::Error;
-use crate::cluster::places::is_running_at;
+use crate::cluster::newcomer::is_running_at;
 
 /// How often the registration of a killed process is read until its lease expires.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -20,11 +20,11 @@ pub(super) async fn last_at(
     catalog: &Catalog,
     addresses: &[String],
 ) -> Result<Option<BookieId>, Error> {
-    let mut places = catalog.last_registrations().await?;
-    places.retain(|_, place| place.addresses.iter().any(|it| addresses.contains(it)));
+    let mut last_registrations = catalog.last_registrations().await?;
+    last_registrations.retain(|_, place| place.addresses.iter().any(|it| addresses.contains(it)));
     let mut found = Vec::new();
-    for bookie in places.keys() {
-        if places.len() == 1 || !catalog.ledgers_of(*bookie, None).await?.is_empty() {
+    for bookie in last_registrations.keys() {
+        if last_registrations.len() == 1 || !catalog.ledgers_of(*bookie, None).await?.is_empty() {
             found.push(*bookie);
         }
     }

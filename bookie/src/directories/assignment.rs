@@ -82,11 +82,11 @@ pub(super) async fn find_ledger(
         .iter()
         .enumerate()
         .map(|(number, directory)| async move { (number, directory.presence(ledger).await) });
-    let mut answers: FuturesUnordered<_> = asked.collect();
+    let mut responses: FuturesUnordered<_> = asked.collect();
     let mut failed = None;
     let mut unsure = Vec::new();
     let mut lost = Vec::new();
-    while let Some((number, presence)) = answers.next().await {
+    while let Some((number, presence)) = responses.next().await {
         match presence {
             // The other answers do not matter: a ledger is in one directory only.
             Ok(Presence::Present) => return Ok(Some(number)),

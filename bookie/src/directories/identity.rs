@@ -73,7 +73,7 @@ pub(crate) struct DirectoryIdentity {
 pub(crate) struct IdentityFiles {
     pub(crate) identity: DirectoryIdentity,
     /// Describes the damage of one of the files.
-    pub(crate) damage: Option<String>,
+    pub(crate) corruption: Option<String>,
     /// The file that has to be rewritten.
     outdated: Option<&'static str>,
 }
@@ -81,7 +81,7 @@ pub(crate) struct IdentityFiles {
 /// Why an identity file cannot be used.
 enum Unusable {
     Missing,
-    Damaged(String),
+    Corrupt(String),
     /// The disk has failed, or is read-only.
     Unreadable(io::Error),
     /// The file is intact, and this program must not use the directory.
@@ -91,12 +91,12 @@ enum Unusable {
 /// Returns the identity of a directory, and rewrites a file that is damaged, missing or older than
 /// the other. Returns none if the directory was never formatted. Blocks.
 pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<DirectoryIdentity>, Error> {
-    let Some(IdentityFiles { identity, damage, outdated }) = read(disk, dir)? else {
+    let Some(IdentityFiles { identity, corruption, outdated }) = read(disk, dir)? else {
         return Ok(None);
     };
     let dir = dir.display();
-    if let Some(damage) = damage {
-        tracing::warn!(%dir, damage, "identity file unusable, restoring it from its copy");
+    if let Some(corruption) = corruption {
+        tracing::warn!(%dir, corruption, "identity file unusable, restoring it from its copy");
     }
     if let Some(name) = outdated
         && let Err(error) = write_file(disk, name, &encode(&identity))
@@ -112,34 +112,34 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<IdentityFiles>,
     match (read_file(disk, FILE), read_file(disk, COPY)) {
         (Ok(identity), copy) => {
             let outdated = copy.as_ref().ok().is_none_or(|copy| *copy != identity).then_some(COPY);
-            let damage = match copy {
-                Err(Unusable::Damaged(why)) => Some(format!("the file '{COPY}' {why}")),
+            let corruption = match copy {
+                Err(Unusable::Corrupt(why)) => Some(format!("the file '{COPY}' {why}")),
                 Err(Unusable::Unreadable(error)) => {
                     Some(format!("the file '{COPY}' cannot be read: {error}"))
                 }
                 _ => None,
             };
-            Ok(Some(IdentityFiles { identity, damage, outdated }))
+            Ok(Some(IdentityFiles { identity, corruption, outdated }))
         }
         (Err(Unusable::Refused(why)), _) => refused(FILE, why),
         (Err(Unusable::Missing), Err(Unusable::Missing)) => Ok(None),
         (Err(unusable), Ok(identity)) => {
             let why = match unusable {
-                Unusable::Damaged(why) => why,
+                Unusable::Corrupt(why) => why,
                 Unusable::Unreadable(error) => format!("cannot be read: {error}"),
                 _ => "is missing".to_owned(),
             };
-            let damage = Some(format!("the file '{FILE}' {why}"));
-            Ok(Some(IdentityFiles { identity, damage, outdated: Some(FILE) }))
+            let corruption = Some(format!("the file '{FILE}' {why}"));
+            Ok(Some(IdentityFiles { identity, corruption, outdated: Some(FILE) }))
         }
         (Err(Unusable::Unreadable(error)), Err(_)) | (Err(_), Err(Unusable::Unreadable(error))) => {
             Err(unusable(dir, &error))
         }
-        (Err(Unusable::Damaged(why)), Err(_)) => refused(
+        (Err(Unusable::Corrupt(why)), Err(_)) => refused(
             FILE,
             format!("{why}, and '{COPY}' is missing or unusable too; restore one of them"),
         ),
-        (Err(_), Err(Unusable::Damaged(why) | Unusable::Refused(why))) => refused(COPY, why),
+        (Err(_), Err(Unusable::Corrupt(why) | Unusable::Refused(why))) => refused(COPY, why),
     }
 }
 
@@ -260,16 +260,16 @@ fn encode(identity: &DirectoryIdentity) -> Vec<u8> {
 }
 
 fn decode(contents: &[u8]) -> Result<DirectoryIdentity, Unusable> {
-    let damaged = |why: &str| Unusable::Damaged(why.to_owned());
+    let corrupt = |why: &str| Unusable::Corrupt(why.to_owned());
     let (header, message) =
-        contents.split_at_checked(HEADER_BYTES).ok_or_else(|| damaged("is too short"))?;
+        contents.split_at_checked(HEADER_BYTES).ok_or_else(|| corrupt("is too short"))?;
     if &header[..MAGIC.len()] != MAGIC {
-        return Err(damaged("is not a bookie identity file"));
+        return Err(corrupt("is not a bookie identity file"));
     }
     if crc32c::crc32c(message).to_le_bytes() != header[MAGIC.len()..] {
-        return Err(damaged("is corrupt"));
+        return Err(corrupt("is corrupt"));
     }
-    let message = proto::Identity::decode(message).map_err(|_| damaged("is corrupt"))?;
+    let message = proto::Identity::decode(message).map_err(|_| corrupt("is corrupt"))?;
     if message.usable_from > FORMAT_VERSION {
         return Err(Unusable::Refused(format!(
             "has format version {}, but this release supports up to {FORMAT_VERSION}; upgrade \
@@ -277,7 +277,7 @@ fn decode(contents: &[u8]) -> Result<DirectoryIdentity, Unusable> {
             message.usable_from
         )));
     }
-    message.into_identity().ok_or_else(|| damaged("is corrupt"))
+    message.into_identity().ok_or_else(|| corrupt("is corrupt"))
 }
 
 impl proto::Identity {
@@ -380,23 +380,23 @@ mod tests {
     fn either_file_is_enough_and_the_other_is_rewritten() {
         let dir = Path::new("d");
         for (bad, good) in [(FILE, COPY), (COPY, FILE)] {
-            let damages: [&dyn Fn(&MemoryDisk); 4] = [
+            let corruptions: [&dyn Fn(&MemoryDisk); 4] = [
                 &|disk| disk.flip_bit(bad, 50, 1),
                 &|disk| disk.open(bad).unwrap().set_len(0).unwrap(),
                 &|disk| disk.fail_reads(bad, true),
                 &|disk| disk.remove(bad).unwrap(),
             ];
-            for (number, damage) in damages.iter().enumerate() {
+            for (number, corruption) in corruptions.iter().enumerate() {
                 let disk = MemoryDisk::new();
                 format(&disk, dir, &identity([3, 4])).unwrap();
-                damage(&disk);
+                corruption(&disk);
                 // A missing copy is not corruption: older releases write none.
                 let is_expected = bad == COPY && number == 3;
-                let found = read(&disk, dir).unwrap().unwrap().damage;
+                let found = read(&disk, dir).unwrap().unwrap().corruption;
                 let is_found = found.is_some_and(|found| found.contains(bad));
                 assert_eq!(is_found, !is_expected, "{bad}, {number}");
                 assert_eq!(load(&disk, dir).unwrap(), Some(identity([3, 4])), "{bad}, {number}");
-                assert!(read(&disk, dir).unwrap().unwrap().damage.is_none(), "{bad}, {number}");
+                assert!(read(&disk, dir).unwrap().unwrap().corruption.is_none(), "{bad}, {number}");
                 disk.flip_bit(good, 50, 1);
                 assert_eq!(load(&disk, dir).unwrap(), Some(identity([3, 4])), "{bad}, {number}");
                 disk.flip_bit(FILE, 50, 1);

@@ -16,7 +16,7 @@ use super::disk_probe::DiskProbe;
 use super::free_space::{SpaceGauge, measure};
 use super::numbers::{GENERATION, LIMBO_END};
 use super::ownership::Directory;
-use super::{ANSWER_TIMEOUT, incarnation};
+use super::{RESPONSE_TIMEOUT, incarnation};
 use crate::Error;
 use crate::journal::ReplayReport;
 use crate::memory_budget::MemoryBudget;
@@ -32,7 +32,7 @@ pub(crate) struct OpenDirectory {
     executor: Executor,
     probe: DiskProbe,
     /// A ledger whose lookup failed or timed out.
-    unanswered: Mutex<Option<LedgerId>>,
+    outstanding: Mutex<Option<LedgerId>>,
     /// How many new ledgers this process has assigned to the directory.
     new_ledgers: AtomicU64,
     metrics: DirectoryMetrics,
@@ -66,7 +66,7 @@ impl OpenDirectory {
             journal,
             executor,
             probe,
-            unanswered: Mutex::default(),
+            outstanding: Mutex::default(),
             metrics,
             new_ledgers: AtomicU64::new(0),
         };
@@ -166,15 +166,15 @@ impl OpenDirectory {
     /// Asks the store whether it has records of a ledger.
     pub(super) async fn presence(&self, ledger: LedgerId) -> Result<Presence, Refusal> {
         let timed_out = |_| Err(Refusal::Unknown("a disk is unresponsive".to_owned()));
-        let answer = timeout(ANSWER_TIMEOUT, self.store.presence(ledger)).await;
-        let answer = answer.unwrap_or_else(timed_out);
-        self.set_unanswered(answer.is_err().then_some(ledger));
-        answer
+        let response = timeout(RESPONSE_TIMEOUT, self.store.presence(ledger)).await;
+        let response = response.unwrap_or_else(timed_out);
+        self.set_outstanding(response.is_err().then_some(ledger));
+        response
     }
 
     /// Repeats the last lookup if it failed or timed out.
     pub(super) async fn ask_again(&self) {
-        if let Some(ledger) = self.unanswered() {
+        if let Some(ledger) = self.outstanding() {
             let _ = self.presence(ledger).await;
         }
     }
@@ -183,7 +183,7 @@ impl OpenDirectory {
     /// now, and cannot tell.
     pub(super) fn may_have_any_ledger(&self) -> bool {
         let has_gap = self.store.gap().borrow().is_some_and(|gap| gap.concerns_all());
-        has_gap || self.unanswered().is_some()
+        has_gap || self.outstanding().is_some()
     }
 
     /// Returns whether writers are refused here.
@@ -213,7 +213,7 @@ impl OpenDirectory {
                 "the data directory {dir} is not writable: its disk has failed, or it was removed \
                  or replaced; see the bookie's log"
             ))
-        } else if gap.is_some_and(|gap| gap.damaged) {
+        } else if gap.is_some_and(|gap| gap.corrupt) {
             Some(format!(
                 "the journal in {dir} is corrupt: replace the disk as if it were lost, and start \
                  the bookie with --rejoin-empty"
@@ -230,10 +230,10 @@ impl OpenDirectory {
     }
 
     pub(super) fn publish_metrics(&self) {
-        let damaged = self.store.damaged_entries();
+        let corrupt = self.store.corrupt_entries();
         self.metrics.publish(&DirectoryState {
             waiting_bytes: self.store.waiting_bytes(),
-            damaged_entries: damaged.entries.len() as u64 + damaged.unnamed,
+            corrupt_entries: corrupt.entries.len() as u64 + corrupt.unnamed,
             space: self.gauge.recent_space(),
             is_writable: !self.is_read_only() && !self.probe.has_failed(),
         });
@@ -263,12 +263,12 @@ impl OpenDirectory {
         self.new_ledgers.load(Ordering::Relaxed)
     }
 
-    pub(super) fn unanswered(&self) -> Option<LedgerId> {
-        *self.unanswered.lock()
+    pub(super) fn outstanding(&self) -> Option<LedgerId> {
+        *self.outstanding.lock()
     }
 
-    pub(super) fn set_unanswered(&self, ledger: Option<LedgerId>) {
-        *self.unanswered.lock() = ledger;
+    pub(super) fn set_outstanding(&self, ledger: Option<LedgerId>) {
+        *self.outstanding.lock() = ledger;
     }
 }
 
@@ -279,16 +279,16 @@ async fn settle(store: &Store, report: &ReplayReport, directory: &Directory) {
     if let Some(torn_tail) = &report.torn_tail {
         tracing::info!(%dir, ?torn_tail, "journal truncated after its last complete batch");
     }
-    for damage in &report.damages {
-        tracing::error!(%dir, %damage, "journal corrupt");
+    for corruption in &report.corruptions {
+        tracing::error!(%dir, %corruption, "journal corrupt");
     }
     // The gap is bounded by a new ledger id. The metastore has just answered, so it will be there
     // soon, and the bookie does not begin as read-only.
     let mut gap = store.gap();
     let bounded = gap.wait_for(|gap| gap.is_none_or(|gap| !gap.concerns_all()));
-    let _ = timeout(ANSWER_TIMEOUT, bounded).await;
-    if !report.damages.is_empty() {
-        let _ = timeout(ANSWER_TIMEOUT, store.leave_segment()).await;
+    let _ = timeout(RESPONSE_TIMEOUT, bounded).await;
+    if !report.corruptions.is_empty() {
+        let _ = timeout(RESPONSE_TIMEOUT, store.leave_segment()).await;
     }
     if let Some(gap) = *store.gap().borrow() {
         tracing::warn!(%dir, %gap, "index incomplete: refusing the writers of older ledgers");

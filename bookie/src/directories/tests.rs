@@ -15,7 +15,7 @@ use super::*;
 use crate::journal;
 use crate::store::{AddRequest, no_ledger_ids};
 
-mod damage;
+mod corruption;
 mod disks;
 
 /// So little that the stores also read their disks.
@@ -383,13 +383,13 @@ async fn store_that_did_not_answer_is_asked_again() {
     let world = World::new(2).await;
     let mut read_only = world.directories.read_only();
     let directory = &world.directories.0.open[0];
-    directory.set_unanswered(Some(ledger(7)));
+    directory.set_outstanding(Some(ledger(7)));
     let (open, drained) = (world.directories.0.open.clone(), watch::Sender::new(false));
     let monitor = HealthMonitor::new(open, false, drained.subscribe(), Executor::Yielding);
     monitor.publish_read_only();
     assert!(*monitor.read_only().borrow());
     sleep(2 * INTERVAL).await;
-    assert_eq!(directory.unanswered(), None);
+    assert_eq!(directory.outstanding(), None);
     assert!(!*read_only.borrow_and_update());
 }
 

@@ -16,8 +16,8 @@ use super::offline_directory::OfflineDirectory;
 use super::report::{IndexReport, Problem, Report, SegmentReport};
 use crate::index::{EntryLocation, Index, IndexError, SegmentInfo};
 use crate::journal::{
-    self, JournalDamage, JournalError, JournalPosition, JournalSettings, Reader, RecordLocation,
-    ReplayReport, SEGMENT_BYTES_MAX, ScanItem, SegmentNumber,
+    self, JournalCorruption, JournalError, JournalPosition, JournalSettings, Reader,
+    RecordLocation, ReplayReport, SEGMENT_BYTES_MAX, ScanItem, SegmentNumber,
 };
 use crate::record;
 
@@ -42,14 +42,14 @@ pub(super) fn examine(directory: &OfflineDirectory) -> Report {
         located_bytes: BTreeMap::new(),
         unindexed: Problem::new("the journal has entries that are missing from the index"),
     };
-    if let Some(damage) = &directory.label_damage {
-        let description = format!("{damage}; the next start restores it from its copy");
+    if let Some(corruption) = &directory.label_corruption {
+        let description = format!("{corruption}; the next start restores it from its copy");
         examination.add_problem(Problem::new(description));
     }
     examination.open_index(directory);
-    if let Some(ReplayReport { torn_tail, damages }) = examination.read_journal(directory) {
+    if let Some(ReplayReport { torn_tail, corruptions }) = examination.read_journal(directory) {
         examination.report.torn_tail = torn_tail;
-        damages.into_iter().for_each(|damage| examination.add_damage(damage));
+        corruptions.into_iter().for_each(|corruption| examination.add_corruption(corruption));
     }
     examination.compare(directory);
     for description in directory.disk.unreadable() {
@@ -91,7 +91,7 @@ impl Examination {
         };
         if gap.is_some_and(|gap| gap.unread_before.is_some()) {
             let why = "a rebuild was interrupted, and resumes when the bookie starts";
-            return self.on_index_failed(&IndexError::Damaged(why.to_owned()));
+            return self.on_index_failed(&IndexError::Corrupt(why.to_owned()));
         }
         self.report.index = IndexReport::Sound(start.as_ref().map(|start| start.position));
         if let Some(start) = start {
@@ -236,7 +236,7 @@ impl Examination {
                  {}: the rest is lost",
                 self.indexed.offset
             );
-            self.mark_damaged(segment);
+            self.mark_corrupt(segment);
             self.add_problem(Problem::of_journal(description));
         }
     }
@@ -273,23 +273,23 @@ impl Examination {
         if matches!(error, IndexError::Refused(_)) {
             self.report.refused = true;
             self.add_problem(Problem::new(&why));
-        } else if !matches!(self.report.index, IndexReport::Damaged(_)) {
+        } else if !matches!(self.report.index, IndexReport::Corrupt(_)) {
             self.add_problem(Problem::new(format!("{why}; it can be rebuilt from the journal")));
         }
-        self.report.index = IndexReport::Damaged(why);
+        self.report.index = IndexReport::Corrupt(why);
         self.index = None;
     }
 
-    fn add_damage(&mut self, damage: JournalDamage) {
-        let mut description = damage.to_string();
-        match damage {
-            JournalDamage::Range { segment, offset, .. } => {
-                self.mark_damaged(segment);
+    fn add_corruption(&mut self, corruption: JournalCorruption) {
+        let mut description = corruption.to_string();
+        match corruption {
+            JournalCorruption::Range { segment, offset, .. } => {
+                self.mark_corrupt(segment);
                 if (segment, offset) >= (self.indexed.segment, self.indexed.offset) {
                     description.push_str("; these records are not indexed yet");
                 }
             }
-            JournalDamage::Missing { first, last } => {
+            JournalCorruption::Missing { first, last } => {
                 let missing = self.report.segments.range_mut(first..=last);
                 missing.for_each(|(_, segment)| segment.is_whole = false);
             }
@@ -297,7 +297,7 @@ impl Examination {
         self.add_problem(Problem::of_journal(description));
     }
 
-    fn mark_damaged(&mut self, segment: SegmentNumber) {
+    fn mark_corrupt(&mut self, segment: SegmentNumber) {
         self.report.segments.entry(segment).or_default().is_whole = false;
     }
 

@@ -46,7 +46,7 @@ pub enum RecordContent {
     /// A record of an unknown kind, or with an invalid payload.
     Unknown(u8),
     /// Bytes without a valid record.
-    Damage,
+    Corruption,
 }
 
 impl RecordContent {
@@ -57,7 +57,7 @@ impl RecordContent {
             | Self::Fence(ledger)
             | Self::Writer(ledger)
             | Self::Tombstone(ledger) => Some(*ledger),
-            Self::Dropped | Self::Unknown(_) | Self::Damage => None,
+            Self::Dropped | Self::Unknown(_) | Self::Corruption => None,
         }
     }
 }
@@ -137,8 +137,8 @@ impl ListedRecord {
     fn all(segment: SegmentNumber, item: &ScanItem<'_>) -> Vec<Self> {
         let (RecordLocation { offset, payload_bytes: bytes, .. }, kind, payload) = match *item {
             ScanItem::Record(location, kind, payload) => (location, kind, payload),
-            ScanItem::Damage { offset, bytes } => {
-                return vec![Self { segment, offset, bytes, content: RecordContent::Damage }];
+            ScanItem::Corruption { offset, bytes } => {
+                return vec![Self { segment, offset, bytes, content: RecordContent::Corruption }];
             }
         };
         let listed = |content| Self { segment, offset, bytes, content };
@@ -180,7 +180,7 @@ fn scan(
             let mut visit_unbroken = |item: ScanItem<'_>| {
                 // In the newest segment, the rest of the file is a torn tail or its former
                 // contents.
-                let is_rest = matches!(item, ScanItem::Damage { offset, bytes }
+                let is_rest = matches!(item, ScanItem::Corruption { offset, bytes }
                     if !is_known && offset + bytes >= end);
                 if flow.is_continue() && !is_rest {
                     flow = visit(number, item);

@@ -19,7 +19,7 @@ pub(super) struct OfflineDirectory {
     pub(super) disk: Arc<Overlay>,
     pub(super) label: DirectoryIdentity,
     /// The damage of one of the two identity files, if there is any.
-    pub(super) label_damage: Option<String>,
+    pub(super) label_corruption: Option<String>,
 }
 
 impl OfflineDirectory {
@@ -41,7 +41,7 @@ impl OfflineDirectory {
             );
             Error::directory(dir, why)
         })?;
-        Ok(Self { disk, label: found.identity, label_damage: found.damage })
+        Ok(Self { disk, label: found.identity, label_corruption: found.corruption })
     }
 
     pub(super) fn disk(&self) -> Arc<dyn Disk> {

@@ -67,7 +67,7 @@ pub enum IndexReport {
     /// The index file does not exist.
     Missing,
     /// The index is unreadable, for this reason.
-    Damaged(String),
+    Corrupt(String),
 }
 
 /// A problem in a directory.

@@ -188,7 +188,7 @@ async fn a_missing_or_damaged_index_is_no_problem_of_the_journal() {
     let report = examine(&without);
     assert_eq!(report.index, IndexReport::Missing);
     assert!(report.problems.iter().all(|problem| !problem.in_journal), "{}", descriptions(&report));
-    let mut damaged = 0;
+    let mut corrupt = 0;
     let blocks = contents(&disk)[crate::index::FILE].len() / 4096;
     for block in 0..blocks {
         let disk = disk.copy();
@@ -200,9 +200,9 @@ async fn a_missing_or_damaged_index_is_no_problem_of_the_journal() {
             descriptions(&report)
         );
         // Pages that redb does not use can be damaged without harm.
-        damaged += usize::from(matches!(report.index, IndexReport::Damaged(_)));
+        corrupt += usize::from(matches!(report.index, IndexReport::Corrupt(_)));
     }
-    assert!(damaged > 3, "{damaged} of {blocks} blocks");
+    assert!(corrupt > 3, "{corrupt} of {blocks} blocks");
 }
 
 /// Examines a directory whose index has lost the entries of a ledger.
@@ -217,7 +217,7 @@ async fn examine_emptied(moved: bool) -> Report {
         segments: known.segments,
         verified: BTreeMap::new(),
         gap: None,
-        damaged: BTreeSet::new(),
+        corrupt: BTreeSet::new(),
         ledgers: BTreeMap::from([(ledger(1), stored)]),
         entries: BTreeMap::new(),
         emptied: BTreeSet::from([ledger(1)]),

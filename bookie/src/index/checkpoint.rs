@@ -21,7 +21,7 @@ pub(crate) struct Checkpoint {
     /// The records before the position that the index will lack.
     pub(crate) gap: Option<IndexGap>,
     /// The segments in which damage was found since the last checkpoint that the index lacks.
-    pub(crate) damaged: BTreeSet<SegmentNumber>,
+    pub(crate) corrupt: BTreeSet<SegmentNumber>,
     /// The new state of all ledgers whose state has changed.
     pub(crate) ledgers: BTreeMap<LedgerId, StoredLedger>,
     /// The locations of entries that are new or were moved, ascending and without duplicates.

@@ -22,7 +22,7 @@ pub(super) struct IndexDatabase {
     /// None after an error of the disk: redb refuses every call then, until it is opened again.
     open: RwLock<Option<OpenDatabase>>,
     /// Notified when the file is found to be damaged.
-    damage: Notify,
+    corruption: Notify,
     /// Above the ids of all ledgers that have a row; 0 until the first checkpoint.
     pub(super) ledgers_end: AtomicU64,
 }
@@ -46,7 +46,7 @@ impl IndexDatabase {
             journal,
             cache_bytes,
             open,
-            damage: Notify::new(),
+            corruption: Notify::new(),
             ledgers_end: AtomicU64::new(0),
         })
     }
@@ -80,8 +80,8 @@ impl IndexDatabase {
     }
 
     /// Waits until the file is found to be damaged.
-    pub(super) async fn damaged(&self) {
-        self.damage.notified().await;
+    pub(super) async fn corrupt(&self) {
+        self.corruption.notified().await;
     }
 
     fn run<T>(
@@ -95,9 +95,9 @@ impl IndexDatabase {
             open = self.open.read();
         }
         let Some(database) = &*open else { return Err(failed_before()) };
-        let result = work(database).map_err(|error| database.pages.damaged_or(error));
-        if matches!(result, Err(IndexError::Damaged(_))) {
-            self.damage.notify_one();
+        let result = work(database).map_err(|error| database.pages.corrupt_or(error));
+        if matches!(result, Err(IndexError::Corrupt(_))) {
+            self.corruption.notify_one();
         }
         if matches!(result, Err(IndexError::Io(_))) {
             drop(open);
@@ -124,7 +124,7 @@ impl OpenDatabase {
         let redb = Builder::new()
             .set_cache_size(cache_bytes)
             .create_with_backend(RedbBackend(Arc::clone(&pages)))
-            .map_err(|error| pages.damaged_or(error.into()))?;
+            .map_err(|error| pages.corrupt_or(error.into()))?;
         Ok(Self { redb, pages })
     }
 }
@@ -154,5 +154,5 @@ pub(super) fn decode_row<M: Message + Default>(
     name: impl Display,
 ) -> Result<M, IndexError> {
     let row = strip_checksum(key, row).and_then(|row| M::decode(row).ok());
-    row.ok_or_else(|| IndexError::Damaged(format!("checksum mismatch in the row of {name}")))
+    row.ok_or_else(|| IndexError::Corrupt(format!("checksum mismatch in the row of {name}")))
 }

@@ -9,7 +9,7 @@ use super::FILE;
 pub(crate) enum IndexError {
     /// The file has changed since it was written. It has to be removed, and rebuilt from the journal.
     #[error("the index ({FILE}) is corrupt: {0}")]
-    Damaged(String),
+    Corrupt(String),
     /// The file belongs to another journal or a newer program, or the checkpoint is invalid.
     #[error("cannot use the index ({FILE}): {0}")]
     Refused(String),
@@ -28,7 +28,7 @@ impl From<redb::Error> for IndexError {
         match error {
             redb::Error::Io(error) => Self::Io(error),
             redb::Error::PreviousIo => failed_before(),
-            error => Self::Damaged(error.to_string()),
+            error => Self::Corrupt(error.to_string()),
         }
     }
 }

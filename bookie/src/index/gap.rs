@@ -23,7 +23,7 @@ pub(crate) struct IndexGap {
     /// During a rebuild, the segments before this one are still to be read.
     pub(crate) unread_before: Option<SegmentNumber>,
     /// The journal is corrupt in a part that was not indexed.
-    pub(crate) damaged: bool,
+    pub(crate) corrupt: bool,
 }
 
 impl IndexGap {
@@ -62,13 +62,13 @@ pub(super) fn gap(
     let Some(row) = meta.get(META_GAP)? else { return Ok(None) };
     if row.value().is_empty() {
         // The first release stores only that some of the journal was lost.
-        return Ok(Some(IndexGap { complete_from: None, unread_before: None, damaged: true }));
+        return Ok(Some(IndexGap { complete_from: None, unread_before: None, corrupt: true }));
     }
     let row: GapRow = decode_row(META_GAP.as_bytes(), row.value(), "the gap")?;
     Ok(Some(IndexGap {
         complete_from: row.complete_from.and_then(LedgerId::new),
         unread_before: row.unread_before.map(SegmentNumber),
-        damaged: row.damaged,
+        corrupt: row.damaged,
     }))
 }
 
@@ -76,14 +76,14 @@ pub(super) fn set_gap(
     meta: &mut Table<'_, &'static str, &'static [u8]>,
     gap: Option<IndexGap>,
 ) -> Result<(), IndexError> {
-    let Some(IndexGap { complete_from, unread_before, damaged }) = gap else {
+    let Some(IndexGap { complete_from, unread_before, corrupt }) = gap else {
         meta.remove(META_GAP)?;
         return Ok(());
     };
     let row = GapRow {
         complete_from: complete_from.map(LedgerId::get),
         unread_before: unread_before.map(|segment| segment.0),
-        damaged,
+        damaged: corrupt,
     };
     meta.insert(META_GAP, encode_row(META_GAP.as_bytes(), &row).as_slice())?;
     Ok(())

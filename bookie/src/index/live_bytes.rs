@@ -41,7 +41,7 @@ impl LiveBytesDelta {
     }
 
     /// Pins a corrupt segment permanently, so that the next rebuild finds the corruption again.
-    pub(super) fn pin_damaged(&mut self, segment: SegmentNumber) {
+    pub(super) fn pin_corrupt(&mut self, segment: SegmentNumber) {
         self.of(segment).pins += 1;
     }
 
@@ -54,7 +54,7 @@ impl LiveBytesDelta {
         let delta = self.0.get(&number).copied().unwrap_or_default();
         let sum = |now: u32, delta: i64| {
             u32::try_from(i64::from(now) + delta).map_err(|_| {
-                IndexError::Damaged(format!("the live byte count of {number} is inconsistent"))
+                IndexError::Corrupt(format!("the live byte count of {number} is inconsistent"))
             })
         };
         info.live_bytes = sum(info.live_bytes, delta.live_bytes)?;

@@ -126,7 +126,7 @@ impl LocationRow {
     fn decode(key: RowKey, row: &[u8]) -> Result<Self, IndexError> {
         let entries = strip_checksum(&key_bytes(key), row).and_then(decode);
         let entries = entries.ok_or_else(|| {
-            IndexError::Damaged(format!(
+            IndexError::Corrupt(format!(
                 "checksum mismatch in the row of ledger {} up to entry {}",
                 key.0, key.1
             ))

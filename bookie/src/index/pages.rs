@@ -54,7 +54,7 @@ pub(super) struct Pages {
     /// Locked during a sync, for which readers of pages do not wait.
     header: Mutex<FileHeader>,
     /// The first damage that was found.
-    damage: OnceLock<String>,
+    corruption: OnceLock<String>,
 }
 
 #[derive(Default)]
@@ -101,7 +101,7 @@ impl Pages {
     pub(super) fn open(file: Arc<dyn DiskFile>, journal: Uuid) -> Result<Self, IndexError> {
         let file_bytes = file.len_bytes()?;
         if file_bytes < block_offset(HEADERS) {
-            return Err(IndexError::Damaged("the file is truncated".to_owned()));
+            return Err(IndexError::Corrupt("the file is truncated".to_owned()));
         }
         let mut copies = [None, None];
         for (index, copy) in copies.iter_mut().enumerate() {
@@ -111,10 +111,10 @@ impl Pages {
         }
         let newest = copies.iter().flatten().max_by_key(|copy| copy.sequence).cloned();
         let header = newest.ok_or_else(|| {
-            IndexError::Damaged("both copies of the file header are corrupt".to_owned())
+            IndexError::Corrupt("both copies of the file header are corrupt".to_owned())
         })?;
         if file_bytes < file_bytes_for(header.len) {
-            return Err(IndexError::Damaged("the file is truncated".to_owned()));
+            return Err(IndexError::Corrupt("the file is truncated".to_owned()));
         }
         for (index, copy) in copies.iter().enumerate() {
             if copy.as_ref() != Some(&header) {
@@ -138,7 +138,7 @@ impl Pages {
             file,
             checksums: Mutex::new(checksums),
             header: Mutex::new(header),
-            damage: OnceLock::new(),
+            corruption: OnceLock::new(),
         }
     }
 
@@ -149,8 +149,8 @@ impl Pages {
 
     /// Returns the damage if any was found so far, or else the error. redb reports damage as an
     /// error of the disk, and for all later calls only that an earlier one has failed.
-    pub(super) fn damaged_or(&self, error: IndexError) -> IndexError {
-        self.damage.get().map_or(error, |damage| IndexError::Damaged(damage.clone()))
+    pub(super) fn corrupt_or(&self, error: IndexError) -> IndexError {
+        self.corruption.get().map_or(error, |corruption| IndexError::Corrupt(corruption.clone()))
     }
 
     /// Makes everything durable: first the pages with their checksums, then the header if it has
@@ -184,9 +184,9 @@ impl Pages {
             let computed = compute_checksums(page, out);
             if computed != expected {
                 let sound = computed.iter().zip(&expected).take_while(|(a, b)| a == b).count();
-                let damage = format!("page {} has a checksum mismatch", page + sound);
-                self.damage.get_or_init(|| damage.clone());
-                return Err(io::Error::new(io::ErrorKind::InvalidData, damage));
+                let corruption = format!("page {} has a checksum mismatch", page + sound);
+                self.corruption.get_or_init(|| corruption.clone());
+                return Err(io::Error::new(io::ErrorKind::InvalidData, corruption));
             }
         }
         Ok(())
@@ -326,7 +326,7 @@ impl StorageBackend for RedbBackend {
 
 impl Debug for Pages {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Pages").field("damage", &self.damage).finish_non_exhaustive()
+        f.debug_struct("Pages").field("damage", &self.corruption).finish_non_exhaustive()
     }
 }
 

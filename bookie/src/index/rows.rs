@@ -99,7 +99,7 @@ pub(super) fn set_ledger(
 pub(super) fn ledger(id: u64, row: &[u8]) -> Result<(LedgerId, StoredLedger), IndexError> {
     let row: LedgerRow = decode_row(&id.to_le_bytes(), row, format_args!("ledger {id}"))?;
     let decoded = LedgerId::new(id).zip(row.parse());
-    decoded.ok_or_else(|| IndexError::Damaged(format!("the row of ledger {id} is invalid")))
+    decoded.ok_or_else(|| IndexError::Corrupt(format!("the row of ledger {id} is invalid")))
 }
 
 impl From<&StoredLedger> for LedgerRow {

@@ -66,7 +66,7 @@ fn checkpoint(batches: u32) -> Checkpoint {
         segments: segments(batches),
         verified: BTreeMap::new(),
         gap: None,
-        damaged: BTreeSet::new(),
+        corrupt: BTreeSet::new(),
         ledgers: BTreeMap::new(),
         entries: BTreeMap::new(),
         emptied: BTreeSet::new(),
@@ -93,7 +93,7 @@ struct Model {
     position: Option<JournalPosition>,
     gap: Option<IndexGap>,
     /// How often damage was found in a segment.
-    damaged: BTreeMap<SegmentNumber, u32>,
+    corrupt: BTreeMap<SegmentNumber, u32>,
     segments: BTreeMap<SegmentNumber, u32>,
     verified: BTreeMap<SegmentNumber, u64>,
     ledgers: BTreeMap<LedgerId, StoredLedger>,
@@ -104,7 +104,7 @@ impl Model {
     fn commit(&mut self, checkpoint: &Checkpoint) {
         self.position = Some(checkpoint.position);
         self.gap = checkpoint.gap;
-        checkpoint.damaged.iter().for_each(|number| *self.damaged.entry(*number).or_default() += 1);
+        checkpoint.corrupt.iter().for_each(|number| *self.corrupt.entry(*number).or_default() += 1);
         self.segments.clone_from(&checkpoint.segments);
         self.verified.extend(&checkpoint.verified);
         self.ledgers.extend(checkpoint.ledgers.clone());
@@ -126,7 +126,7 @@ impl Model {
                 bytes: *bytes,
                 live_bytes: live.map(|location| location.record.stored_bytes()).sum(),
                 pins: u32::try_from(states.count()).unwrap()
-                    + self.damaged.get(number).copied().unwrap_or_default(),
+                    + self.corrupt.get(number).copied().unwrap_or_default(),
                 verified_at_ms: self.verified.get(number).copied(),
             };
             (*number, info)
@@ -202,10 +202,10 @@ fn any_entries() -> impl Strategy<Value = Vec<(EntryId, EntryLocation)>> {
 
 fn any_gap() -> impl Strategy<Value = IndexGap> {
     (any::<Option<u32>>(), any::<Option<u32>>(), any::<bool>()).prop_map(
-        |(ledger, segment, damaged)| IndexGap {
+        |(ledger, segment, corrupt)| IndexGap {
             complete_from: ledger.map(|id| self::ledger(id.into())),
             unread_before: segment.map(SegmentNumber),
-            damaged,
+            corrupt,
         },
     )
 }
@@ -216,13 +216,13 @@ fn any_checkpoint() -> impl Strategy<Value = Checkpoint> {
     let ledgers = prop::collection::btree_map(id(), (0..60_u32).prop_map(stored_ledger), 0..4);
     let verified = prop::collection::btree_map((1..20_u32).prop_map(SegmentNumber), 0..9_u64, 0..4);
     let emptied = prop::collection::btree_set(id(), 0..2);
-    let damaged = prop::collection::btree_set((1..20_u32).prop_map(SegmentNumber), 0..2);
-    let gap = (prop::option::of(any_gap()), damaged);
+    let corrupt = prop::collection::btree_set((1..20_u32).prop_map(SegmentNumber), 0..2);
+    let gap = (prop::option::of(any_gap()), corrupt);
     (0..1000_u32, verified, gap, ledgers, entries, emptied).prop_map(
-        |(batch, verified, (gap, damaged), ledgers, entries, emptied)| Checkpoint {
+        |(batch, verified, (gap, corrupt), ledgers, entries, emptied)| Checkpoint {
             verified,
             gap,
-            damaged,
+            corrupt,
             ledgers,
             entries,
             emptied,

@@ -8,7 +8,7 @@ use inkfast_disk::{BLOCK_BYTES, Disk};
 use uuid::Uuid;
 
 use super::buffer::AlignedBuffer;
-use super::damage::{JournalDamage, ReplayReport, TornTail};
+use super::corruption::{JournalCorruption, ReplayReport, TornTail};
 use super::error::JournalError;
 use super::position::{JournalPosition, RecordLocation, SegmentNumber};
 use super::record::{FLAG_LAST, KIND_DROPPED, RecordHeader};
@@ -107,7 +107,7 @@ pub fn open(
         }
     }
     replay.note_missing(&present);
-    replay.report.damages.sort_unstable_by_key(JournalDamage::first_segment);
+    replay.report.corruptions.sort_unstable_by_key(JournalCorruption::first_segment);
     remove_dropped(&*disk, &present, &replay.segments)?;
     let Replay { report, segments, position, .. } = replay;
     let mut writer = SegmentWriter::new(disk, settings, segments, position, next);
@@ -201,7 +201,7 @@ impl Replay<'_, '_> {
         let mut scan = SegmentScan::new(segment, known_end)?;
         let mut end = ReplayedEnd { offset: from.unwrap_or(segment.start), batch_start: None };
         // If the index knows records after the end of the file, the file was truncated.
-        self.note_damage(number, scan.len, end.offset);
+        self.note_corruption(number, scan.len, end.offset);
         while end.offset < scan.len {
             if let Some(record) = scan.record_at(end.offset)? {
                 self.show(number, end.offset, &record)?;
@@ -223,11 +223,11 @@ impl Replay<'_, '_> {
                 break;
             }
             let next = scan.next_record(end.offset)?.unwrap_or(scan.len);
-            self.note_damage(number, end.offset, next);
+            self.note_corruption(number, end.offset, next);
             end.offset = next;
         }
         if let Some(known_end) = known_end {
-            self.note_damage(number, end.offset, known_end);
+            self.note_corruption(number, end.offset, known_end);
             end.offset = end.offset.max(known_end);
         }
         self.segments.entry(number).and_modify(|known| *known = end.offset);
@@ -246,7 +246,11 @@ impl Replay<'_, '_> {
         let file = disk.open(&number.to_string()).map_err(JournalError::io("open", number))?;
         let end = known_end.map_or_else(|| segment::file_bytes(&*file, number), Ok)?;
         // Also if it is empty.
-        self.report.damages.push(JournalDamage::Range { segment: number, offset: 0, bytes: end });
+        self.report.corruptions.push(JournalCorruption::Range {
+            segment: number,
+            offset: 0,
+            bytes: end,
+        });
         self.segments.insert(number, end);
         self.position.segment = number;
         self.position.offset = end;
@@ -278,23 +282,23 @@ impl Replay<'_, '_> {
         Ok(())
     }
 
-    fn note_damage(&mut self, segment: SegmentNumber, offset: u32, end: u32) {
+    fn note_corruption(&mut self, segment: SegmentNumber, offset: u32, end: u32) {
         if offset < end {
-            let damage = JournalDamage::Range { segment, offset, bytes: end - offset };
-            self.report.damages.push(damage);
+            let corruption = JournalCorruption::Range { segment, offset, bytes: end - offset };
+            self.report.corruptions.push(corruption);
         }
     }
 
     /// Reports the expected segments without a file, adjacent ones together.
     fn note_missing(&mut self, present: &BTreeSet<SegmentNumber>) {
         for &missing in self.segments.keys().filter(|number| !present.contains(number)) {
-            match self.report.damages.last_mut() {
-                Some(JournalDamage::Missing { last, .. }) if last.next() == missing => {
+            match self.report.corruptions.last_mut() {
+                Some(JournalCorruption::Missing { last, .. }) if last.next() == missing => {
                     *last = missing
                 }
                 _ => {
-                    let damage = JournalDamage::Missing { first: missing, last: missing };
-                    self.report.damages.push(damage);
+                    let corruption = JournalCorruption::Missing { first: missing, last: missing };
+                    self.report.corruptions.push(corruption);
                 }
             }
         }

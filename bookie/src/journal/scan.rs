@@ -21,7 +21,7 @@ pub enum ScanItem<'a> {
     /// A valid record: its location, kind and payload.
     Record(RecordLocation, u8, &'a [u8]),
     /// Bytes without a valid record.
-    Damage {
+    Corruption {
         /// The offset of the corrupt range.
         offset: u32,
         /// The length of the corrupt range.
@@ -50,7 +50,7 @@ impl Reader {
         let segment = match self.segment(number) {
             Err(ReadError::Corrupt { .. }) => {
                 // Without the header no record can be checked.
-                visit(ScanItem::Damage { offset: from, bytes: end - from });
+                visit(ScanItem::Corruption { offset: from, bytes: end - from });
                 return Ok(None);
             }
             opened => opened?,
@@ -67,13 +67,13 @@ impl Reader {
                 record.end
             } else {
                 let next = scan.next_record(offset)?.unwrap_or(end);
-                visit(ScanItem::Damage { offset, bytes: next - offset });
+                visit(ScanItem::Corruption { offset, bytes: next - offset });
                 next
             };
         }
         if scan.len <= offset && offset < end {
             // The file was truncated.
-            visit(ScanItem::Damage { offset, bytes: end - offset });
+            visit(ScanItem::Corruption { offset, bytes: end - offset });
             return Ok(None);
         }
         Ok(Some(offset).filter(|offset| *offset < end))

@@ -111,7 +111,7 @@ impl Segment {
             bytes = read(header_bytes)?;
         }
         let header = match SegmentHeader::parse(&bytes) {
-            ParsedHeader::Damaged => return Ok(None),
+            ParsedHeader::Corrupt => return Ok(None),
             ParsedHeader::UnknownFormat(format) => {
                 let why = format!(
                     "the segment has format version {format}, but this release reads {FORMATS:?}; \

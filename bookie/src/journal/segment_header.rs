@@ -39,7 +39,7 @@ pub(super) enum ParsedHeader {
     Valid(SegmentHeader),
     /// The header is sound and has this format version, which the program does not know.
     UnknownFormat(u32),
-    Damaged,
+    Corrupt,
 }
 
 impl SegmentHeader {
@@ -79,7 +79,7 @@ impl SegmentHeader {
     }
 
     pub(super) fn parse(bytes: &[u8]) -> ParsedHeader {
-        Self::try_parse(bytes).unwrap_or(ParsedHeader::Damaged)
+        Self::try_parse(bytes).unwrap_or(ParsedHeader::Corrupt)
     }
 
     fn try_parse(bytes: &[u8]) -> Option<ParsedHeader> {
@@ -134,7 +134,7 @@ mod tests {
         for bit in 0..(FIXED_BYTES + length) * 8 {
             let mut flipped = bytes.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(SegmentHeader::parse(&flipped), ParsedHeader::Damaged, "bit {bit}");
+            assert_eq!(SegmentHeader::parse(&flipped), ParsedHeader::Corrupt, "bit {bit}");
         }
     }
 
@@ -142,7 +142,7 @@ mod tests {
         #[test]
         fn random_bytes_are_parsed_without_panic(bytes: Vec<u8>) {
             let bytes = [&MAGIC[..], &bytes].concat();
-            prop_assert_eq!(SegmentHeader::parse(&bytes), ParsedHeader::Damaged);
+            prop_assert_eq!(SegmentHeader::parse(&bytes), ParsedHeader::Corrupt);
             let _ = SegmentHeader::padded_bytes(&bytes);
         }
     }

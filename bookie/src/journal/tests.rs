@@ -12,7 +12,7 @@ use super::record::BatchId;
 use super::segment_writer::CommitOutcome;
 use super::*;
 
-mod damage;
+mod corruption;
 mod power_loss;
 mod queue;
 mod reader;
@@ -127,8 +127,8 @@ fn batch_end(location: RecordLocation) -> u32 {
     location.end().next_multiple_of(BLOCK)
 }
 
-fn range(segment: u32, offset: u32, end: u32) -> JournalDamage {
-    JournalDamage::Range { segment: SegmentNumber(segment), offset, bytes: end - offset }
+fn range(segment: u32, offset: u32, end: u32) -> JournalCorruption {
+    JournalCorruption::Range { segment: SegmentNumber(segment), offset, bytes: end - offset }
 }
 
 #[tokio::test]

@@ -29,7 +29,7 @@ impl BookieService {
         // The end of an incomplete replica would be too low.
         let ledgers = ledgers.into_iter().filter_map(LedgerId::new);
         let finding: Vec<_> =
-            ledgers.filter(|id| !self.directories.may_lack_entries(*id)).map(find).collect();
+            ledgers.filter(|id| !self.directories.may_miss_entries(*id)).map(find).collect();
         let mut found: Vec<_> =
             stream::iter(finding).buffer_unordered(LOOKUPS_MAX).filter_map(ready).collect().await;
         found.sort_unstable();

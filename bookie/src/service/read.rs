@@ -88,7 +88,7 @@ impl BookieService {
                     true => store.read_urgently(ledger, next).await,
                     false => store.read(ledger, next).await,
                 };
-                slot.send(Unsent { frames: answer(read), budget });
+                slot.send(Unsent { frames: respond(read), budget });
             }
             request = receiver.next().await?;
         }
@@ -122,7 +122,7 @@ impl BookieService {
     }
 }
 
-fn answer(entries: Vec<Result<BytesMut, Refusal>>) -> FrameBatch {
+fn respond(entries: Vec<Result<BytesMut, Refusal>>) -> FrameBatch {
     let mut frames = FrameBatch::default();
     for entry in entries {
         match entry {

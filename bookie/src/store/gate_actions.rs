@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use inkfast_protocol::gate::{Answer, GateAction, RequestId};
+use inkfast_protocol::gate::{GateAction, RequestId, Response};
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
 use tokio::sync::oneshot;
 
@@ -26,9 +26,9 @@ pub(super) fn carry_out(
                 let (kind, payloads) = record::encode(id, &record);
                 journal.push(Append { kind, payloads, token: PendingWrite::Record(id, record) });
             }
-            GateAction::Answer(request, answer) => {
+            GateAction::Response(request, response) => {
                 if let Some(reply) = requests.remove(request) {
-                    reply.send(answer);
+                    reply.send(response);
                 }
             }
         }
@@ -44,21 +44,21 @@ pub(super) enum Reply {
 
 impl Reply {
     /// Sends the answer. The caller may have given up meanwhile.
-    pub(super) fn send(self, answer: Answer) {
+    pub(super) fn send(self, response: Response) {
         match self {
             Self::Add { session, written, outcomes, budget } => {
-                let result = answer.into_result().map(|()| written);
+                let result = response.into_result().map(|()| written);
                 let _ = outcomes.send(Outcome::new(session, result, budget));
             }
             Self::Fence(reply) => {
-                let _ = reply.send(match answer {
-                    Answer::Fenced { last_add_confirmed } => Ok(last_add_confirmed),
-                    Answer::Refused(refusal) => Err(refusal),
+                let _ = reply.send(match response {
+                    Response::Fenced { last_add_confirmed } => Ok(last_add_confirmed),
+                    Response::Refused(refusal) => Err(refusal),
                     _ => Err(Refusal::Unknown("the request was not a fence".to_owned())),
                 });
             }
             Self::Delete(reply) => {
-                let _ = reply.send(answer.into_result());
+                let _ = reply.send(response.into_result());
             }
         }
     }

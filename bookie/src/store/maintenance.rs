@@ -6,7 +6,7 @@
 pub(super) mod checkpoint;
 pub(super) mod commands;
 pub(crate) mod compaction;
-pub(super) mod damage;
+pub(super) mod corruption;
 pub(super) mod rebuild;
 mod requests;
 pub(crate) mod scrub;

@@ -106,7 +106,7 @@ impl Store {
                 results.push(read);
             }
             if let Some(entry) = corrupt {
-                self.note_damage(ledger, entry).await;
+                self.note_corruption(ledger, entry).await;
             }
         }
         self.metrics.count_read(results.iter().flatten().map(BytesMut::len));
@@ -122,15 +122,15 @@ impl Store {
     }
 
     /// Notes that an entry is corrupt, and so are the others of its run.
-    async fn note_damage(&self, ledger: LedgerId, (entry, location): StoredEntry) {
+    async fn note_corruption(&self, ledger: LedgerId, (entry, location): StoredEntry) {
         if !location.is_packed() {
-            return self.damage.add(location.record.segment, (ledger, entry));
+            return self.corruption.add(location.record.segment, (ledger, entry));
         }
         let reach = u64::from(location.entries) - 1;
         let around = (entry.get().saturating_sub(reach)..=entry.get() + reach).map(EntryId::new);
         for (other, found) in self.locate(ledger, around.collect()).await.unwrap_or_default() {
             if found == Ok(location) {
-                self.damage.add(location.record.segment, (ledger, other));
+                self.corruption.add(location.record.segment, (ledger, other));
             }
         }
     }

@@ -13,7 +13,7 @@ use super::ledgers::{DurableLedger, Ledgers};
 use super::maintenance::checkpoint::DurableJournal;
 use crate::index::{Index, IndexError, IndexGap};
 use crate::journal::{
-    self, JournalDamage, JournalPosition, JournalSettings, RecordLocation, ReplayReport,
+    self, JournalCorruption, JournalPosition, JournalSettings, RecordLocation, ReplayReport,
     ReplayStart, SEGMENT_BYTES_MAX, SegmentWriter,
 };
 use crate::record;
@@ -48,7 +48,7 @@ pub(super) fn open(
     index_bytes: usize,
 ) -> Result<OpenedStore, StoreError> {
     match open_with_index(disk.clone(), journal, index_bytes) {
-        Err(StoreError::Index(IndexError::Damaged(why))) => {
+        Err(StoreError::Index(IndexError::Corrupt(why))) => {
             tracing::error!(why, "index corrupt, rebuilding it from the journal");
             Index::remove(&*disk).map_err(IndexError::Io)?;
             open_with_index(disk, journal, index_bytes)
@@ -86,18 +86,18 @@ fn open_with_index(
     let (writer, report) = opened?;
     let position = start.map_or(JournalPosition::BEGINNING, |start| start.position);
     // Damage in earlier segments concerns records that the index has, or that its gap covers.
-    let damaged = report.damages.iter().flat_map(JournalDamage::segments);
-    let damaged: BTreeSet<_> = damaged.filter(|number| *number >= position.segment).collect();
-    let gap = if damaged.is_empty() {
+    let corrupt = report.corruptions.iter().flat_map(JournalCorruption::segments);
+    let corrupt: BTreeSet<_> = corrupt.filter(|number| *number >= position.segment).collect();
+    let gap = if corrupt.is_empty() {
         gap
     } else {
         // The lost records may also be of ledgers that were created after the index was last
         // complete, so the gap has to be bounded by a new ledger id.
         let unread_before = gap.and_then(|gap| gap.unread_before);
-        Some(IndexGap { complete_from: None, unread_before, damaged: true })
+        Some(IndexGap { complete_from: None, unread_before, corrupt: true })
     };
     let position = position.max(writer.position());
-    let durable = DurableJournal::new(writer.segments().clone(), position, gap, damaged);
+    let durable = DurableJournal::new(writer.segments().clone(), position, gap, corrupt);
     let mut ledgers = Ledgers::default();
     for (id, ledger) in replay.ledgers {
         ledgers.insert(id, ledger);
@@ -108,7 +108,7 @@ fn open_with_index(
 /// Returns the gap of an empty index if the journal is replayed from this position.
 fn gap_before(start: &ReplayStart) -> Option<IndexGap> {
     let unread_before = Some(start.position.segment).filter(|_| !start.segments.is_empty());
-    unread_before.map(|_| IndexGap { complete_from: None, unread_before, damaged: false })
+    unread_before.map(|_| IndexGap { complete_from: None, unread_before, corrupt: false })
 }
 
 struct Replay {

@@ -52,8 +52,8 @@ impl Supervisor {
                     return refuse_all(&mut commands).await;
                 }
             }
-            for damage in &opened.report.damages {
-                tracing::error!(%damage, "journal corrupt");
+            for corruption in &opened.report.corruptions {
+                tracing::error!(%corruption, "journal corrupt");
             }
         }
         tracing::error!("index repeatedly corrupted; replace the disk");

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use futures::future::BoxFuture;
 use inkfast_disk::Executor;
-use inkfast_protocol::gate::{Answer, Gate, RequestId};
+use inkfast_protocol::gate::{Gate, RequestId, Response};
 use inkfast_protocol::prefetch::LOOKAHEAD;
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
 use tokio::sync::{mpsc, oneshot};
@@ -62,7 +62,7 @@ pub(super) enum Exit {
     /// All handles were dropped, and all records are written.
     Stopped,
     /// The index is of no more use. The journal has all records.
-    IndexDamaged,
+    IndexCorrupt,
 }
 
 impl StoreTask {
@@ -136,9 +136,9 @@ impl StoreTask {
                 id = &mut new_ledger_id, if needs_id => self.on_new_ledger_id(id),
                 // A journal that has failed must not be opened again by this process: its last batch
                 // may or may not be on disk.
-                () = index.damaged(), if !journal_has_failed => {
+                () = index.corrupt(), if !journal_has_failed => {
                     self.give_up(completions).await;
-                    return Exit::IndexDamaged;
+                    return Exit::IndexCorrupt;
                 }
                 // The journal's queue needs no check here: it holds at most the entries that have
                 // their part of the memory budget.
@@ -250,7 +250,7 @@ impl StoreTask {
 
     async fn on_fence(&mut self, ledger: LedgerId, reply: Reply) {
         if let Err(refusal) = self.load(ledger).await {
-            return reply.send(Answer::Refused(refusal));
+            return reply.send(Response::Refused(refusal));
         }
         // A fence that is on disk already needs no write.
         let is_fenced = self.ledgers.get(ledger).is_some_and(|ledger| ledger.gate.is_fenced());
@@ -259,7 +259,9 @@ impl StoreTask {
             return queue.push_back(Queued::Fence(reply));
         }
         match &self.failed {
-            Some(why) if !is_fenced => reply.send(Answer::Refused(Refusal::ReadOnly(why.clone()))),
+            Some(why) if !is_fenced => {
+                reply.send(Response::Refused(Refusal::ReadOnly(why.clone())))
+            }
             _ => self.ask_gate(ledger, reply, Gate::on_fence),
         }
     }

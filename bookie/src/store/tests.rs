@@ -19,7 +19,7 @@ use crate::store::commands::Written;
 use crate::store::maintenance::checkpoint::RECENT_ENTRIES_MAX;
 
 mod compaction;
-mod damage;
+mod corruption;
 mod read;
 mod runs;
 mod scrub;

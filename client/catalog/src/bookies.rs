@@ -87,7 +87,7 @@ impl Catalog {
     pub async fn last_registrations(
         &self,
     ) -> Result<BTreeMap<BookieId, Registration>, CatalogError> {
-        self.all_under(Kind::Place.prefix()).await?.0.iter().map(of_bookie).collect()
+        self.all_under(Kind::LastRegistration.prefix()).await?.0.iter().map(of_bookie).collect()
     }
 }
 

@@ -232,7 +232,7 @@ impl<'a> Change<'a> {
         // A new cookie, or a registration, says whose it is.
         let name = match key {
             Key::Cookie(_) => written::<Cookie>(write).map(|cookie| cookie.name),
-            Key::Registration(_) | Key::Place(_) => {
+            Key::Registration(_) | Key::LastRegistration(_) => {
                 written::<Registration>(write).and_then(|found| found.certificate)
             }
             _ => None,

@@ -27,11 +27,11 @@ use crate::{Catalog, CatalogError, Key, Kind};
 const MARKS_IN_FLIGHT_MAX: usize = 256;
 
 /// A bookie's replicas that are missing entries.
-pub type IncompleteCopies = BTreeMap<LedgerId, MissingEntries>;
+pub type IncompleteReplicas = BTreeMap<LedgerId, MissingEntries>;
 
 /// The record of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Holding {
+pub struct ReplicaRecord {
     /// The version of the record.
     pub version: MetadataVersion,
     /// The mark, if entries are known to be missing.
@@ -55,30 +55,30 @@ impl Catalog {
     }
 
     /// Returns the records of all replicas of a bookie.
-    pub(crate) async fn holdings_of(
+    pub(crate) async fn replica_records(
         &self,
         bookie: BookieId,
-    ) -> Result<BTreeMap<LedgerId, Holding>, CatalogError> {
-        let mut holdings = BTreeMap::new();
+    ) -> Result<BTreeMap<LedgerId, ReplicaRecord>, CatalogError> {
+        let mut records = BTreeMap::new();
         let mut insert = |found: &KeyValue| {
-            holdings.insert(ledger_in(&found.key)?, Holding::parse(found)?);
+            records.insert(ledger_in(&found.key)?, ReplicaRecord::parse(found)?);
             Ok(())
         };
-        self.for_each_under(&Kind::Holding.within(&bookie), &mut insert).await?;
-        Ok(holdings)
+        self.for_each_under(&Kind::Replica.within(&bookie), &mut insert).await?;
+        Ok(records)
     }
 
     /// Returns the record of a replica; none if the ledger does not name the bookie.
-    pub async fn holding(
+    pub async fn replica_record(
         &self,
         bookie: BookieId,
         ledger: LedgerId,
-    ) -> Result<Option<Holding>, CatalogError> {
+    ) -> Result<Option<ReplicaRecord>, CatalogError> {
         self.store
-            .get(&Key::Holding(bookie, ledger).to_string())
+            .get(&Key::Replica(bookie, ledger).to_string())
             .await?
             .as_ref()
-            .map(Holding::parse)
+            .map(ReplicaRecord::parse)
             .transpose()
     }
 
@@ -101,12 +101,12 @@ impl Catalog {
         &self,
         bookie: BookieId,
     ) -> Result<(Vec<LedgerId>, Version), CatalogError> {
-        let holdings = self.holdings_of(bookie).await?;
+        let records = self.replica_records(bookie).await?;
         let mut unverified = Vec::new();
         let mut visit = |known: VersionedLedger| {
-            let holding = holdings.get(&known.value.ledger);
+            let record = records.get(&known.value.ledger);
             if known.value.bookies().contains(&bookie)
-                && !holding.is_some_and(|it| it.proves(&known))
+                && !record.is_some_and(|it| it.proves(&known))
             {
                 unverified.push(known.value.ledger);
             }
@@ -141,7 +141,7 @@ impl Catalog {
         version: MetadataVersion,
         missing: MissingEntries,
     ) -> Result<Option<MetadataVersion>, CatalogError> {
-        let (key, version) = (Key::Holding(bookie, ledger), store_version(version));
+        let (key, version) = (Key::Replica(bookie, ledger), store_version(version));
         let transaction = Transaction::new().replace(key, version, missing.encode_to_vec());
         Ok(unless_conflict(self.group_commit.commit(transaction).await)?.map(metadata_version))
     }
@@ -159,7 +159,7 @@ impl Catalog {
     ) -> Result<bool, CatalogError> {
         let Some(registered) = self.registered(bookie, process).await? else { return Ok(false) };
         let ledger = known.value.ledger;
-        let (key, version) = (Key::Holding(bookie, ledger), store_version(version));
+        let (key, version) = (Key::Replica(bookie, ledger), store_version(version));
         let mut transaction = Transaction::new().replace(key, version, Vec::new());
         let unchanged = at(Key::Ledger(ledger), Some(store_version(known.version)));
         transaction.conditions.extend([registered, unchanged]);
@@ -204,10 +204,16 @@ impl Catalog {
 
     /// Marks a bookie's replica of a ledger as incomplete, unless it is marked or the ledger does not name the
     /// bookie.
-    pub async fn mark_copy(&self, bookie: BookieId, ledger: LedgerId) -> Result<(), CatalogError> {
+    pub async fn mark_replica(
+        &self,
+        bookie: BookieId,
+        ledger: LedgerId,
+    ) -> Result<(), CatalogError> {
         let Some(known) = self.existing_ledger(ledger).await? else { return Ok(()) };
-        if let Some(Holding { version, missing: None }) = self.holding(bookie, ledger).await? {
-            let missing = MissingEntries { bytes_max: copy_bytes(&known.value, bookie) };
+        if let Some(ReplicaRecord { version, missing: None }) =
+            self.replica_record(bookie, ledger).await?
+        {
+            let missing = MissingEntries { bytes_max: replica_bytes(&known.value, bookie) };
             // After a conflict the ledger has left the bookie, or another mark is there.
             self.replace_mark(bookie, ledger, version, missing).await?;
         }
@@ -216,18 +222,19 @@ impl Catalog {
 
     /// Marks all of a bookie's replicas of ledgers below this id as incomplete: its disk was replaced or rolled
     /// back.
-    pub async fn mark_copies_below(
+    pub async fn mark_replicas_below(
         &self,
         bookie: BookieId,
         end: LedgerId,
     ) -> Result<(), CatalogError> {
-        let lost = self.holdings_of(bookie).await?.into_keys().take_while(|ledger| *ledger < end);
-        let marked = stream::iter(lost).map(|ledger| self.mark_copy(bookie, ledger));
+        let lost =
+            self.replica_records(bookie).await?.into_keys().take_while(|ledger| *ledger < end);
+        let marked = stream::iter(lost).map(|ledger| self.mark_replica(bookie, ledger));
         marked.buffer_unordered(MARKS_IN_FLIGHT_MAX).try_collect().await
     }
 }
 
-impl Holding {
+impl ReplicaRecord {
     /// Returns whether the record is evidence that the replica has all entries of this ledger.
     pub(crate) fn proves(&self, ledger: &VersionedLedger) -> bool {
         self.missing.is_none() && is_verified(ledger, self.version)
@@ -247,8 +254,8 @@ pub fn mark_incomplete(
     bookies: &BTreeSet<BookieId>,
 ) -> Transaction {
     for bookie in metadata.bookies().intersection(bookies) {
-        let missing = MissingEntries { bytes_max: copy_bytes(metadata, *bookie) };
-        let key = Key::Holding(*bookie, metadata.ledger);
+        let missing = MissingEntries { bytes_max: replica_bytes(metadata, *bookie) };
+        let key = Key::Replica(*bookie, metadata.ledger);
         transaction = transaction.put(key, missing.encode_to_vec());
     }
     transaction
@@ -256,11 +263,11 @@ pub fn mark_incomplete(
 
 /// Returns about how many payload bytes a complete replica has: the bookie's share of each fragment that names
 /// it and has an end.
-pub(crate) fn copy_bytes(metadata: &LedgerMetadata, bookie: BookieId) -> u64 {
+pub(crate) fn replica_bytes(metadata: &LedgerMetadata, bookie: BookieId) -> u64 {
     let named = metadata.fragments.iter().filter(|it| it.ensemble.contains(&bookie));
     let bytes: u64 = named.map(|fragment| metadata.payload_bytes(fragment)).sum();
-    let (copies, places) = (metadata.replication.write_quorum(), metadata.replication.ensemble());
-    bytes / places as u64 * copies as u64
+    let (replicas, places) = (metadata.replication.write_quorum(), metadata.replication.ensemble());
+    bytes / places as u64 * replicas as u64
 }
 
 #[cfg(test)]
@@ -286,11 +293,11 @@ mod tests {
         let outcome = catalog.replace_and_mark(&mut known, version, closed, &marked).await;
         assert!(matches!(outcome, Ok(CasOutcome::Won(_))), "{outcome:?}");
 
-        let key = Key::Holding(named, known.value.ledger).to_string();
+        let key = Key::Replica(named, known.value.ledger).to_string();
         let found = store.get(&key).await.unwrap().unwrap();
         assert_eq!(MissingEntries::decode(found.value).unwrap().bytes_max, 500);
         assert_eq!(
-            store.get(&Key::Holding(other, known.value.ledger).to_string()).await.unwrap(),
+            store.get(&Key::Replica(other, known.value.ledger).to_string()).await.unwrap(),
             None
         );
     }

@@ -105,7 +105,7 @@ keys! {
     /// the ledger that a request has created.
     Request(request: Uuid) = "requests/" => LedgerId, All, Ledger, Ledger;
     /// lists a bookie's replica of a ledger, and [what is known about it](crate::incomplete).
-    Holding(bookie: BookieId, ledger: LedgerId) = "holdings/" => MissingEntries, All, Ledger, LedgerOrOwn;
+    Replica(bookie: BookieId, ledger: LedgerId) = "holdings/" => MissingEntries, All, Ledger, LedgerOrOwn;
     /// the last metadata of a deleted ledger, whose entries the bookies may delete.
     Deleted(ledger: LedgerId) = "deleted/" => LedgerMetadata, All, Ledger, LedgerOrDelete;
 
@@ -135,7 +135,7 @@ keys! {
     /// a running bookie, under its lease.
     Registration(bookie: BookieId) = "registrations/" => Registration, All, No, OwnLeased;
     /// the last registration of a bookie, kept after the bookie exits.
-    Place(bookie: BookieId) = "places/" => Registration, All, No, Own;
+    LastRegistration(bookie: BookieId) = "places/" => Registration, All, No, Own;
     /// the newest known state of a bookie's data directory, by the id of its journal.
     Directory(bookie: BookieId, journal: Uuid) = "directories/" => DirectoryState, All, No, Own;
     /// the version of the deletion records up to which a bookie has deleted the entries.
@@ -233,7 +233,7 @@ impl Key {
         match self {
             Self::Ledger(ledger)
             | Self::Namespace(_, ledger)
-            | Self::Holding(_, ledger)
+            | Self::Replica(_, ledger)
             | Self::Deleted(ledger) => Some(*ledger),
             _ => None,
         }
@@ -256,10 +256,10 @@ impl Key {
     /// Returns the bookie that the key belongs to.
     pub(crate) const fn bookie(&self) -> Option<BookieId> {
         match self {
-            Self::Holding(bookie, _)
+            Self::Replica(bookie, _)
             | Self::Cookie(bookie)
             | Self::Registration(bookie)
-            | Self::Place(bookie)
+            | Self::LastRegistration(bookie)
             | Self::Directory(bookie, _)
             | Self::Collected(bookie)
             | Self::Drain(bookie)
@@ -365,7 +365,7 @@ mod tests {
             (Key::Ledger(id), "ledgers/ID"),
             (Key::Namespace("default".into(), id), "namespaces/default/ID"),
             (Key::Request(uuid), "requests/UUID"),
-            (Key::Holding(bookie, id), "holdings/UUID/ID"),
+            (Key::Replica(bookie, id), "holdings/UUID/ID"),
             (Key::Deleted(id), "deleted/ID"),
             (Key::Log(name()), "logs/logs/a:"),
             (Key::Leader(name()), "leaders/logs/a:"),
@@ -379,7 +379,7 @@ mod tests {
             (Key::Properties(id), "properties/ID"),
             (Key::Cookie(bookie), "bookies/UUID"),
             (Key::Registration(bookie), "registrations/UUID"),
-            (Key::Place(bookie), "places/UUID"),
+            (Key::LastRegistration(bookie), "places/UUID"),
             (Key::Directory(bookie, uuid), "directories/UUID/UUID"),
             (Key::Collected(bookie), "collected/UUID"),
             (Key::Drain(bookie), "drains/UUID"),

@@ -11,9 +11,9 @@ use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, MetadataVersion};
 use uuid::Uuid;
 
-use crate::away::{self, AwayBookie};
 use crate::incomplete::mark_incomplete;
 use crate::store::{at, cas_outcome, ledger_in, metadata_version, store_version, unless_conflict};
+use crate::unwritable::{self, UnwritableBookie};
 use crate::value::{Value, encode_number};
 use crate::{Catalog, CatalogError, Key, Kind, Listing};
 
@@ -49,11 +49,12 @@ impl Catalog {
     /// Fails with [`CatalogError::BookieLeaving`] if one of these is being drained or was removed.
     pub async fn create_without(
         &self,
-        away: &[AwayBookie],
+        unwritable: &[UnwritableBookie],
         metadata: &LedgerMetadata,
     ) -> Result<Option<MetadataVersion>, CatalogError> {
-        let transaction = away::require(with_new_ledger(Transaction::new(), metadata)?, away);
-        match self.commit(transaction).await.map_err(away::explain) {
+        let transaction =
+            unwritable::require(with_new_ledger(Transaction::new(), metadata)?, unwritable);
+        match self.commit(transaction).await.map_err(unwritable::explain) {
             Ok(version) => Ok(Some(metadata_version(version))),
             Err(error) if error.conflict().is_some_and(|key| key.kind() != Kind::Ledger) => {
                 Ok(None)
@@ -141,10 +142,10 @@ impl Catalog {
             Transaction::new().replace(Key::Ledger(id), store_version(version), metadata.encode()?);
         transaction = mark_incomplete(transaction, &metadata, incomplete);
         for bookie in after.difference(&before).filter(|added| !incomplete.contains(added)) {
-            transaction = transaction.put(Key::Holding(*bookie, id), Vec::new());
+            transaction = transaction.put(Key::Replica(*bookie, id), Vec::new());
         }
         for bookie in before.difference(&after) {
-            transaction = transaction.delete(Key::Holding(*bookie, id));
+            transaction = transaction.delete(Key::Replica(*bookie, id));
         }
         let committed = self.group_commit.commit(transaction).await;
         let outcome = cas_outcome(committed.map_err(Into::into), &Key::Ledger(id))?;
@@ -217,7 +218,7 @@ pub(crate) fn with_new_ledger(
     // A transaction that arrives late must not create a ledger again that was deleted meanwhile.
     transaction.conditions.push(at(Key::Deleted(id), None));
     for bookie in metadata.bookies() {
-        transaction = transaction.put(Key::Holding(bookie, id), Vec::new());
+        transaction = transaction.put(Key::Replica(bookie, id), Vec::new());
     }
     if let Some(request) = metadata.request {
         transaction = transaction.create(Key::Request(request), encode_number(id.get()));
@@ -237,7 +238,7 @@ pub(crate) fn without_ledger(
         .delete(namespace_key(metadata))
         .put(Key::Deleted(id), metadata.encode()?);
     for bookie in metadata.bookies() {
-        transaction = transaction.delete(Key::Holding(bookie, id));
+        transaction = transaction.delete(Key::Replica(bookie, id));
     }
     if let Some(request) = metadata.request {
         transaction = transaction.delete(Key::Request(request));

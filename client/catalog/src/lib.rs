@@ -5,7 +5,7 @@
 //! This crate is shared by the client library and the daemons, and is not a stable API.
 //!
 //! # The life of a replica
-//! 1. A ledger is created with a [`Key::Holding`] for each of its bookies. All keys of a ledger change in one
+//! 1. A ledger is created with a [`Key::Replica`] for each of its bookies. All keys of a ledger change in one
 //!    transaction.
 //! 2. A writer or a recovery closes the ledger, and *marks* each replica that may be missing entries as
 //!    [`incomplete`].
@@ -37,7 +37,6 @@ use coalescer::Coalescer;
 use group_commit::GroupCommit;
 
 pub mod access;
-pub mod away;
 mod bookies;
 mod coalescer;
 pub mod cursors;
@@ -54,6 +53,7 @@ pub mod log_scan;
 pub mod logs;
 pub mod mirror;
 pub mod processes;
+pub mod unwritable;
 #[rustfmt::skip]
 #[expect(unreachable_pub, reason = "it is generated")]
 mod proto;

@@ -11,13 +11,13 @@ use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{BookieId, LedgerId};
 use prost::Message;
 
-use crate::away::{self, AwayBookie};
 use crate::incomplete::mark_incomplete;
 use crate::leaders::Announcement;
 use crate::ledgers::{with_new_ledger, without_ledger};
 use crate::settings::StoredOptions;
 use crate::store::{at, cas_outcome, provided, store_version, unless_conflict};
 use crate::subscription::Subscription;
+use crate::unwritable::{self, UnwritableBookie};
 use crate::value::Value;
 use crate::{Catalog, CatalogError, Key, Kind, Listing};
 
@@ -32,7 +32,7 @@ const CURSORS_MAX: usize = 256;
 #[derive(Default)]
 pub struct ChangeDetails {
     /// The bookies of the new ledger that are down or read-only.
-    pub away: Vec<AwayBookie>,
+    pub unwritable: Vec<UnwritableBookie>,
     /// The bookies that are missing entries of the ledger that is closed.
     pub incomplete: BTreeSet<BookieId>,
     /// What a new writer tells about itself.
@@ -140,7 +140,7 @@ impl Catalog {
         if let (Some(options), Some(log)) = (&details.options, &change.log) {
             transaction = transaction.put(Key::Options(log.id), options.encode_to_vec());
         }
-        let transaction = away::require(transaction, &details.away);
+        let transaction = unwritable::require(transaction, &details.unwritable);
         let committed = match change.version {
             // A process may create thousands of logs at once.
             None => self.group_commit.commit(transaction).await.map_err(Into::into),
@@ -151,7 +151,7 @@ impl Catalog {
             Err(CatalogError::Conflict { key, found }) if premise == Some(&key) => {
                 Err(CatalogError::Conflict { key, found })
             }
-            committed => cas_outcome(committed.map_err(away::explain), &key),
+            committed => cas_outcome(committed.map_err(unwritable::explain), &key),
         }
     }
 

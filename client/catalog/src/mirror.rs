@@ -20,7 +20,7 @@ use crate::{Catalog, CatalogError, Key, Kind, Listing};
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Leased keys do not outlive a restore, and the bookies verify all replicas again.
-const SKIPPED: [Kind; 4] = [Kind::Holding, Kind::Registration, Kind::Leader, Kind::Rebalance];
+const SKIPPED: [Kind; 4] = [Kind::Replica, Kind::Registration, Kind::Leader, Kind::Rebalance];
 
 /// The keys of the catalog at one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

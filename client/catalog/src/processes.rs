@@ -73,7 +73,7 @@ impl Catalog {
             let value = registration.to_stored();
             let mut transaction = Transaction::new()
                 .put_leased(Key::Registration(bookie), value.clone(), lease)
-                .put(Key::Place(bookie), value);
+                .put(Key::LastRegistration(bookie), value);
             for (log, incarnation) in started {
                 let (version, known) = self.directory(bookie, *log).await?.unzip();
                 if known.is_some_and(|known| known.incarnation > *incarnation) {
@@ -95,7 +95,7 @@ impl Catalog {
         &self,
         bookie: BookieId,
     ) -> Result<Option<Registration>, CatalogError> {
-        self.get(Key::Place(bookie)).await
+        self.get(Key::LastRegistration(bookie)).await
     }
 }
 

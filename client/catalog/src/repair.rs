@@ -108,7 +108,7 @@ impl Catalog {
             .put(Key::Decommissioned(bookie), Vec::new())
             .delete(Key::Cookie(bookie))
             .delete(Key::Registration(bookie))
-            .delete(Key::Place(bookie))
+            .delete(Key::LastRegistration(bookie))
             .delete(Key::Drain(bookie))
             .delete(Key::ReadOnly(bookie))
             .delete(Key::Collected(bookie));
@@ -131,14 +131,14 @@ impl Catalog {
         bookie: BookieId,
         after: Option<LedgerId>,
     ) -> Result<Vec<LedgerId>, CatalogError> {
-        let after = after.map(|ledger| Key::Holding(bookie, ledger));
-        let page = self.page(Kind::Holding.within(&bookie), after).await?;
+        let after = after.map(|ledger| Key::Replica(bookie, ledger));
+        let page = self.page(Kind::Replica.within(&bookie), after).await?;
         page.entries.iter().map(|found| ledger_in(&found.key)).collect()
     }
 
     /// Returns all ledgers that name a bookie, in ascending order.
     pub async fn all_ledgers_of(&self, bookie: BookieId) -> Result<Vec<LedgerId>, CatalogError> {
-        let holdings = self.entries(Kind::Holding.within(&bookie));
+        let holdings = self.entries(Kind::Replica.within(&bookie));
         holdings.map(|found| ledger_in(&found?.key)).try_collect().await
     }
 
@@ -148,7 +148,7 @@ impl Catalog {
         let read = move |catalog: Self| async move {
             Ok((Update::Snapshot(()), catalog.get_at(Key::Cookie(bookie)).await?.1))
         };
-        self.subscribe(vec![Kind::Holding.within(&bookie)], read, |changes| {
+        self.subscribe(vec![Kind::Replica.within(&bookie)], read, |changes| {
             let removed = changes.iter().filter(|change| change.now.is_none());
             Some(Update::Changes(removed.filter_map(|it| ledger_in(&it.key).ok()).collect()))
         })
@@ -168,7 +168,10 @@ impl Catalog {
     ///
     /// The metadata gets a new version for that: a repair that has copied entries to a bookie names it
     /// only if the metadata of a closed ledger has not changed since.
-    pub async fn renounce_copies(&self, mut known: VersionedLedger) -> Result<bool, CatalogError> {
+    pub async fn renounce_replicas(
+        &self,
+        mut known: VersionedLedger,
+    ) -> Result<bool, CatalogError> {
         let same = known.clone();
         Ok(matches!(same.value.state, LedgerState::Closed { .. })
             && matches!(

@@ -7,7 +7,7 @@ use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, Refusal};
 
 use crate::CatalogError;
-use crate::incomplete::{Holding, IncompleteCopies, MissingEntries, copy_bytes};
+use crate::incomplete::{IncompleteReplicas, MissingEntries, ReplicaRecord, replica_bytes};
 use crate::{Catalog, Registration};
 
 /// How many bookies' replicas are read concurrently.
@@ -18,7 +18,7 @@ const BOOKIES_IN_FLIGHT_MAX: usize = 16;
 #[non_exhaustive]
 pub struct ReplicationStatus {
     /// Every bookie that was ever formatted, except those that were removed.
-    pub bookies: BTreeMap<BookieId, BookieCopies>,
+    pub bookies: BTreeMap<BookieId, BookieReplicas>,
     /// For each open ledger whose bookies were asked, an entry above all that were confirmed before.
     pub ends: BTreeMap<LedgerId, EntryId>,
 }
@@ -26,13 +26,13 @@ pub struct ReplicationStatus {
 /// The replicas on a bookie.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
-pub struct BookieCopies {
+pub struct BookieReplicas {
     /// None while the bookie is down.
     pub registration: Option<Registration>,
     /// The ledgers that name the bookie, in ascending order.
     pub ledgers: Vec<LedgerId>,
     /// Those of them that are missing entries.
-    pub incomplete: IncompleteCopies,
+    pub incomplete: IncompleteReplicas,
     /// Why a registered bookie did not respond, if it was asked.
     pub unresponsive: Option<Refusal>,
     /// The faults of its data directories that the bookie has reported, if it was asked.
@@ -41,7 +41,7 @@ pub struct BookieCopies {
     pub has_mirror: bool,
     /// Whether the bookie has responded that it still refills a data directory.
     pub is_refilling: bool,
-    holdings: BTreeMap<LedgerId, Holding>,
+    records: BTreeMap<LedgerId, ReplicaRecord>,
 }
 
 impl Catalog {
@@ -52,13 +52,13 @@ impl Catalog {
         let read = |bookie: BookieId| {
             let registration = running.get(&bookie).cloned();
             async move {
-                let holdings = self.holdings_of(bookie).await?;
-                let ledgers = holdings.keys().copied().collect();
-                let marks = holdings.iter().filter_map(|(id, it)| Some((*id, it.missing?)));
-                let copies = BookieCopies { incomplete: marks.collect(), ..Default::default() };
+                let records = self.replica_records(bookie).await?;
+                let ledgers = records.keys().copied().collect();
+                let marks = records.iter().filter_map(|(id, it)| Some((*id, it.missing?)));
+                let replicas = BookieReplicas { incomplete: marks.collect(), ..Default::default() };
                 Ok::<_, CatalogError>((
                     bookie,
-                    BookieCopies { registration, ledgers, holdings, ..copies },
+                    BookieReplicas { registration, ledgers, records, ..replicas },
                 ))
             }
         };
@@ -78,11 +78,11 @@ impl Catalog {
         let mut visit = |known: VersionedLedger| {
             observe(&known.value);
             let mut bookies = known.value.bookies();
-            let holding =
-                |bookie: &BookieId| status.bookies.get(bookie)?.holdings.get(&known.value.ledger);
-            let is_decided = |it: &Holding| it.missing.is_some() || it.proves(&known);
+            let record =
+                |bookie: &BookieId| status.bookies.get(bookie)?.records.get(&known.value.ledger);
+            let is_decided = |it: &ReplicaRecord| it.missing.is_some() || it.proves(&known);
             if known.value.entry_count().is_some() {
-                bookies.retain(|bookie| !holding(bookie).is_some_and(is_decided));
+                bookies.retain(|bookie| !record(bookie).is_some_and(is_decided));
             }
             if !bookies.is_empty() {
                 unverified.push((known.value, bookies));
@@ -96,30 +96,30 @@ impl Catalog {
 impl ReplicationStatus {
     /// Notes that a bookie has not shown that its replica of a ledger is complete.
     pub fn note_incomplete(&mut self, bookie: BookieId, metadata: &LedgerMetadata) {
-        let copies = self.bookies.entry(bookie).or_default();
-        if let Err(index) = copies.ledgers.binary_search(&metadata.ledger) {
-            copies.ledgers.insert(index, metadata.ledger);
+        let replicas = self.bookies.entry(bookie).or_default();
+        if let Err(index) = replicas.ledgers.binary_search(&metadata.ledger) {
+            replicas.ledgers.insert(index, metadata.ledger);
         }
         // All replicas of a bookie that is down count as unavailable anyway.
-        if copies.has_responded() {
-            let missing = MissingEntries { bytes_max: copy_bytes(metadata, bookie) };
-            copies.incomplete.entry(metadata.ledger).or_insert(missing);
+        if replicas.has_responded() {
+            let missing = MissingEntries { bytes_max: replica_bytes(metadata, bookie) };
+            replicas.incomplete.entry(metadata.ledger).or_insert(missing);
         }
     }
 
     /// Returns the under-replicated ledgers, each with the bookies that are not available, or are missing entries of
     /// it.
     pub fn under_replicated(&self) -> BTreeMap<LedgerId, BTreeSet<BookieId>> {
-        let mut lacking = BTreeMap::<_, BTreeSet<_>>::new();
-        for (bookie, copies) in &self.bookies {
-            let is_down = !copies.is_available();
-            let is_lacking =
-                |ledger: &&LedgerId| is_down || copies.incomplete.contains_key(*ledger);
-            for ledger in copies.ledgers.iter().filter(is_lacking) {
-                lacking.entry(*ledger).or_default().insert(*bookie);
+        let mut under_replicated = BTreeMap::<_, BTreeSet<_>>::new();
+        for (bookie, replicas) in &self.bookies {
+            let is_down = !replicas.is_available();
+            let is_affected =
+                |ledger: &&LedgerId| is_down || replicas.incomplete.contains_key(*ledger);
+            for ledger in replicas.ledgers.iter().filter(is_affected) {
+                under_replicated.entry(*ledger).or_default().insert(*bookie);
             }
         }
-        lacking
+        under_replicated
     }
 
     /// Returns the ledgers whose replicas are missing entries, also on bookies that are down, each with how many
@@ -129,15 +129,15 @@ impl ReplicationStatus {
     /// after an upgrade, so waiting for them before is useless.
     pub fn incomplete(&self) -> BTreeMap<LedgerId, u64> {
         let mut bytes = BTreeMap::<_, u64>::new();
-        let completed = self.bookies.values().filter(|copies| copies.completes_itself());
-        for (ledger, missing) in completed.flat_map(|copies| &copies.incomplete) {
+        let completed = self.bookies.values().filter(|replicas| replicas.completes_itself());
+        for (ledger, missing) in completed.flat_map(|replicas| &replicas.incomplete) {
             *bytes.entry(*ledger).or_default() += missing.bytes_max;
         }
         bytes
     }
 }
 
-impl BookieCopies {
+impl BookieReplicas {
     /// Returns whether the bookie is registered and, if it was asked, has responded.
     pub const fn has_responded(&self) -> bool {
         self.registration.is_some() && self.unresponsive.is_none()
@@ -195,7 +195,7 @@ mod tests {
         (catalog, bookie, known.value)
     }
 
-    async fn lacking(catalog: &Catalog) -> Vec<LedgerId> {
+    async fn under_replicated(catalog: &Catalog) -> Vec<LedgerId> {
         let status = catalog.replication_status().await.unwrap();
         status.under_replicated().into_keys().collect()
     }
@@ -204,12 +204,13 @@ mod tests {
     async fn a_ledger_lacks_copies_until_its_mark_is_cleared() {
         let (catalog, bookie, closed) = catalog_with_mark().await;
         let ledger = closed.ledger;
-        assert_eq!(lacking(&catalog).await, [ledger]);
+        assert_eq!(under_replicated(&catalog).await, [ledger]);
         let status = catalog.replication_status().await.unwrap();
         assert_eq!(status.incomplete(), BTreeMap::from([(ledger, 500)]));
 
         let known = catalog.ledger(ledger).await.unwrap();
-        let Holding { version, missing } = catalog.holding(bookie, ledger).await.unwrap().unwrap();
+        let ReplicaRecord { version, missing } =
+            catalog.replica_record(bookie, ledger).await.unwrap().unwrap();
         let newer = catalog.replace_mark(bookie, ledger, version, missing.unwrap()).await;
         let newer = newer.unwrap().unwrap();
         let clear = async |process, version| {
@@ -217,9 +218,9 @@ mod tests {
         };
         assert!(!clear(PROCESS, version).await, "the bookie did not know the newer mark");
         assert!(!clear(Uuid::from_u128(6), newer).await, "another process has its directories");
-        assert_eq!(lacking(&catalog).await, [ledger]);
+        assert_eq!(under_replicated(&catalog).await, [ledger]);
         assert!(clear(PROCESS, newer).await);
-        assert_eq!(lacking(&catalog).await, []);
+        assert_eq!(under_replicated(&catalog).await, []);
     }
 
     /// An upgrade that waited for them would never end: only the new release completes them.
@@ -231,14 +232,14 @@ mod tests {
         let status = catalog.replication_status().await.unwrap();
         assert_eq!(status.incomplete(), BTreeMap::new());
         assert_eq!(status.bookies[&bookie].missing_bytes(), 500);
-        assert_eq!(lacking(&catalog).await, [closed.ledger]);
+        assert_eq!(under_replicated(&catalog).await, [closed.ledger]);
     }
 
     #[tokio::test]
     async fn a_deleted_ledger_lacks_no_copies() {
         let (catalog, _, closed) = catalog_with_mark().await;
         catalog.delete(closed.ledger).await.unwrap();
-        assert_eq!(lacking(&catalog).await, []);
+        assert_eq!(under_replicated(&catalog).await, []);
     }
 
     #[tokio::test]
@@ -249,16 +250,16 @@ mod tests {
         let end = catalog.next_ledger_id().await.unwrap();
         let later = test_ledger::create_ledger(&catalog).await.value.ledger;
 
-        catalog.mark_copies_below(bookie, end).await.unwrap();
-        assert_eq!(lacking(&catalog).await, [closed.ledger, earlier]);
+        catalog.mark_replicas_below(bookie, end).await.unwrap();
+        assert_eq!(under_replicated(&catalog).await, [closed.ledger, earlier]);
         let (unverified, _) = catalog.unverified_replicas(bookie).await.unwrap();
         assert_eq!(unverified, [closed.ledger, earlier, later]);
     }
 
     async fn record_complete(catalog: &Catalog, bookie: BookieId, ledger: LedgerId) -> bool {
         let known = catalog.ledger(ledger).await.unwrap();
-        let holding = catalog.holding(bookie, ledger).await.unwrap().unwrap();
-        catalog.record_complete(bookie, PROCESS, &known, holding.version).await.unwrap()
+        let record = catalog.replica_record(bookie, ledger).await.unwrap().unwrap();
+        catalog.record_complete(bookie, PROCESS, &known, record.version).await.unwrap()
     }
 
     #[tokio::test]
@@ -272,8 +273,8 @@ mod tests {
         let before = catalog.ledger(ledger).await.unwrap();
         catalog.replace(&mut before.clone(), before.version, closed).await.unwrap();
         assert!(!is_verified().await);
-        let holding = catalog.holding(bookie, ledger).await.unwrap().unwrap();
-        let late = catalog.record_complete(bookie, PROCESS, &before, holding.version).await;
+        let record = catalog.replica_record(bookie, ledger).await.unwrap().unwrap();
+        let late = catalog.record_complete(bookie, PROCESS, &before, record.version).await;
         assert!(!late.unwrap(), "the bookie has compared older metadata");
         assert!(record_complete(&catalog, bookie, ledger).await);
         assert!(is_verified().await);

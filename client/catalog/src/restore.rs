@@ -383,9 +383,9 @@ impl Plan {
 
 impl Snapshot {
     /// Returns the last known addresses of each bookie.
-    pub fn places(&self) -> impl Iterator<Item = (BookieId, Vec<String>)> {
+    pub fn addresses(&self) -> impl Iterator<Item = (BookieId, Vec<String>)> {
         let decode = |value: &Bytes| crate::Registration::decode_value(value).ok();
-        self.of_kind(Kind::Place)
+        self.of_kind(Kind::LastRegistration)
             .filter_map(move |(key, value)| Some((key.bookie()?, decode(value)?.addresses)))
     }
 
@@ -395,6 +395,6 @@ impl Snapshot {
     }
 
     fn address_of(&self, bookie: BookieId) -> Option<String> {
-        self.places().find(|(id, _)| *id == bookie)?.1.into_iter().next()
+        self.addresses().find(|(id, _)| *id == bookie)?.1.into_iter().next()
     }
 }

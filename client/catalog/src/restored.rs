@@ -109,7 +109,7 @@ impl Catalog {
             missing.remove(&bookie);
         }
         // The place of a bookie is written whenever it registers. The restore has given all keys a new version.
-        let (places, _) = self.all_under(Kind::Place.prefix()).await?;
+        let (places, _) = self.all_under(Kind::LastRegistration.prefix()).await?;
         for found in places.iter().filter(|found| found.version > restored) {
             missing.remove(&bookie_in(&found.key)?);
         }

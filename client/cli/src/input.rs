@@ -22,9 +22,9 @@ pub(crate) fn confirm(what: impl fmt::Display, yes: bool) -> Result<(), CommandE
     }
     write!(stderr, "Type yes to continue: ")?;
     stderr.flush()?;
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    if answer.trim() == "yes" {
+    let mut response = String::new();
+    io::stdin().read_line(&mut response)?;
+    if response.trim() == "yes" {
         return Ok(());
     }
     let why = "not confirmed, so nothing was changed; pass --yes to skip the prompt";

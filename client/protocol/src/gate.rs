@@ -103,12 +103,12 @@ pub enum GateAction {
     /// Append a record to the journal.
     Write(Record),
     /// Respond to a request.
-    Answer(RequestId, Answer),
+    Response(RequestId, Response),
 }
 
 /// The response to a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Answer {
+pub enum Response {
     /// The entries are durable.
     Added,
     /// The fence is durable, as are all adds that were admitted before it.
@@ -122,7 +122,7 @@ pub enum Answer {
     Refused(Refusal),
 }
 
-impl Answer {
+impl Response {
     /// Converts a refusal to an error, and any other response to `Ok`.
     pub fn into_result(self) -> Result<(), Refusal> {
         match self {
@@ -190,7 +190,7 @@ impl Gate {
         };
         match stored {
             Stored::Nothing => self.admit(request, source, batch),
-            Stored::Same => self.actions.push_back(GateAction::Answer(request, Answer::Added)),
+            Stored::Same => self.actions.push_back(GateAction::Response(request, Response::Added)),
             // A recovery adds bytes that were verified, so they can only be the same.
             Stored::Unreadable(Refusal::Corrupt(_)) if *source == AddSource::Recovery => {
                 self.admit(request, source, batch);
@@ -212,7 +212,7 @@ impl Gate {
                 self.actions.push_back(GateAction::Write(Record::Fence));
             }
             DurableFlag::Writing { waiting } => waiting.push(request),
-            DurableFlag::Durable => self.answer_fence(request),
+            DurableFlag::Durable => self.respond_to_fence(request),
         }
     }
 
@@ -228,7 +228,7 @@ impl Gate {
             }
             DurableFlag::Writing { waiting } => waiting.push(request),
             DurableFlag::Durable => {
-                self.actions.push_back(GateAction::Answer(request, Answer::Deleted))
+                self.actions.push_back(GateAction::Response(request, Response::Deleted))
             }
         }
     }
@@ -263,9 +263,9 @@ impl Gate {
                 if let Some(in_flight) = self.in_flight.pop_front() {
                     assert_eq!(in_flight.batch.first(), batch.first(), "out of order");
                     let requests = [in_flight.request].into_iter().chain(in_flight.waiting);
-                    let answers =
-                        requests.map(|request| GateAction::Answer(request, Answer::Added));
-                    self.actions.extend(answers);
+                    let responses =
+                        requests.map(|request| GateAction::Response(request, Response::Added));
+                    self.actions.extend(responses);
                 }
                 if self.in_flight.is_empty() {
                     self.in_flight_max = None;
@@ -275,7 +275,7 @@ impl Gate {
                 if let DurableFlag::Writing { waiting } =
                     mem::replace(&mut self.fence, DurableFlag::Durable)
                 {
-                    waiting.into_iter().for_each(|request| self.answer_fence(request));
+                    waiting.into_iter().for_each(|request| self.respond_to_fence(request));
                 }
             }
             Record::Tombstone => {
@@ -283,9 +283,9 @@ impl Gate {
                     mem::replace(&mut self.tombstone, DurableFlag::Durable)
                 {
                     let requests = waiting.into_iter();
-                    let answers =
-                        requests.map(|request| GateAction::Answer(request, Answer::Deleted));
-                    self.actions.extend(answers);
+                    let responses =
+                        requests.map(|request| GateAction::Response(request, Response::Deleted));
+                    self.actions.extend(responses);
                 }
             }
         }
@@ -400,12 +400,12 @@ impl Gate {
         self.actions.push_back(GateAction::Write(Record::Entries(batch)));
     }
 
-    fn answer_fence(&mut self, request: RequestId) {
-        let answer = Answer::Fenced { last_add_confirmed: self.last_add_confirmed };
-        self.actions.push_back(GateAction::Answer(request, answer));
+    fn respond_to_fence(&mut self, request: RequestId) {
+        let response = Response::Fenced { last_add_confirmed: self.last_add_confirmed };
+        self.actions.push_back(GateAction::Response(request, response));
     }
 
     fn refuse(&mut self, request: RequestId, refusal: Refusal) {
-        self.actions.push_back(GateAction::Answer(request, Answer::Refused(refusal)));
+        self.actions.push_back(GateAction::Response(request, Response::Refused(refusal)));
     }
 }

@@ -31,7 +31,7 @@
 //!   trimmed after a roll or, without a writer, after [`end_last_segment`].
 //!
 //! Each operation has one request in flight at a time. Get the first from [`begin`](LogOperation::begin),
-//! and pass each response to [`on_answer`](LogOperation::on_answer).
+//! and pass each response to [`on_response`](LogOperation::on_response).
 
 use std::fmt::Debug;
 
@@ -93,13 +93,13 @@ pub trait LogOperation {
     ///
     /// # Panics
     /// If the response does not match the request.
-    fn on_answer(&mut self, answer: LogAnswer) -> LogStep<Self::Output>;
+    fn on_response(&mut self, response: LogResponse) -> LogStep<Self::Output>;
 }
 
 /// What an operation does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogStep<T> {
-    /// Execute the request, and pass the response to [`LogOperation::on_answer`].
+    /// Execute the request, and pass the response to [`LogOperation::on_response`].
     Request(LogRequest),
     /// The operation is finished.
     Done(T),
@@ -108,29 +108,29 @@ pub enum LogStep<T> {
 /// A request that an operation asks its caller to execute.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum LogRequest {
-    /// Read the log's metadata. The response is [`LogAnswer::Log`].
+    /// Read the log's metadata. The response is [`LogResponse::Log`].
     ReadLog,
-    /// Read the metadata of ledgers. The response is [`LogAnswer::Ledgers`].
+    /// Read the metadata of ledgers. The response is [`LogResponse::Ledgers`].
     ReadLedgers(Vec<LedgerId>),
-    /// Recover a ledger, or read its metadata if it is already closed. The response is [`LogAnswer::Ledgers`].
+    /// Recover a ledger, or read its metadata if it is already closed. The response is [`LogResponse::Ledgers`].
     /// Unless the operation [needs the end](LogOperation::NEEDS_END), it is enough to fence the ledger.
     Recover(LedgerId),
-    /// Allocate a ledger id and choose an ensemble. The response is [`LogAnswer::Prepared`].
+    /// Allocate a ledger id and choose an ensemble. The response is [`LogResponse::Prepared`].
     PrepareLedger,
     /// Check that every bookie has registered since the metastore was restored from a backup. Until then, a
     /// bookie may still accept a writer that is unknown to the restored metastore. The response is
-    /// [`LogAnswer::BookiesRegistered`].
+    /// [`LogResponse::BookiesRegistered`].
     CheckBookies,
-    /// Commit a transaction. The response is [`LogAnswer::Committed`].
+    /// Commit a transaction. The response is [`LogResponse::Committed`].
     Commit(Box<LogTransaction>),
     /// Delete the cursors and the retention policy of the log with this id. The response is
-    /// [`LogAnswer::CursorsDeleted`].
+    /// [`LogResponse::CursorsDeleted`].
     DeleteCursors(LedgerId),
 }
 
 /// The response to a [`LogRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum LogAnswer {
+pub enum LogResponse {
     /// The log, or `None` if it does not exist.
     Log(Option<VersionedLog>),
     /// The requested ledgers, excluding deleted ones.
@@ -201,6 +201,6 @@ fn commit<T>(transaction: &LogTransaction) -> LogStep<T> {
 }
 
 /// Panics because the caller passed a response that does not match the request.
-fn unexpected<T>(answer: &LogAnswer) -> LogStep<T> {
-    panic!("the response does not match the last request: {answer:?}")
+fn unexpected<T>(response: &LogResponse) -> LogStep<T> {
+    panic!("the response does not match the last request: {response:?}")
 }

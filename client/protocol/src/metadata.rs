@@ -326,8 +326,8 @@ mod tests {
 
     #[test]
     fn invalid_metadata_is_neither_encoded_nor_decoded() {
-        type Damage = fn(&mut LedgerMetadata);
-        let cases: [(&str, Damage); 6] = [
+        type Corruption = fn(&mut LedgerMetadata);
+        let cases: [(&str, Corruption); 6] = [
             ("out of order", |m| m.fragments[1].first = EntryId::FIRST),
             ("entry 0", |m| drop(m.fragments.remove(0))),
             ("distinct bookies", |m| m.fragments[0].ensemble[1] = m.fragments[0].ensemble[0]),
@@ -337,9 +337,9 @@ mod tests {
                 m.custom.insert("big".to_owned(), vec![0; CUSTOM_METADATA_BYTES_MAX].into());
             }),
         ];
-        for (expected, damage) in cases {
+        for (expected, corruption) in cases {
             let mut invalid = metadata();
-            damage(&mut invalid);
+            corruption(&mut invalid);
             let encoded = invalid.encode().unwrap_err().to_string();
             let decoded =
                 LedgerMetadata::decode(&stored::encode(&invalid)).unwrap_err().to_string();

@@ -271,12 +271,12 @@ mod tests {
     #[test]
     fn a_ledger_may_begin_without_bookies_that_neither_writer_nor_recovery_needs() {
         let away_max = |r: Replication| {
-            let may_be_away = |away: &Places| {
-                let live = away.complement();
+            let may_be_away = |down: &Places| {
+                let live = down.complement();
                 r.may_begin_on(live, live)
             };
-            let away = subsets(r.ensemble()).filter(may_be_away);
-            away.map(|away| away.iter().count()).max().unwrap()
+            let down = subsets(r.ensemble()).filter(may_be_away);
+            down.map(|down| down.iter().count()).max().unwrap()
         };
         let expected = [
             ((1, 1, 1), 0),
@@ -293,9 +293,9 @@ mod tests {
             ((5, 5, 3), 2),
             ((6, 3, 2), 2),
         ];
-        for ((e, w, a), away) in expected {
+        for ((e, w, a), down) in expected {
             let r = Replication::new(e, w, a).unwrap();
-            assert_eq!(away_max(r), away, "{r}");
+            assert_eq!(away_max(r), down, "{r}");
         }
     }
 

@@ -221,8 +221,8 @@ impl Reader {
 
     /// Delivers entries in order, and requests more as far as the limits allow.
     fn advance(&mut self) {
-        let is_answered = |slot: &mut Slot| !matches!(slot, Slot::Requested { .. });
-        while let Some(lowest) = self.window.pop_front_if(is_answered) {
+        let has_response = |slot: &mut Slot| !matches!(slot, Slot::Requested { .. });
+        while let Some(lowest) = self.window.pop_front_if(has_response) {
             self.held_bytes -= lowest.bytes();
             match lowest {
                 Slot::Received(copy) => self.actions.push_back(ReaderAction::Deliver(copy)),

@@ -335,10 +335,10 @@ impl Recovery {
 
     /// Makes as much progress as the responses allow.
     fn advance(&mut self) {
-        let unanswered = match &mut self.phase {
+        let outstanding = match &mut self.phase {
             Phase::Fencing(fencing) => fencing.advance(),
             Phase::ForwardRead(forward_read) => match forward_read.advance(&mut self.actions) {
-                Ok(None) => Ok(forward_read.is_unanswered()),
+                Ok(None) => Ok(forward_read.is_outstanding()),
                 Ok(Some(end)) => {
                     self.phase = Phase::Closing(end);
                     return self.close();
@@ -347,8 +347,8 @@ impl Recovery {
             },
             Phase::TakingOver | Phase::Closing(_) | Phase::Failing(_) | Phase::Ended => return,
         };
-        match unanswered {
-            Ok(unanswered) if unanswered && !self.backing_off => {
+        match outstanding {
+            Ok(outstanding) if outstanding && !self.backing_off => {
                 self.backing_off = true;
                 self.actions.push_back(RecoveryAction::Backoff);
             }
@@ -390,10 +390,10 @@ fn refusals_of(
     places: impl Iterator<Item = usize>,
     refused: &BTreeMap<usize, Refusal>,
 ) -> Vec<(BookieId, Refusal)> {
-    let refusal = |place| refused.get(&place).cloned().unwrap_or_else(no_answer);
+    let refusal = |place| refused.get(&place).cloned().unwrap_or_else(no_response);
     places.map(|place| (ensemble[place], refusal(place))).collect()
 }
 
-fn no_answer() -> Refusal {
+fn no_response() -> Refusal {
     Refusal::Unknown("no response yet".to_owned())
 }

@@ -32,14 +32,14 @@ pub enum Impact {
 
 impl LedgerMetadata {
     /// Returns the impact on the ledger if these bookies are down, or `None` if it uses none of them.
-    pub fn impact_without(&self, away: &BTreeSet<BookieId>) -> Option<Impact> {
+    pub fn impact_without(&self, down: &BTreeSet<BookieId>) -> Option<Impact> {
         let is_closed = matches!(self.state, LedgerState::Closed { .. });
         let impact = |fragment: &Fragment| {
             let left = (0..fragment.ensemble.len())
-                .filter(|place| !away.contains(&fragment.ensemble[*place]))
+                .filter(|place| !down.contains(&fragment.ensemble[*place]))
                 .collect();
             let is_last = fragment.first == self.last_fragment().first;
-            if places_of(fragment, away) == Places::default() {
+            if places_of(fragment, down) == Places::default() {
                 None
             } else if !self.replication.is_readable_on(left) {
                 Some(Impact::Unreadable)
@@ -66,7 +66,7 @@ impl LedgerMetadata {
 
     /// Returns the lost replicas of all fragments that can be repaired.
     pub fn lost_copies(&self, lost: &BTreeSet<BookieId>) -> Vec<LostCopies> {
-        let copies = self.fixed_fragments().filter_map(|(fragment, last)| {
+        let replicas = self.fixed_fragments().filter_map(|(fragment, last)| {
             let places = places_of(fragment, lost);
             (places != Places::default()).then(|| LostCopies {
                 fragment: fragment.clone(),
@@ -74,7 +74,7 @@ impl LedgerMetadata {
                 places,
             })
         });
-        copies.collect()
+        replicas.collect()
     }
 
     /// Returns whether the ledger must be recovered before its last fragment can be repaired.
@@ -134,8 +134,8 @@ mod tests {
 
     fn ends(metadata: &LedgerMetadata) -> Vec<Option<u64>> {
         let lost = metadata.lost_copies(&BTreeSet::from([bookie(2)]));
-        assert!(lost.iter().all(|copies| copies.places == [1].into_iter().collect()));
-        lost.iter().map(|copies| copies.last.map(EntryId::get)).collect()
+        assert!(lost.iter().all(|replicas| replicas.places == [1].into_iter().collect()));
+        lost.iter().map(|replicas| replicas.last.map(EntryId::get)).collect()
     }
 
     #[test]
@@ -160,8 +160,8 @@ mod tests {
 
     #[test]
     fn the_worst_fragment_decides_the_impact() {
-        let without = |metadata: &LedgerMetadata, away: &[u128]| {
-            metadata.impact_without(&away.iter().copied().map(bookie).collect())
+        let without = |metadata: &LedgerMetadata, down: &[u128]| {
+            metadata.impact_without(&down.iter().copied().map(bookie).collect())
         };
         let mut open = ledger(LedgerState::Open, &[0, 10]);
         assert_eq!(without(&open, &[3]), None);
@@ -178,13 +178,13 @@ mod tests {
     #[test]
     fn a_fragment_that_has_changed_is_not_replaced() {
         let mut metadata = ledger(LedgerState::Open, &[0, 10]);
-        let [copies] = &metadata.lost_copies(&BTreeSet::from([bookie(2)]))[..] else { panic!() };
+        let [replicas] = &metadata.lost_copies(&BTreeSet::from([bookie(2)]))[..] else { panic!() };
         let replacements = BTreeMap::from([(1, bookie(3))]);
-        assert!(metadata.replace_bookies(&copies.fragment, &replacements));
+        assert!(metadata.replace_bookies(&replicas.fragment, &replacements));
         assert_eq!(metadata.fragments[0].ensemble, [bookie(1), bookie(3)]);
         assert_eq!(metadata.fragments[1].ensemble, [bookie(1), bookie(2)]);
         let changed = metadata.clone();
-        assert!(!metadata.replace_bookies(&copies.fragment, &replacements));
+        assert!(!metadata.replace_bookies(&replicas.fragment, &replacements));
         assert_eq!(metadata, changed);
     }
 }

@@ -89,8 +89,9 @@ impl LedgerMetadata {
         let responses = || (0..fragment.ensemble.len()).filter_map(of_place);
         let is_unwritten = |entry: &EntryId| {
             let write_set = || self.replication.write_set(entry.get());
-            let lacks = |it: &Progress| it.is_missing && it.complete_below == *entry;
-            let without = write_set().filter(|place| of_place(*place).is_some_and(lacks)).collect();
+            let is_missing = |it: &Progress| it.is_missing && it.complete_below == *entry;
+            let without =
+                write_set().filter(|place| of_place(*place).is_some_and(is_missing)).collect();
             let is_stored = write_set().filter_map(of_place).any(|it| it.complete_below > *entry);
             !is_stored && self.replication.is_unwritten(entry.get(), without)
         };

@@ -205,11 +205,11 @@ impl Connections {
         deadline: Duration,
     ) -> Result<FenceStatus, Refusal> {
         let request = Frame::message(kind::FENCE, &Fence { ledger: ledger.get(), fence });
-        let answer = self.request(bookie, request, deadline).await?;
-        if answer.kind != kind::FENCE_STATUS {
-            return Err(refusal(&answer));
+        let response = self.request(bookie, request, deadline).await?;
+        if response.kind != kind::FENCE_STATUS {
+            return Err(refusal(&response));
         }
-        let status: FenceStatus = answer.decode().map_err(unreachable)?;
+        let status: FenceStatus = response.decode().map_err(unreachable)?;
         if fence && !status.fenced {
             return Err(Refusal::Unknown(
                 "responded to a fence request without fencing".to_owned(),
@@ -220,22 +220,22 @@ impl Connections {
 
     /// Returns how far a bookie has some ledgers.
     pub(crate) async fn ends(&self, bookie: BookieId, request: &GetEnds) -> Result<Ends, Refusal> {
-        let answer = self
+        let response = self
             .request(bookie, Frame::message(kind::GET_ENDS, request), self.0.deadlines.add)
             .await?;
-        match answer.kind {
-            kind::ENDS => answer.decode().map_err(unreachable),
-            _ => Err(refusal(&answer)),
+        match response.kind {
+            kind::ENDS => response.decode().map_err(unreachable),
+            _ => Err(refusal(&response)),
         }
     }
 
     /// Returns what a bookie has done since its start.
     pub(crate) async fn load(&self, bookie: BookieId) -> Result<Load, Refusal> {
         let request = Frame::message(kind::GET_LOAD, &GetLoad {});
-        let answer = self.request(bookie, request, self.0.deadlines.add).await?;
-        match answer.kind {
-            kind::LOAD => answer.decode().map_err(unreachable),
-            _ => Err(refusal(&answer)),
+        let response = self.request(bookie, request, self.0.deadlines.add).await?;
+        match response.kind {
+            kind::LOAD => response.decode().map_err(unreachable),
+            _ => Err(refusal(&response)),
         }
     }
 
@@ -246,10 +246,10 @@ impl Connections {
         request: &CheckReplicas,
     ) -> Result<ReplicasProgress, Refusal> {
         let request = Frame::message(kind::CHECK_REPLICAS, request);
-        let answer = self.request(bookie, request, self.0.deadlines.add).await?;
-        match answer.kind {
-            kind::REPLICAS_PROGRESS => answer.decode().map_err(unreachable),
-            _ => Err(refusal(&answer)),
+        let response = self.request(bookie, request, self.0.deadlines.add).await?;
+        match response.kind {
+            kind::REPLICAS_PROGRESS => response.decode().map_err(unreachable),
+            _ => Err(refusal(&response)),
         }
     }
 
@@ -260,12 +260,12 @@ impl Connections {
         request: Frame,
         deadline: Duration,
     ) -> Result<Frame, Refusal> {
-        let answer = self.within(deadline, async {
+        let response = self.within(deadline, async {
             let connection = self.connection(bookie, Traffic::Adds(Lane::default())).await?;
             // `within` has the deadline: its clock does not run while the process is suspended.
             connection.request(request, Duration::MAX).await.map_err(unreachable)
         });
-        answer.await
+        response.await
     }
 
     /// Bounds the time that a bookie has to respond. A timeout proves nothing about a ledger.
@@ -440,13 +440,13 @@ async fn probe(connections: Weak<Shared>, bookie: BookieId) {
         let Some(connections) = connections.upgrade().map(Connections) else { return };
         let registry = connections.registry().clone();
         let is_over = registry.registration(bookie).is_none() || {
-            let answer = connections.end_on(bookie, ledger).await;
-            matches!(answer, Ok(_) | Err(Refusal::Deleted))
+            let response = connections.end_on(bookie, ledger).await;
+            matches!(response, Ok(_) | Err(Refusal::Deleted))
         };
         // Not held during the backoff, so that dropping the client stops the probe.
         drop(connections);
         if is_over {
-            sleep_until(registry.on_answer(bookie)).await;
+            sleep_until(registry.on_response(bookie)).await;
             return registry.notify();
         }
         backoff.wait().await;

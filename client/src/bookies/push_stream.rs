@@ -191,9 +191,9 @@ mod tests {
     #[test]
     fn a_corrupt_copy_is_missing() {
         let request = OpenTail { ledger: 7, from: 2, to: None, stripes: 3, stripe: 2, credit: 0 };
-        let mut damaged = entry_bytes(7, 2);
-        damaged[30] ^= 1;
-        for body in [damaged, entry_bytes(8, 2)] {
+        let mut corrupt = entry_bytes(7, 2);
+        corrupt[30] ^= 1;
+        for body in [corrupt, entry_bytes(8, 2)] {
             let frame = Frame { kind: kind::ENTRY, body: body.into() };
             let event = StripeDecoder::new(&request).decode(&frame);
             let Ok(PushEvent::Missing(entry, refusal)) = event else { panic!("a wrong event") };

@@ -23,7 +23,7 @@ pub(crate) struct ReadStream {
 }
 
 /// The response to a request for one entry.
-pub(crate) struct ReadAnswer {
+pub(crate) struct ReadResponse {
     pub(crate) bookie: BookieId,
     pub(crate) entry: EntryId,
     pub(crate) copy: Result<Entry, Refusal>,
@@ -41,30 +41,30 @@ pub(crate) async fn run(
     connections: Connections,
     stream: ReadStream,
     mut requests: mpsc::Receiver<Vec<EntryId>>,
-    answers: mpsc::Sender<Vec<ReadAnswer>>,
+    responses: mpsc::Sender<Vec<ReadResponse>>,
 ) {
-    let mut unanswered = VecDeque::new();
-    let ended = serve(&connections, stream, &mut requests, &mut unanswered, &answers).await;
+    let mut outstanding = VecDeque::new();
+    let ended = serve(&connections, stream, &mut requests, &mut outstanding, &responses).await;
     let Err(refusal) = ended else { return };
     // Requests that were queued meanwhile get an answer too.
     requests.close();
     while let Ok(entries) = requests.try_recv() {
-        unanswered.extend(entries);
+        outstanding.extend(entries);
     }
-    let answer = |entry| {
+    let response = |entry| {
         let copy = Err(refusal.clone());
-        ReadAnswer { bookie: stream.bookie, entry, copy, is_unresponsive: true }
+        ReadResponse { bookie: stream.bookie, entry, copy, is_unresponsive: true }
     };
     // The reader may have ended.
-    let _ = answers.send(unanswered.into_iter().map(answer).collect()).await;
+    let _ = responses.send(outstanding.into_iter().map(response).collect()).await;
 }
 
 async fn serve(
     connections: &Connections,
     stream: ReadStream,
     requests: &mut mpsc::Receiver<Vec<EntryId>>,
-    unanswered: &mut VecDeque<EntryId>,
-    answers: &mpsc::Sender<Vec<ReadAnswer>>,
+    outstanding: &mut VecDeque<EntryId>,
+    responses: &mpsc::Sender<Vec<ReadResponse>>,
 ) -> Result<(), Refusal> {
     let deadline = stream.deadline;
     let opening = connections.open_reads(stream.bookie, stream.ledger.get());
@@ -72,7 +72,7 @@ async fn serve(
     let mut received = Vec::new();
     let mut waiting_since = Instant::now();
     let mut is_closed = false;
-    while !(is_closed && unanswered.is_empty()) {
+    while !(is_closed && outstanding.is_empty()) {
         let silence = connections.clock().passed(waiting_since, deadline);
         tokio::select! {
             entries = requests.recv(), if !is_closed => {
@@ -80,23 +80,23 @@ async fn serve(
                     is_closed = true;
                     continue;
                 };
-                if unanswered.is_empty() {
+                if outstanding.is_empty() {
                     waiting_since = Instant::now();
                 }
-                unanswered.extend(&entries);
+                outstanding.extend(&entries);
                 connections.within(deadline, send(&mut opened.sender, stream, &entries)).await?;
             }
-            outcome = receive(&mut opened.receiver, stream, unanswered, &mut received),
-                if !unanswered.is_empty() =>
+            outcome = receive(&mut opened.receiver, stream, outstanding, &mut received),
+                if !outstanding.is_empty() =>
             {
                 // Answers that came before a failure count.
-                if !received.is_empty() && answers.send(mem::take(&mut received)).await.is_err() {
+                if !received.is_empty() && responses.send(mem::take(&mut received)).await.is_err() {
                     return Ok(());
                 }
                 outcome?;
                 waiting_since = Instant::now();
             }
-            () = silence, if !unanswered.is_empty() => {
+            () = silence, if !outstanding.is_empty() => {
                 return Err(Refusal::Unknown(format!("no response within {deadline:?}")));
             }
         }
@@ -122,23 +122,23 @@ async fn send(
 async fn receive(
     receiver: &mut FrameReceiver,
     stream: ReadStream,
-    unanswered: &mut VecDeque<EntryId>,
-    received: &mut Vec<ReadAnswer>,
+    outstanding: &mut VecDeque<EntryId>,
+    received: &mut Vec<ReadResponse>,
 ) -> Result<(), Refusal> {
     let mut next = receiver.next().await.map_err(unreachable)?;
     if next.is_none() {
         return Err(Refusal::Unknown("the bookie closed the read stream".to_owned()));
     }
-    while let (Some(frame), Some(entry)) = (next.take(), unanswered.front().copied()) {
+    while let (Some(frame), Some(entry)) = (next.take(), outstanding.front().copied()) {
         let copy = match frame.kind {
             kind::ENTRY => Entry::decode_as(stream.ledger, entry, frame.body)
                 .map_err(|error| Refusal::Corrupt(error.to_string())),
             kind::REFUSED => Err(refusal(&frame)),
             _ => return Err(refusal(&frame)),
         };
-        unanswered.pop_front();
-        received.push(ReadAnswer { bookie: stream.bookie, entry, copy, is_unresponsive: false });
-        if !unanswered.is_empty() {
+        outstanding.pop_front();
+        received.push(ReadResponse { bookie: stream.bookie, entry, copy, is_unresponsive: false });
+        if !outstanding.is_empty() {
             next = receiver.next_buffered().map_err(unreachable)?;
         }
     }

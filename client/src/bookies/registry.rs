@@ -95,12 +95,12 @@ impl Registry {
     }
 
     /// Returns those of some bookies that are known to be down or unresponsive.
-    pub(crate) fn away(&self, bookies: &BTreeSet<BookieId>) -> Vec<BookieId> {
+    pub(crate) fn down(&self, bookies: &BTreeSet<BookieId>) -> Vec<BookieId> {
         let state = self.0.state.lock();
         // Nothing is known until the registrations have been read.
         let is_known = !state.running.is_empty();
-        let away = bookies.iter().filter(|bookie| is_known && !state.is_answering(**bookie));
-        away.copied().collect()
+        let down = bookies.iter().filter(|bookie| is_known && !state.is_responsive(**bookie));
+        down.copied().collect()
     }
 
     /// Waits until the registrations have been read, for a short time.
@@ -126,7 +126,7 @@ impl Registry {
     pub(crate) fn topology(&self) -> Topology {
         let state = self.0.state.lock();
         Topology::new(state.running.iter().map(|(bookie, found)| {
-            (*bookie, Site::of(found), found.read_only.is_none() && state.is_answering(*bookie))
+            (*bookie, Site::of(found), found.read_only.is_none() && state.is_responsive(*bookie))
         }))
     }
 
@@ -156,7 +156,7 @@ impl Registry {
     pub(crate) fn near(&self, metadata: &LedgerMetadata) -> Vec<BookieId> {
         let bookies = self.rack().map(|_| metadata.bookies()).into_iter().flatten();
         bookies
-            .filter(|it| self.is_near(*it) == Some(true) && self.0.state.lock().is_answering(*it))
+            .filter(|it| self.is_near(*it) == Some(true) && self.0.state.lock().is_responsive(*it))
             .collect()
     }
 
@@ -166,10 +166,9 @@ impl Registry {
     /// Otherwise two replicas of an entry would depend on the same machine.
     pub(crate) fn candidates(&self, ensemble: &[BookieId]) -> Vec<Candidate> {
         let state = self.0.state.lock();
-        let eligible = state
-            .running
-            .iter()
-            .filter(|(bookie, _)| state.is_answering(**bookie) && !state.replaced.contains(bookie));
+        let eligible = state.running.iter().filter(|(bookie, _)| {
+            state.is_responsive(**bookie) && !state.replaced.contains(bookie)
+        });
         let candidate = |(bookie, found): (&BookieId, &Registration)| {
             let mut others = ensemble.iter().filter(|other| *other != bookie);
             let predecessor =
@@ -188,7 +187,7 @@ impl Registry {
     }
 
     /// Notes that a bookie has failed: because it cannot be reached, or because it is too slow.
-    /// Returns whether the caller is to probe it, and to call [`on_answer`](Self::on_answer) when
+    /// Returns whether the caller is to probe it, and to call [`on_response`](Self::on_response) when
     /// it answers.
     pub(super) fn on_failure(&self, bookie: BookieId, is_unreachable: bool) -> bool {
         let now = Instant::now();
@@ -215,7 +214,7 @@ impl Registry {
 
     /// Notes that a bookie responds again, or is no longer running. Returns when its rest ends. The
     /// caller is to [`notify`](Self::notify) the writers then.
-    pub(super) fn on_answer(&self, bookie: BookieId) -> Instant {
+    pub(super) fn on_response(&self, bookie: BookieId) -> Instant {
         let now = Instant::now();
         let mut state = self.0.state.lock();
         let rests_until = state.failures.get_mut(&bookie).map_or(now, |failure| {
@@ -265,7 +264,7 @@ impl State {
         }
     }
 
-    fn is_answering(&self, bookie: BookieId) -> bool {
+    fn is_responsive(&self, bookie: BookieId) -> bool {
         let is_silent = self.failures.get(&bookie).is_some_and(|failure| failure.is_silent);
         self.running.contains_key(&bookie) && !is_silent
     }
@@ -332,7 +331,7 @@ mod tests {
             || registry.candidates_of(&[(BOOKIE, Registration::default())])[0].is_resting;
         for expected_s in [5, 10, 20, 40, 60, 60] {
             assert!(registry.on_failure(BOOKIE, false));
-            let rest = registry.on_answer(BOOKIE) - Instant::now();
+            let rest = registry.on_response(BOOKIE) - Instant::now();
             assert_eq!(rest, Duration::from_secs(expected_s));
             advance(rest - Duration::from_millis(1)).await;
             assert!(is_resting());
@@ -341,7 +340,7 @@ mod tests {
         }
         advance(FAILED_LATELY).await;
         assert!(registry.on_failure(BOOKIE, false));
-        let rest = registry.on_answer(BOOKIE) - Instant::now();
+        let rest = registry.on_response(BOOKIE) - Instant::now();
         assert_eq!(rest, REST_MIN, "its earlier failures still count");
     }
 
@@ -350,11 +349,11 @@ mod tests {
         let registry = Registry::start(Catalog::new(Arc::new(MemoryMetastore::new())));
         let other = BookieId(Uuid::from_u128(2));
         let bookies = BTreeSet::from([BOOKIE, other]);
-        assert_eq!(registry.away(&bookies), []);
+        assert_eq!(registry.down(&bookies), []);
         registry.0.update(|state| {
             state.running.insert(other, Registration::default());
         });
-        assert_eq!(registry.away(&bookies), [BOOKIE]);
+        assert_eq!(registry.down(&bookies), [BOOKIE]);
     }
 
     #[tokio::test]
@@ -385,7 +384,7 @@ mod tests {
         let registry = Registry::start(Catalog::new(Arc::new(MemoryMetastore::new())));
         assert!(registry.on_failure(BOOKIE, true));
         assert!(!registry.on_failure(BOOKIE, true), "it is probed already");
-        assert_eq!(registry.on_answer(BOOKIE), Instant::now());
+        assert_eq!(registry.on_response(BOOKIE), Instant::now());
         let candidate = &registry.candidates_of(&[(BOOKIE, Registration::default())])[0];
         assert!(candidate.failed_lately && !candidate.is_resting);
     }

@@ -15,14 +15,14 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// A bookie that answers the first frame of a stream, and then takes nothing more.
 #[derive(Clone)]
 struct StuckBookie {
-    answer: Option<Frame>,
+    response: Option<Frame>,
 }
 
 impl Service for StuckBookie {
     async fn serve(&self, _: Arc<Peer>, mut stream: Stream) {
-        if let Some(answer) = &self.answer {
+        if let Some(response) = &self.response {
             stream.receiver.next().await.unwrap();
-            stream.sender.send(answer).await.unwrap();
+            stream.sender.send(response).await.unwrap();
         }
         pending().await
     }
@@ -60,7 +60,7 @@ async fn a_bookie_is_given_up_when_the_backlog_exceeds_the_budget() {
     let budgets = Budgets { backlog_bytes: 1 << 20, ..Budgets::default() };
     // So that the bookie is not given up for being late.
     let deadlines = Deadlines { add: 2 * PATIENCE, ..Deadlines::default() };
-    let (bookies, _) = test_bookie::start(StuckBookie { answer: None }, deadlines, budgets).await;
+    let (bookies, _) = test_bookie::start(StuckBookie { response: None }, deadlines, budgets).await;
     let queue = SendQueue::new(1);
     let events = open_session(&bookies, &queue);
     let backlog_bytes = || bookies.0.backlog_bytes.load(Ordering::Relaxed);
@@ -79,7 +79,7 @@ async fn a_bookie_is_given_up_when_the_backlog_exceeds_the_budget() {
 #[tokio::test]
 async fn a_bookie_is_given_up_when_it_acknowledges_nothing_in_time() {
     let deadlines = Deadlines { add: Duration::from_millis(200), ..Deadlines::default() };
-    let bookie = StuckBookie { answer: None };
+    let bookie = StuckBookie { response: None };
     let (bookies, _) = test_bookie::start(bookie, deadlines, Budgets::default()).await;
     let queue = SendQueue::new(1);
     let events = open_session(&bookies, &queue);
@@ -94,7 +94,8 @@ async fn a_large_entry_that_an_older_bookie_refuses_tells_to_upgrade_it() {
     for (version, payload_bytes, says_so) in
         [(1, 2 << 20, true), (2, 2 << 20, false), (1, 9, false)]
     {
-        let bookie = StuckBookie { answer: Some(Frame::message(kind::SESSION_REFUSED, &refused)) };
+        let bookie =
+            StuckBookie { response: Some(Frame::message(kind::SESSION_REFUSED, &refused)) };
         let (deadlines, budgets) = Default::default();
         let (bookies, _) = test_bookie::start_version(version, bookie, deadlines, budgets).await;
         let queue = SendQueue::new(1);
@@ -108,9 +109,9 @@ async fn a_large_entry_that_an_older_bookie_refuses_tells_to_upgrade_it() {
 #[tokio::test]
 async fn a_refused_stream_decides_nothing_about_its_ledgers() {
     let refused = Refusal::BadRequest("too many sessions".to_owned()).to_message();
-    let answer = Some(Frame::message(kind::REFUSED, &refused));
+    let response = Some(Frame::message(kind::REFUSED, &refused));
     let (deadlines, budgets) = Default::default();
-    let (bookies, _) = test_bookie::start(StuckBookie { answer }, deadlines, budgets).await;
+    let (bookies, _) = test_bookie::start(StuckBookie { response }, deadlines, budgets).await;
     let queue = SendQueue::new(1);
     let events = open_session(&bookies, &queue);
     queue.push_copy(entry(0, 10));

@@ -2,7 +2,7 @@
 
 use futures::future::try_join;
 use inkfast_catalog::Registration;
-use inkfast_catalog::away::AwayBookie;
+use inkfast_catalog::unwritable::UnwritableBookie;
 use inkfast_protocol::{BookieId, LedgerMetadata, WriterId};
 
 use crate::clock::unix_time_ms;
@@ -16,7 +16,7 @@ const SHORTAGE_BOOKIES_MAX: usize = 5;
 pub(crate) struct PreparedLedger {
     pub(crate) metadata: LedgerMetadata,
     /// The bookies of its ensemble that are down or read-only.
-    pub(crate) away: Vec<AwayBookie>,
+    pub(crate) unwritable: Vec<UnwritableBookie>,
 }
 
 impl Client {
@@ -26,7 +26,7 @@ impl Client {
         writer: WriterId,
         rule: Rule,
     ) -> Result<PreparedLedger, Error> {
-        let (ensemble, away) = self.choose_ensemble(rule).await?;
+        let (ensemble, unwritable) = self.choose_ensemble(rule).await?;
         let ledger = self.catalog.next_ledger_id().await?;
         let metadata = LedgerMetadata {
             owner: self.name.clone(),
@@ -34,21 +34,24 @@ impl Client {
             custom: rule.placement.to_custom(),
             ..LedgerMetadata::new(ledger, writer, rule.replication, ensemble)
         };
-        Ok(PreparedLedger { metadata, away })
+        Ok(PreparedLedger { metadata, unwritable })
     }
 
     /// Chooses the ensemble of a new ledger. Also returns its bookies that are down or read-only, which are
     /// included only if the others cannot satisfy the rule.
-    async fn choose_ensemble(&self, rule: Rule) -> Result<(Vec<BookieId>, Vec<AwayBookie>), Error> {
+    async fn choose_ensemble(
+        &self,
+        rule: Rule,
+    ) -> Result<(Vec<BookieId>, Vec<UnwritableBookie>), Error> {
         rule.check()?;
         let registry = self.bookies.connections().registry();
         let registered = self.catalog.shared_registrations().await?;
         let candidates = registry.candidates_of(&registered);
-        let (ensemble, mut away) = match placement::ensemble(&candidates, rule) {
+        let (ensemble, mut unwritable) = match placement::ensemble(&candidates, rule) {
             Err(Error::NotEnoughBookies(why)) => {
-                let away = self.away_bookies(&registered).await?;
-                match placement::incomplete_ensemble(&candidates, &away, rule) {
-                    Some(ensemble) => (ensemble, away),
+                let unwritable = self.unwritable_bookies(&registered).await?;
+                match placement::degraded_ensemble(&candidates, &unwritable, rule) {
+                    Some(ensemble) => (ensemble, unwritable),
                     None => {
                         return Err(Error::NotEnoughBookies(
                             self.explain_shortage(why, &registered).await,
@@ -58,28 +61,32 @@ impl Client {
             }
             chosen => (chosen?, Vec::new()),
         };
-        away.retain(|(away, _)| ensemble.contains(&away.bookie));
-        away.iter().for_each(|(away, site)| registry.note_site(away.bookie, site));
+        unwritable.retain(|(unwritable, _)| ensemble.contains(&unwritable.bookie));
+        unwritable
+            .iter()
+            .for_each(|(unwritable, site)| registry.note_site(unwritable.bookie, site));
         let chosen = candidates.iter().filter(|candidate| ensemble.contains(&candidate.bookie));
         chosen.for_each(|candidate| registry.note_site(candidate.bookie, &candidate.site));
-        Ok((ensemble, away.into_iter().map(|(away, _)| away).collect()))
+        Ok((ensemble, unwritable.into_iter().map(|(unwritable, _)| unwritable).collect()))
     }
 
     /// Returns the bookies that are down or read-only and expected back, with their last sites.
-    async fn away_bookies(
+    async fn unwritable_bookies(
         &self,
         registered: &[(BookieId, Registration)],
-    ) -> Result<Vec<(AwayBookie, Site)>, Error> {
+    ) -> Result<Vec<(UnwritableBookie, Site)>, Error> {
         let registry = self.bookies.connections().registry();
-        let (mut away, last) =
-            try_join(self.catalog.away_bookies(registered), self.catalog.last_registrations())
-                .await?;
-        away.retain(|away| !registry.is_succeeded(away.bookie, registered));
+        let (mut unwritable, last) = try_join(
+            self.catalog.unwritable_bookies(registered),
+            self.catalog.last_registrations(),
+        )
+        .await?;
+        unwritable.retain(|unwritable| !registry.is_succeeded(unwritable.bookie, registered));
         let site = |bookie| {
             let running = registered.iter().find(|(id, _)| *id == bookie).map(|(_, found)| found);
             running.or_else(|| last.get(&bookie)).map(Site::of).unwrap_or_default()
         };
-        Ok(away.into_iter().map(|away| (away, site(away.bookie))).collect())
+        Ok(unwritable.into_iter().map(|unwritable| (unwritable, site(unwritable.bookie))).collect())
     }
 
     /// Fails if a new ledger could not get an ensemble now. Sends no request if the known bookies are enough.
@@ -106,10 +113,13 @@ impl Client {
             ))
         });
         why.extend(refusing.take(SHORTAGE_BOOKIES_MAX));
-        let away = self.catalog.bookies().await.unwrap_or_default().into_iter();
-        let away = away.filter(|bookie| registered.iter().all(|(other, _)| other != bookie));
+        let unwritable = self.catalog.bookies().await.unwrap_or_default().into_iter();
+        let unwritable =
+            unwritable.filter(|bookie| registered.iter().all(|(other, _)| other != bookie));
         why.extend(
-            away.take(SHORTAGE_BOOKIES_MAX).map(|bookie| format!("; bookie {bookie} is down")),
+            unwritable
+                .take(SHORTAGE_BOOKIES_MAX)
+                .map(|bookie| format!("; bookie {bookie} is down")),
         );
         why
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use inkfast_catalog::replication_status::{BookieCopies, ReplicationStatus};
+use inkfast_catalog::replication_status::{BookieReplicas, ReplicationStatus};
 use inkfast_catalog::{Catalog, Registration};
 use inkfast_protocol::{BookieId, Replication};
 use inkfast_wire::CertificateState;
@@ -21,7 +21,7 @@ pub struct Bookie {
     /// The bookie's id.
     pub id: BookieId,
     /// The bookie's registration, response and replicas.
-    pub copies: BookieCopies,
+    pub replicas: BookieReplicas,
     /// The current registration, or the last one if the bookie is down. Empty if there has never been one.
     pub place: Registration,
     /// Whether an operator drains the bookie.
@@ -36,10 +36,10 @@ impl Bookies {
         let drained = catalog.drained_bookies().await?;
         let read_only = catalog.read_only_bookies().await?;
         let mut places = catalog.last_registrations().await?;
-        let bookie = |(id, copies): (BookieId, BookieCopies)| Bookie {
+        let bookie = |(id, replicas): (BookieId, BookieReplicas)| Bookie {
             id,
-            place: copies.registration.clone().or_else(|| places.remove(&id)).unwrap_or_default(),
-            copies,
+            place: replicas.registration.clone().or_else(|| places.remove(&id)).unwrap_or_default(),
+            replicas,
             is_drained: drained.contains(&id),
             is_withdrawn: drained.contains(&id) || read_only.contains(&id),
         };
@@ -89,8 +89,8 @@ impl Bookies {
                 )));
             }
         }
-        let unregistered = self.0.iter().filter(|it| it.copies.registration.is_none());
-        let degraded: BTreeSet<_> = unregistered.flat_map(|it| &it.copies.ledgers).collect();
+        let unregistered = self.0.iter().filter(|it| it.replicas.registration.is_none());
+        let degraded: BTreeSet<_> = unregistered.flat_map(|it| &it.replicas.ledgers).collect();
         if !degraded.is_empty() {
             findings.push(Finding::unhealthy(format!(
                 "{} ({}): restart each bookie that is down, with `--rejoin-empty ADDR` if its disk is \
@@ -135,20 +135,21 @@ impl Bookie {
 
     /// Returns whether the bookie is not registered, or has not responded.
     pub const fn is_down(&self) -> bool {
-        !self.copies.has_responded()
+        !self.replicas.has_responded()
     }
 
     const fn is_in_use(&self) -> bool {
-        self.copies.registration.is_some() || !self.copies.ledgers.is_empty()
+        self.replicas.registration.is_some() || !self.replicas.ledgers.is_empty()
     }
 
     pub(crate) const fn is_writable(&self) -> bool {
-        self.copies.is_available() && self.place.read_only.is_none() && !self.is_drained
+        self.replicas.is_available() && self.place.read_only.is_none() && !self.is_drained
     }
 
     /// Returns why a registered bookie is unhealthy, apart from its incomplete replicas.
     fn problems(&self) -> Vec<String> {
-        let BookieCopies { registration, unresponsive, faults, is_refilling, .. } = &self.copies;
+        let BookieReplicas { registration, unresponsive, faults, is_refilling, .. } =
+            &self.replicas;
         let (Some(registration), name) = (registration, self.name()) else { return Vec::new() };
         if let Some(why) = unresponsive {
             return vec![format!(
@@ -166,7 +167,7 @@ impl Bookie {
         {
             problems.push(format!("bookie {name} is read-only: {reason}"));
         }
-        if *is_refilling && self.copies.incomplete.is_empty() {
+        if *is_refilling && self.replicas.incomplete.is_empty() {
             let problem = "is still refilling a data directory: wait for it to finish";
             problems.push(format!("bookie {name} {problem}"));
         }
@@ -174,7 +175,7 @@ impl Bookie {
     }
 
     fn certificate_findings(&self, now_ms: u64) -> Vec<Finding> {
-        let state = self.copies.registration.as_ref().and_then(|found| {
+        let state = self.replicas.registration.as_ref().and_then(|found| {
             Some(CertificateState {
                 ends_at_ms: found.certificate_ends_at_ms?,
                 renew_at_ms: found.certificate_renew_at_ms,

@@ -57,10 +57,12 @@ impl Readiness {
 async fn check_replicas(client: &Client, bookie: BookieId) -> Result<(), String> {
     let mut status = client.replication_status().await.map_err(|error| error.to_string())?;
     let under_replicated = status.under_replicated().len();
-    let copies = status.bookies.remove(&bookie).unwrap_or_default();
-    match copies.incomplete.len() {
-        _ if !copies.is_available() => Err("the bookie's replicas could not be checked".to_owned()),
-        0 if copies.is_refilling => Err("refilling a data directory".to_owned()),
+    let replicas = status.bookies.remove(&bookie).unwrap_or_default();
+    match replicas.incomplete.len() {
+        _ if !replicas.is_available() => {
+            Err("the bookie's replicas could not be checked".to_owned())
+        }
+        0 if replicas.is_refilling => Err("refilling a data directory".to_owned()),
         // It may stand in for a bookie that was lost, whose replicas it has yet to get.
         0 if under_replicated > 0 && is_new(client, bookie).await? => Err(format!(
             "the bookie is new, and the cluster has {}",

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use futures::stream::StreamExt;
-use inkfast_catalog::away::AwayBookie;
+use inkfast_catalog::unwritable::UnwritableBookie;
 use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_metastore::Version;
 use inkfast_protocol::{
@@ -49,7 +49,7 @@ struct AtRisk {
     count: usize,
     names: Vec<String>,
     /// The other bookies whose replicas do not count.
-    lacking: BTreeSet<String>,
+    waited_for: BTreeSet<String>,
 }
 
 /// The bookies that would be left.
@@ -132,7 +132,7 @@ impl<'a> Remaining<'a> {
         for id in ledger.bookies().difference(self.stopped) {
             if !self.has_complete_replica(*id, ledger.ledger) {
                 at_risk
-                    .lacking
+                    .waited_for
                     .insert(self.all.get(id).map_or_else(|| id.to_string(), |it| it.name()));
             }
         }
@@ -175,32 +175,34 @@ impl<'a> Remaining<'a> {
     }
 
     fn can_create(&self, rule: Rule, stopped: &BTreeSet<BookieId>) -> bool {
-        let (mut candidates, mut away) = (Vec::new(), Vec::new());
+        let (mut candidates, mut unwritable) = (Vec::new(), Vec::new());
         for (&bookie, it) in self.all.iter().filter(|(_, it)| !it.is_withdrawn) {
             let (site, is_running) =
                 (Site::of(&it.place), !it.is_down() && !stopped.contains(&bookie));
             match is_running && self.writable.contains(&bookie) {
                 true => candidates.push(Candidate::new(bookie, site, 1)),
-                false => {
-                    away.push((AwayBookie { bookie, is_running, cookie: Version::new(0) }, site))
-                }
+                false => unwritable
+                    .push((UnwritableBookie { bookie, is_running, cookie: Version::new(0) }, site)),
             }
         }
         placement::ensemble(&candidates, rule).is_ok()
-            || placement::incomplete_ensemble(&candidates, &away, rule).is_some()
+            || placement::degraded_ensemble(&candidates, &unwritable, rule).is_some()
     }
 
     /// Returns the bookie if it had a replica of the ledger at the evaluation.
     fn holder(&self, bookie: BookieId, ledger: LedgerId) -> Option<&Bookie> {
-        self.all.get(&bookie).copied().filter(|it| it.copies.ledgers.binary_search(&ledger).is_ok())
+        self.all
+            .get(&bookie)
+            .copied()
+            .filter(|it| it.replicas.ledgers.binary_search(&ledger).is_ok())
     }
 
     fn has_complete_replica(&self, bookie: BookieId, ledger: LedgerId) -> bool {
         let holder = self.holder(bookie, ledger).filter(|_| !self.stopped.contains(&bookie));
-        holder.is_some_and(|Bookie { copies, .. }| {
-            copies.is_available()
-                && !copies.is_refilling
-                && !copies.incomplete.contains_key(&ledger)
+        holder.is_some_and(|Bookie { replicas, .. }| {
+            replicas.is_available()
+                && !replicas.is_refilling
+                && !replicas.incomplete.contains_key(&ledger)
         })
     }
 
@@ -243,16 +245,16 @@ fn places(fragment: &Fragment, is_included: impl Fn(BookieId) -> bool) -> Places
     (0..fragment.ensemble.len()).filter(|place| is_included(fragment.ensemble[*place])).collect()
 }
 
-fn describe(risk: Risk, AtRisk { count, names, lacking }: &AtRisk) -> String {
+fn describe(risk: Risk, AtRisk { count, names, waited_for }: &AtRisk) -> String {
     let effect = match risk {
         Risk::Replicas => "would keep too few complete replicas",
         Risk::Recovery => "could lose new records, and could not be recovered",
         Risk::Writer => "would have no ack quorum for new records",
         Risk::Failover => "could not be followed by a segment that satisfies the placement rule",
     };
-    let advice = match (Vec::from_iter(lacking.iter().map(String::as_str)).join(", "), risk) {
-        (lacking, _) if !lacking.is_empty() => {
-            format!("wait until {lacking} can serve all entries, see `inkfast status`")
+    let advice = match (Vec::from_iter(waited_for.iter().map(String::as_str)).join(", "), risk) {
+        (waited_for, _) if !waited_for.is_empty() => {
+            format!("wait until {waited_for} can serve all entries, see `inkfast status`")
         }
         (_, Risk::Writer) => "stop fewer bookies at once, or add a bookie".to_owned(),
         (_, Risk::Failover) => "add a bookie in another rack, or in the same group".to_owned(),

@@ -228,7 +228,7 @@ impl Visit {
 
     fn needs_clocks(&self) -> bool {
         let has_age = self.policy.as_ref().is_some_and(|it| it.policy.age_ms.is_some());
-        self.segments.lack_times() || (has_age && !self.segments.times.is_empty())
+        self.segments.needs_times() || (has_age && !self.segments.times.is_empty())
     }
 
     async fn act(mut self, clocks: Option<Clocks>) -> Result<Findings, Error> {
@@ -246,12 +246,12 @@ impl Visit {
         self.serve_roll_request().await?;
         let abandoned = self.abandoned().await;
         recorded?;
-        let is_unfinished = self.segments.lack_times() || self.roll.is_some();
+        let is_unfinished = self.segments.needs_times() || self.roll.is_some();
         Ok(Findings { held_by, abandoned, is_unfinished })
     }
 
     async fn record_close_times(&mut self, clocks: Option<Clocks>) -> Result<(), Error> {
-        let Some(clocks) = clocks.filter(|_| self.segments.lack_times()) else { return Ok(()) };
+        let Some(clocks) = clocks.filter(|_| self.segments.needs_times()) else { return Ok(()) };
         let (catalog, segments) = (self.log.client.catalog(), &mut self.segments);
         let from = catalog.begin_close_times().await?;
         segments.times = segments.closed().with_times(&segments.times, from, clocks);

@@ -6,7 +6,7 @@ use inkfast_catalog::logs::ChangeDetails;
 use inkfast_catalog::{CatalogError, METASTORE_BACKOFF};
 use inkfast_metastore::Error as StoreError;
 use inkfast_protocol::log::{
-    LogAnswer, LogOperation, LogRequest, LogStep, LogTransaction, VersionedLedger, VersionedLog,
+    LogOperation, LogRequest, LogResponse, LogStep, LogTransaction, VersionedLedger, VersionedLog,
     check_name, check_new_name,
 };
 use inkfast_protocol::writer::CasOutcome;
@@ -78,8 +78,9 @@ async fn carry_out<O: LogOperation>(
             LogStep::Request(request) => request,
             LogStep::Done(output) => return Ok(output),
         };
-        let answer = answer(log, &request, O::NEEDS_END, details, &mut last, writer.as_deref_mut());
-        let answer = match answer.await {
+        let response =
+            respond(log, &request, O::NEEDS_END, details, &mut last, writer.as_deref_mut());
+        let response = match response.await {
             // A transaction may have to be settled, so the operation must continue.
             Err(error) if error.is_metastore_unavailable() => {
                 tracing::warn!(log = %log.name, %error, "log operation failed, retrying");
@@ -90,18 +91,18 @@ async fn carry_out<O: LogOperation>(
                 let what = format!("changing log {}, with an unknown outcome: {error}", log.name);
                 return Err(Error::TimedOut { what });
             }
-            answer => Some(answer?),
+            response => Some(response?),
         };
-        may_be_changed |= matches!(answer, Some(LogAnswer::Committed(CasOutcome::Unknown)));
-        if matches!(answer, None | Some(LogAnswer::Committed(CasOutcome::Unknown))) {
+        may_be_changed |= matches!(response, Some(LogResponse::Committed(CasOutcome::Unknown)));
+        if matches!(response, None | Some(LogResponse::Committed(CasOutcome::Unknown))) {
             if connections.clock().has_passed(begun_at, deadline) {
                 let what = format!("changing log {} ({deadline:?}){obstacle}; try again", log.name);
                 return Err(Error::TimedOut { what });
             }
             backoff.wait().await;
         }
-        step = match answer {
-            Some(answer) => operation.on_answer(answer),
+        step = match response {
+            Some(response) => operation.on_response(response),
             None => LogStep::Request(request),
         };
     }
@@ -113,9 +114,9 @@ pub(super) async fn prepare_ledger(
     options: &LogOptions,
 ) -> Result<PreparedLedger, Error> {
     let prepared = log.client.prepare_ledger(new_writer_id(), options.rule());
-    let PreparedLedger { metadata, away } = prepared.await?;
+    let PreparedLedger { metadata, unwritable } = prepared.await?;
     let metadata = LedgerMetadata { log: Some(log.name.to_string()), ..metadata };
-    Ok(PreparedLedger { metadata, away })
+    Ok(PreparedLedger { metadata, unwritable })
 }
 
 /// Prepares the log's next ledger on the bookies of the current one, although their disks are full. Returns `None`
@@ -126,11 +127,11 @@ pub(super) async fn prepare_in_place(
 ) -> Result<Option<PreparedLedger>, Error> {
     let (catalog, ensemble) = (log.client.catalog(), current.last_fragment().ensemble.clone());
     let running = catalog.registrations().await?;
-    let mut away = catalog.away_bookies(&running).await?;
-    away.retain(|away| away.is_running && ensemble.contains(&away.bookie));
+    let mut unwritable = catalog.unwritable_bookies(&running).await?;
+    unwritable.retain(|unwritable| unwritable.is_running && ensemble.contains(&unwritable.bookie));
     let writable =
         running.iter().filter(|(id, it)| it.read_only.is_none() && ensemble.contains(id));
-    if writable.count() + away.len() < ensemble.len() {
+    if writable.count() + unwritable.len() < ensemble.len() {
         return Ok(None);
     }
     let next = catalog.next_ledger_id().await?;
@@ -141,7 +142,7 @@ pub(super) async fn prepare_in_place(
         created_at_ms: unix_time_ms(),
         ..LedgerMetadata::new(next, new_writer_id(), current.replication, ensemble)
     };
-    Ok(Some(PreparedLedger { metadata, away }))
+    Ok(Some(PreparedLedger { metadata, unwritable }))
 }
 
 /// Prepares the ledger that follows the last segment of a log. It must not seem to be older.
@@ -152,19 +153,19 @@ async fn prepare_next(
 ) -> Result<PreparedLedger, Error> {
     let (prepared, written_at_ms) =
         join(prepare_ledger(log, options), last.written_at_ms(log)).await;
-    let PreparedLedger { mut metadata, away } = prepared?;
+    let PreparedLedger { mut metadata, unwritable } = prepared?;
     metadata.created_at_ms = metadata.created_at_ms.max(written_at_ms);
-    Ok(PreparedLedger { metadata, away })
+    Ok(PreparedLedger { metadata, unwritable })
 }
 
-async fn answer(
+async fn respond(
     log: &Log,
     request: &LogRequest,
     needs_end: bool,
     details: &mut ChangeDetails,
     last: &mut Option<LastSegment>,
     writer: Option<&mut NewWriter>,
-) -> Result<LogAnswer, Error> {
+) -> Result<LogResponse, Error> {
     let catalog = log.client.catalog();
     Ok(match request {
         LogRequest::ReadLog => {
@@ -173,17 +174,17 @@ async fn answer(
             if let Some(writer) = writer {
                 writer.choose_options(log, found.as_ref(), details).await?;
             }
-            LogAnswer::Log(found)
+            LogResponse::Log(found)
         }
         LogRequest::ReadLedgers(ledgers) => {
             let reads = ledgers.iter().map(|ledger| existing(catalog.ledger(*ledger)).boxed());
             let reads: Vec<_> = reads.collect();
             let found: Vec<_> = stream::iter(reads).buffered(READS_MAX).try_collect().await?;
-            LogAnswer::Ledgers(found.into_iter().flatten().collect())
+            LogResponse::Ledgers(found.into_iter().flatten().collect())
         }
         LogRequest::Recover(ledger) if !needs_end => {
             let fenced = recover::fence(log.client.bookies(), catalog, *ledger);
-            LogAnswer::Ledgers(existing(Box::pin(fenced)).await?.into_iter().collect())
+            LogResponse::Ledgers(existing(Box::pin(fenced)).await?.into_iter().collect())
         }
         LogRequest::Recover(ledger) => {
             if let Some(NewWriter { options, .. }) = writer {
@@ -194,31 +195,31 @@ async fn answer(
             if let Some(last) = last {
                 last.on_closed(closed.first());
             }
-            LogAnswer::Ledgers(closed)
+            LogResponse::Ledgers(closed)
         }
         LogRequest::CheckBookies => {
             check_bookies(log).await?;
-            LogAnswer::BookiesRegistered
+            LogResponse::BookiesRegistered
         }
         LogRequest::PrepareLedger => {
             let options = writer.map(|writer| writer.options).unwrap_or_default();
-            let PreparedLedger { metadata, away } = match last {
+            let PreparedLedger { metadata, unwritable } = match last {
                 Some(last) => prepare_next(log, &options, last).await?,
                 None => {
                     check_new_name(&log.name).map_err(Error::Invalid)?;
                     prepare_ledger(log, &options).await?
                 }
             };
-            details.away = away;
-            LogAnswer::Prepared(metadata)
+            details.unwritable = unwritable;
+            LogResponse::Prepared(metadata)
         }
-        LogRequest::Commit(transaction) => LogAnswer::Committed(match writer {
+        LogRequest::Commit(transaction) => LogResponse::Committed(match writer {
             Some(writer) => writer.commit(log, transaction, details).await?,
             None => catalog.commit_log(&log.name, transaction, details).await?,
         }),
         LogRequest::DeleteCursors(id) => {
             catalog.delete_dependents(&log.name, *id).await?;
-            LogAnswer::CursorsDeleted
+            LogResponse::CursorsDeleted
         }
     })
 }

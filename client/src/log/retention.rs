@@ -151,7 +151,7 @@ impl Log {
     async fn estimate(&self, retention: Retention) -> Result<RetentionStatus, Error> {
         let mut segments = Segments::read(self, self.metadata().await?).await?;
         let clocks = Clocks { earliest_ms: unix_time_ms(), latest_ms: unix_time_ms() };
-        if segments.lack_times() {
+        if segments.needs_times() {
             let from = self.client.catalog().close_times_from().await?.unwrap_or(LedgerId::MAX);
             segments.times = segments.closed().with_times(&segments.times, from, clocks);
         }
@@ -189,8 +189,8 @@ impl Segments {
         ClosedSegments { log: &self.log.value, last_count }
     }
 
-    pub(super) fn lack_times(&self) -> bool {
-        self.closed().lack_times(&self.times)
+    pub(super) fn needs_times(&self) -> bool {
+        self.closed().needs_times(&self.times)
     }
 
     /// Reads the sizes and the cursors that a policy depends on, and decides what it deletes.

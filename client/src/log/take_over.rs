@@ -133,5 +133,5 @@ async fn run(log: Log, request: Request) -> Result<LogWriter, Error> {
     let taken =
         log.needing(&[Right::Write], run_for(&log, operation, &mut details, &mut writer)).await?;
     let segment = taken.map_err(|error| log.error(error))?;
-    Ok(LogWriter::start(log, segment, details.away, writer))
+    Ok(LogWriter::start(log, segment, details.unwritable, writer))
 }

@@ -5,8 +5,8 @@ use std::sync::{Arc, Weak};
 
 use futures::future::{FutureExt, join_all};
 use inkfast_catalog::Catalog;
-use inkfast_catalog::away::AwayBookie;
 use inkfast_catalog::logs::{ChangeDetails, ROLLED_SEGMENTS_MAX, WARNING_SEGMENTS};
+use inkfast_catalog::unwritable::UnwritableBookie;
 use inkfast_protocol::log::{Fate, Fates, Roll, Settlement, VersionedLog};
 use inkfast_protocol::writer::Writer;
 use inkfast_protocol::{BookieId, LedgerMetadata, LedgerState, MetadataVersion};
@@ -167,14 +167,14 @@ impl LogTask {
 
     async fn roll(&mut self, driver: &Arc<Mutex<WriterDriver>>, why: String) {
         let log = Arc::clone(&self.log.name);
-        let PreparedLedger { metadata: mut next, away } = match self.prepare(driver).await {
+        let PreparedLedger { metadata: mut next, unwritable } = match self.prepare(driver).await {
             Ok(next) => next,
             Err(error) => {
                 tracing::warn!(%log, %error, why, "failed to roll log, retrying");
                 return self.retry(driver, why, error).await;
             }
         };
-        self.connect(&next, &away).await;
+        self.connect(&next, &unwritable).await;
         self.refresh(driver).await;
         let ledger = next.ledger;
         let turn = Arc::clone(&self.rolling).write_owned().await;
@@ -183,7 +183,7 @@ impl LogTask {
         self.chain.note_ledger(readable);
         next.created_at_ms = next.created_at_ms.max(driver.lock().written_at_ms());
         let incomplete = driver.lock().incomplete_bookies();
-        let mut details = ChangeDetails { away, incomplete, ..ChangeDetails::default() };
+        let mut details = ChangeDetails { unwritable, incomplete, ..ChangeDetails::default() };
         let roll = Roll::new(self.known.clone(), closed, next);
         let error = match Box::pin(run_with(&self.log, roll, &mut details)).await {
             Ok(Ok(segment)) => {
@@ -191,7 +191,12 @@ impl LogTask {
                 self.backoff.reset();
                 self.set_known(segment.log.clone());
                 (self.rolled_at, self.is_due) = (Instant::now(), false);
-                continue_in(driver, self.log.client.catalog().clone(), segment, &details.away);
+                continue_in(
+                    driver,
+                    self.log.client.catalog().clone(),
+                    segment,
+                    &details.unwritable,
+                );
                 self.apply_limits(&mut driver.lock());
                 return;
             }
@@ -244,13 +249,14 @@ impl LogTask {
     }
 
     /// Connects to the bookies of the next ledger, so that its first records need not wait for that.
-    async fn connect(&self, next: &LedgerMetadata, away: &[AwayBookie]) {
+    async fn connect(&self, next: &LedgerMetadata, unwritable: &[UnwritableBookie]) {
         let connections = self.log.client.bookies().connections();
         let connect = |bookie: &BookieId| {
             connections.status(*bookie, next.ledger, false, CONNECT_TIMEOUT).boxed()
         };
         let ensemble = next.last_fragment().ensemble.iter();
-        let live = ensemble.filter(|bookie| away.iter().all(|away| away.bookie != **bookie));
+        let live = ensemble
+            .filter(|bookie| unwritable.iter().all(|unwritable| unwritable.bookie != **bookie));
         let connecting: Vec<_> = live.map(connect).collect();
         // A bookie that does not respond is replaced later.
         join_all(connecting).await;

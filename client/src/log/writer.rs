@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use inkfast_catalog::away::AwayBookie;
+use inkfast_catalog::unwritable::UnwritableBookie;
 use inkfast_protocol::log::{OpenSegment, Seal};
 use inkfast_protocol::writer::{WriteError, Writer};
 use inkfast_protocol::{LedgerId, LedgerState, MetadataVersion};
@@ -81,7 +81,7 @@ impl LogWriter {
     pub(super) fn start(
         log: Log,
         segment: OpenSegment,
-        away: Vec<AwayBookie>,
+        unwritable: Vec<UnwritableBookie>,
         NewWriter { options, announcer }: NewWriter,
     ) -> Self {
         let OpenSegment { log: known, ledger: created } = segment;
@@ -89,7 +89,7 @@ impl LogWriter {
         let unknown = move |position| Err(Error::Unknown { epoch: epoch.get(), position });
         let confirmations = Confirmations::new(known.value.last().first, unknown);
         let link = Some(known.value.link());
-        let ledger = NewLedger { created, away, confirmations, link };
+        let ledger = NewLedger { created, unwritable, confirmations, link };
         let writer =
             LedgerWriter::start_with(log.client.bookies(), log.client.catalog().clone(), ledger);
         let (chain, rolling) = (Chain::new(log), Arc::default());

@@ -47,7 +47,7 @@ pub(crate) enum Purpose {
     /// New entries: a place stays empty rather than violate the rule, on which confirmations rely.
     Write,
     /// Missing replicas: a misplaced one is better than none.
-    Restore,
+    Repair,
 }
 
 impl Candidate {
@@ -212,8 +212,7 @@ impl<'a> Ensemble<'a> {
                 .entry(&candidate.site)
                 .or_insert_with(|| self.rule.cost_around(&sites, place));
             let rank = (cost.violations, candidate.failed_lately, cost);
-            let is_allowed =
-                self.purpose == Purpose::Restore || cost.violations <= least.violations;
+            let is_allowed = self.purpose == Purpose::Repair || cost.violations <= least.violations;
             if is_allowed && best.is_none_or(|(lowest, _)| rank < lowest) {
                 best = Some((rank, index));
             }
@@ -272,7 +271,7 @@ fn shortage(candidates: &[Candidate], rule: Rule) -> String {
         );
     }
     if count < size {
-        let least = super::incomplete::live_min(replication);
+        let least = super::degraded::live_min(replication);
         let enough = match least < size {
             true if placement.strict_racks || placement.survive_rack_loss => {
                 format!(

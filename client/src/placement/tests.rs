@@ -108,7 +108,7 @@ fn a_replacement_is_in_the_best_rack_there_is() {
                     &candidates,
                     rule(replication, false),
                     &vacancies,
-                    Purpose::Restore,
+                    Purpose::Repair,
                 );
                 let rack = racks_of(&[chosen[&0]], &candidates);
                 let least = others.split("").filter(|rack| !rack.is_empty()).map(replaced).min();
@@ -145,7 +145,7 @@ fn as_many_places_are_filled_as_there_are_bookies() {
     let replaced = |candidates: &[Candidate], places: &[usize]| {
         let places = places.iter().copied().collect();
         let vacancies = Vacancies { ensemble: &members, sites: &racks, places };
-        replacements(candidates, rule(replication(3, 2), false), &vacancies, Purpose::Restore)
+        replacements(candidates, rule(replication(3, 2), false), &vacancies, Purpose::Repair)
     };
     let all = in_racks("abcab");
     for _ in 0..100 {

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::delivery::{self, Delivery};
 use super::reader::{End, LedgerReader};
-use crate::bookies::read_stream::{self, ReadAnswer, ReadStream};
+use crate::bookies::read_stream::{self, ReadResponse, ReadStream};
 use crate::bookies::{Connections, denial};
 use crate::items::bounds;
 use crate::{Error, Items};
@@ -25,7 +25,7 @@ use crate::{Error, Items};
 const REQUESTS_MAX: usize = 8192;
 /// How many batches of responses may wait for the driver. Then the streams stop reading from their
 /// bookies.
-const ANSWERS_MAX: usize = 16;
+const RESPONSES_MAX: usize = 16;
 /// How long a bookie may take to respond at first, before another replica is read. If none is read in that
 /// time, the next tries have four times the patience each, up to [`Deadlines::read`](crate::Deadlines::read).
 const FIRST_PATIENCE: Duration = Duration::from_millis(100);
@@ -115,7 +115,7 @@ async fn try_read(
         let ledger = metadata.ledger;
         let mut avoided = reader.asked_last.to_vec();
         let ensembles = metadata.fragments.iter().flat_map(|fragment| &fragment.ensemble);
-        avoided.extend(reader.connections.registry().away(&ensembles.copied().collect()));
+        avoided.extend(reader.connections.registry().down(&ensembles.copied().collect()));
         let near = reader.connections.registry().near(&metadata);
         let preferences =
             Preferences { unresponsive: avoided, near, window_bytes: reader.window_bytes };
@@ -165,25 +165,25 @@ struct RangeDriver<'a> {
     /// The requests to each bookie that has a stream.
     streams: BTreeMap<BookieId, mpsc::Sender<Vec<EntryId>>>,
     /// Streams get clones of this end.
-    answer: mpsc::Sender<Vec<ReadAnswer>>,
-    answers: mpsc::Receiver<Vec<ReadAnswer>>,
+    response: mpsc::Sender<Vec<ReadResponse>>,
+    responses: mpsc::Receiver<Vec<ReadResponse>>,
     /// Answers that the protocol's reader has not got yet.
-    received: Vec<Vec<ReadAnswer>>,
+    received: Vec<Vec<ReadResponse>>,
     /// Whether requests were cancelled, and the protocol's reader does not know yet.
     has_cancelled: bool,
 }
 
 impl<'a> RangeDriver<'a> {
     fn new(connections: &'a Connections, ledger: LedgerId, patience: Duration) -> Self {
-        let (answer, answers) = mpsc::channel(ANSWERS_MAX);
+        let (response, responses) = mpsc::channel(RESPONSES_MAX);
         Self {
             connections,
             ledger,
             patience,
             asked_last: Arc::default(),
             streams: BTreeMap::new(),
-            answer,
-            answers,
+            response,
+            responses,
             received: Vec::new(),
             has_cancelled: false,
         }
@@ -218,19 +218,20 @@ impl<'a> RangeDriver<'a> {
             }
             if self.received.is_empty() {
                 // Each request gets an answer by its deadline, so this wait ends.
-                self.answers.recv_many(&mut self.received, ANSWERS_MAX).await;
+                self.responses.recv_many(&mut self.received, RESPONSES_MAX).await;
             }
-            for answers in self.received.drain(..) {
-                log_refusals(&answers, self.patience, &self.asked_last);
-                let late = answers.iter().find(|answer| answer.is_unresponsive);
-                if let Some(ReadAnswer { bookie, copy: Err(refusal), .. }) = late {
+            for responses in self.received.drain(..) {
+                log_refusals(&responses, self.patience, &self.asked_last);
+                let late = responses.iter().find(|response| response.is_unresponsive);
+                if let Some(ReadResponse { bookie, copy: Err(refusal), .. }) = late {
                     self.connections.on_late_read(*bookie, refusal);
                 }
-                if let Some(first) = answers.first() {
-                    let copies = answers.iter().filter_map(|answer| answer.copy.as_ref().ok());
+                if let Some(first) = responses.first() {
+                    let copies =
+                        responses.iter().filter_map(|response| response.copy.as_ref().ok());
                     self.connections.on_read(first.bookie, copies);
                 }
-                answers.into_iter().for_each(|answer| on_answer(&mut reader, answer));
+                responses.into_iter().for_each(|response| on_response(&mut reader, response));
             }
             if mem::take(&mut self.has_cancelled) {
                 reader.on_requests_cancelled();
@@ -252,8 +253,8 @@ impl<'a> RangeDriver<'a> {
         self.streams.insert(bookie, requests);
         let stream =
             ReadStream { bookie, ledger: self.ledger, fence: false, deadline: self.patience };
-        let answer = self.answer.clone();
-        tokio::spawn(read_stream::run(self.connections.clone(), stream, requested, answer));
+        let response = self.response.clone();
+        tokio::spawn(read_stream::run(self.connections.clone(), stream, requested, response));
     }
 
     /// Hands entries to the user, and waits until the user has taken the previous ones.
@@ -272,10 +273,10 @@ impl<'a> RangeDriver<'a> {
                     }
                     return;
                 }
-                Some(answers) = self.answers.recv() => {
-                    let copies = answers.iter().flat_map(|answer| &answer.copy);
+                Some(responses) = self.responses.recv() => {
+                    let copies = responses.iter().flat_map(|response| &response.copy);
                     untaken_bytes += copies.map(|copy| copy.bytes().len()).sum::<usize>();
-                    self.received.push(answers);
+                    self.received.push(responses);
                     if untaken_bytes > UNTAKEN_BYTES_MAX {
                         self.cancel_requests();
                         untaken_bytes = 0;
@@ -288,15 +289,16 @@ impl<'a> RangeDriver<'a> {
     /// Ends all streams. Their unanswered requests get no answer.
     fn cancel_requests(&mut self) {
         self.streams.clear();
-        (self.answer, self.answers) = mpsc::channel(ANSWERS_MAX);
+        (self.response, self.responses) = mpsc::channel(RESPONSES_MAX);
         self.has_cancelled = true;
     }
 }
 
 /// Logs the first refusal among answers that came together: the others mostly have the same cause.
-fn log_refusals(answers: &[ReadAnswer], patience: Duration, asked_last: &[BookieId]) {
-    let mut refusals = answers.iter().filter(|answer| answer.copy.is_err());
-    if let Some(ReadAnswer { bookie, entry, copy: Err(refusal), is_unresponsive }) = refusals.next()
+fn log_refusals(responses: &[ReadResponse], patience: Duration, asked_last: &[BookieId]) {
+    let mut refusals = responses.iter().filter(|response| response.copy.is_err());
+    if let Some(ReadResponse { bookie, entry, copy: Err(refusal), is_unresponsive }) =
+        refusals.next()
     {
         let more = refusals.count();
         // At first, bookies have so little time that a busy one is late now and then.
@@ -309,8 +311,8 @@ fn log_refusals(answers: &[ReadAnswer], patience: Duration, asked_last: &[Bookie
     }
 }
 
-fn on_answer(reader: &mut Reader, answer: ReadAnswer) {
-    let ReadAnswer { bookie, entry, copy, is_unresponsive } = answer;
+fn on_response(reader: &mut Reader, response: ReadResponse) {
+    let ReadResponse { bookie, entry, copy, is_unresponsive } = response;
     let refusal = match copy {
         Ok(copy) => return reader.on_copy(copy),
         Err(refusal) => refusal,
@@ -343,7 +345,7 @@ mod tests {
     }
 
     impl BusyBookie {
-        fn answer(&self, ledger: u64, id: u64) -> Frame {
+        fn respond(&self, ledger: u64, id: u64) -> Frame {
             if id == 1 && !self.has_refused.swap(true, Ordering::Relaxed) {
                 return Frame::message(
                     kind::REFUSED,
@@ -364,16 +366,16 @@ mod tests {
     impl Service for BusyBookie {
         async fn serve(&self, _: Arc<Peer>, mut stream: WireStream) {
             while let Ok(Some(frame)) = stream.receiver.next().await {
-                let answers = if frame.kind == kind::READ {
+                let responses = if frame.kind == kind::READ {
                     let read: Read = frame.decode().unwrap();
-                    read.entries.iter().map(|id| self.answer(read.ledger, *id)).collect()
+                    read.entries.iter().map(|id| self.respond(read.ledger, *id)).collect()
                 } else {
                     let status =
                         FenceStatus { last_add_confirmed: Some(1), ..FenceStatus::default() };
                     vec![Frame::message(kind::FENCE_STATUS, &status)]
                 };
-                for answer in answers {
-                    stream.sender.send(&answer).await.unwrap();
+                for response in responses {
+                    stream.sender.send(&response).await.unwrap();
                 }
             }
             stream.sender.finish();
@@ -402,8 +404,8 @@ mod tests {
         let (ended, _) = mpsc::channel(1);
         driver.streams.insert(test_bookie::BOOKIE, ended);
         driver.request(test_bookie::BOOKIE, vec![EntryId::FIRST]);
-        let answers = timeout(Duration::from_secs(30), driver.answers.recv()).await;
-        let answers = answers.expect("the entry is requested").unwrap();
-        assert_eq!(answers[0].copy.as_ref().unwrap().id(), EntryId::FIRST);
+        let responses = timeout(Duration::from_secs(30), driver.responses.recv()).await;
+        let responses = responses.expect("the entry is requested").unwrap();
+        assert_eq!(responses[0].copy.as_ref().unwrap().id(), EntryId::FIRST);
     }
 }

@@ -181,16 +181,16 @@ impl LedgerReader {
     pub(super) async fn read_last_confirmed(&self, metadata: &LedgerMetadata) -> Result<(), Error> {
         let fragment = metadata.last_fragment();
         let requests = fragment.ensemble.iter().enumerate().map(|(place, &bookie)| async move {
-            let answer = self.connections.end_on(bookie, metadata.ledger).await;
-            (place, bookie, answer)
+            let response = self.connections.end_on(bookie, metadata.ledger).await;
+            (place, bookie, response)
         });
         let mut requests: FuturesUnordered<_> = requests.collect();
-        let mut answered = Places::default();
+        let mut responded = Places::default();
         let mut refusals: Vec<(BookieId, Refusal)> = Vec::new();
         // A fragment begins only after every entry before it is confirmed.
         self.note_confirmed(fragment.first.previous());
-        while let Some((place, bookie, answer)) = requests.next().await {
-            match answer {
+        while let Some((place, bookie, response)) = requests.next().await {
+            match response {
                 Ok(end) => {
                     self.note_confirmed(end.confirmed);
                     self.known(|known| known.written = known.written.max(end.written));
@@ -199,8 +199,8 @@ impl LedgerReader {
                         refusals.push((bookie, Refusal::Unknown(why)));
                         continue;
                     }
-                    answered.insert(place);
-                    if metadata.replication.is_fenced_by(answered) {
+                    responded.insert(place);
+                    if metadata.replication.is_fenced_by(responded) {
                         return Ok(());
                     }
                 }

@@ -93,7 +93,7 @@ struct TailDriver {
     /// Streams get clones of this end.
     event: mpsc::Sender<PushEvents>,
     events: mpsc::Receiver<PushEvents>,
-    requests: FuturesUnordered<BoxFuture<'static, Answer>>,
+    requests: FuturesUnordered<BoxFuture<'static, Response>>,
     /// Whether the tail waits for the metadata that it has asked for.
     is_reading_metadata: bool,
     /// Whether the metastore is being asked to confirm a bookie's denial.
@@ -121,7 +121,7 @@ struct Awaited {
 }
 
 /// An answer of the metastore, or of the bookies of the last ensemble.
-enum Answer {
+enum Response {
     Metadata(Result<VersionedLedger, Error>),
     LastConfirmed(Result<(), Error>),
     Permission(Result<(), Error>),
@@ -183,7 +183,7 @@ impl TailDriver {
                 changed = self.metadata_watch.next(), if !self.is_reading_metadata => {
                     self.on_metadata(changed)?;
                 }
-                Some(answer) = self.requests.next() => self.on_answer(answer)?,
+                Some(response) = self.requests.next() => self.on_response(response)?,
                 () = sleep_until(alarm_at) => self.on_alarm(),
             }
         }
@@ -215,7 +215,7 @@ impl TailDriver {
                     self.is_reading_metadata = true;
                     let catalog = self.reader.catalog.clone();
                     let read = async move {
-                        Answer::Metadata(catalog.ledger(ledger).await.map_err(Error::from))
+                        Response::Metadata(catalog.ledger(ledger).await.map_err(Error::from))
                     };
                     self.requests.push(Box::pin(read));
                 }
@@ -280,7 +280,7 @@ impl TailDriver {
                     {
                         let reader = self.reader.clone();
                         let confirm =
-                            async move { Answer::Permission(reader.confirm_denial().await) };
+                            async move { Response::Permission(reader.confirm_denial().await) };
                         self.requests.push(Box::pin(confirm));
                     }
                     self.tail.on_failed(stream, &refusal.to_string());
@@ -310,10 +310,10 @@ impl TailDriver {
         Ok(())
     }
 
-    fn on_answer(&mut self, answer: Answer) -> Result<(), Error> {
+    fn on_response(&mut self, response: Response) -> Result<(), Error> {
         let ledger = self.ledger;
-        match answer {
-            Answer::Metadata(read) => {
+        match response {
+            Response::Metadata(read) => {
                 self.is_reading_metadata = false;
                 match read {
                     // The tail has to know that nothing has changed.
@@ -330,11 +330,11 @@ impl TailDriver {
                     read => return self.on_metadata(read),
                 }
             }
-            Answer::Permission(outcome) => {
+            Response::Permission(outcome) => {
                 self.is_confirming_denial = false;
                 outcome?;
             }
-            Answer::LastConfirmed(outcome) => {
+            Response::LastConfirmed(outcome) => {
                 if let Err(error) = outcome {
                     tracing::debug!(%ledger, %error, "failed to read last add confirmed from a quorum");
                 }
@@ -378,7 +378,7 @@ impl TailDriver {
             self.quiet_since = now;
             let reader = self.reader.clone();
             self.requests.push(Box::pin(async move {
-                Answer::LastConfirmed(reader.read_last_confirmed(&reader.metadata()).await)
+                Response::LastConfirmed(reader.read_last_confirmed(&reader.metadata()).await)
             }));
         }
     }

@@ -106,15 +106,15 @@ async fn last_copy(
     // A new queue is not full.
     let _ = requests.try_send(entries);
     drop(requests);
-    let (sender, mut answers) = mpsc::channel(1);
+    let (sender, mut responses) = mpsc::channel(1);
     let reading = read_stream::run(connections.clone(), stream, requested, sender);
     let found = async {
         let mut found = None;
-        while let Some(answers) = answers.recv().await {
-            for answer in answers {
-                match answer.copy {
+        while let Some(responses) = responses.recv().await {
+            for response in responses {
+                match response.copy {
                     Ok(entry) => found = Some(entry),
-                    Err(refusal) if answer.is_unresponsive || denial(&refusal).is_some() => {
+                    Err(refusal) if response.is_unresponsive || denial(&refusal).is_some() => {
                         return Err(refusal);
                     }
                     Err(_) => {}

@@ -17,7 +17,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// How a bookie reacts to the first request for an entry, or to fence. It answers any further one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FirstReaction {
-    Answer,
+    Response,
     /// Refuse without deciding anything.
     RefuseTemporarily,
     Ignore,
@@ -35,7 +35,7 @@ struct EmptyBookie {
 
 impl EmptyBookie {
     /// Returns the answer to the request for an entry or, if there is none, to fence.
-    fn answer(&self, entry: Option<u64>) -> Option<Frame> {
+    fn respond(&self, entry: Option<u64>) -> Option<Frame> {
         let is_first = self.requested.lock().unwrap().insert(entry);
         let refuse = |refusal: Refusal| Frame::message(kind::REFUSED, &refusal.to_message());
         match (self.first_reaction, entry) {
@@ -68,10 +68,10 @@ impl Service for EmptyBookie {
                 other => panic!("an unexpected frame of kind {other}"),
             };
             for request in requests {
-                let Some(answer) = self.answer(request) else {
+                let Some(response) = self.respond(request) else {
                     return std::future::pending().await;
                 };
-                stream.sender.send(&answer).await.unwrap();
+                stream.sender.send(&response).await.unwrap();
             }
         }
         stream.sender.finish();
@@ -96,7 +96,7 @@ async fn recover_from(
 
 #[tokio::test]
 async fn entries_are_requested_together_and_fenced() {
-    let (recovered, fencing) = recover_from(FirstReaction::Answer).await;
+    let (recovered, fencing) = recover_from(FirstReaction::Response).await;
     assert_eq!(recovered.unwrap().value.state, LedgerState::Closed { last: None, length: 0 });
     assert_eq!(fencing, [true], "one request for each entry is slow");
 }

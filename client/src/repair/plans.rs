@@ -30,7 +30,7 @@ pub(super) fn replace(
         let mut candidates = registry.candidates(ensemble);
         candidates.retain(|it| !ensemble.contains(&it.bookie) && !leaving.contains(&it.bookie));
         let vacancies = Vacancies { ensemble, sites: &registry.sites(ensemble), places };
-        let replacements = placement::replacements(&candidates, rule, &vacancies, Purpose::Restore);
+        let replacements = placement::replacements(&candidates, rule, &vacancies, Purpose::Repair);
         (!replacements.is_empty()).then_some(Move { fragment, last, replacements })
     };
     let moves: Vec<_> = lost.into_iter().filter_map(choose).collect();
@@ -48,7 +48,7 @@ pub(super) fn replace(
 pub(super) fn improve(registry: &Registry, metadata: &LedgerMetadata) -> Vec<Move> {
     let choose = |(fragment, last): (&Fragment, _)| {
         let ensemble = &fragment.ensemble[..];
-        registry.away(&ensemble.iter().copied().collect()).is_empty().then_some(())?;
+        registry.down(&ensemble.iter().copied().collect()).is_empty().then_some(())?;
         let (candidates, sites) = (registry.candidates(ensemble), registry.sites(ensemble));
         let replacements =
             placement::improvement(&candidates, Rule::of(metadata), (ensemble, &sites));
@@ -77,7 +77,7 @@ pub(super) fn transfer(
             continue;
         }
         let needed = fragment.ensemble.iter().chain(replacements.values()).copied().collect();
-        if let Some(bookie) = registry.away(&needed).first() {
+        if let Some(bookie) = registry.down(&needed).first() {
             return Err(obstacle(format!("bookie {bookie} is down")));
         }
         if !balance::is_harmless(Rule::of(metadata), fragment, targets, |it| {

@@ -17,7 +17,7 @@ impl Client {
         let pinned = status.under_replicated().into_keys().collect();
         let bookies = Bookies::read(self.catalog(), status).await?;
         let takes_part = |it: &&Bookie| {
-            it.copies.is_available() && !it.is_drained && it.place.capacity_bytes > 0
+            it.replicas.is_available() && !it.is_drained && it.place.capacity_bytes > 0
         };
         let disks = bookies.0.iter().filter(takes_part).map(|it| {
             let (site, capacity_bytes) = (Site::of(&it.place), it.place.capacity_bytes);

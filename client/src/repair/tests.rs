@@ -8,7 +8,7 @@ use inkfast_wire::{Frame, Peer, Service, Stream};
 use tokio::time::timeout;
 
 use super::Repairer;
-use super::copies::Copies;
+use super::transfer::Transfer;
 use crate::bookies::test_bookie;
 use crate::test_ledger;
 use crate::{Deadlines, Error};
@@ -38,7 +38,7 @@ async fn a_repair_does_not_wait_for_an_entry_without_a_copy() {
     let ledger = test_ledger::create_ledger(&catalog).await;
     let bookie = ledger.value.last_fragment().ensemble[0];
     let repairer = Repairer::new(bookies, catalog);
-    let repair = repairer.restore(&ledger, 0, bookie, EntryId::FIRST..=EntryId::FIRST);
+    let repair = repairer.fetch(&ledger, 0, bookie, EntryId::FIRST..=EntryId::FIRST);
     let repaired = timeout(PATIENCE, repair).await.expect("others can be repaired");
     assert!(matches!(repaired, Err(Error::Unreadable { .. })), "{repaired:?}");
 }
@@ -88,7 +88,7 @@ async fn a_bookie_gets_the_entries_of_its_place_only() {
     let replication = Replication::new(2, 1, 1).unwrap();
     let metadata = LedgerMetadata { replication, ..metadata };
     let second_place = BTreeMap::from([(1, test_bookie::BOOKIE)]);
-    let mut copies = Copies::new(&bookies, &metadata, &second_place);
+    let mut transfer = Transfer::new(&bookies, &metadata, &second_place);
     let is_due = [0, 1, 2, 3].map(|id| {
         let header = EntryHeader {
             ledger: metadata.ledger,
@@ -97,7 +97,7 @@ async fn a_bookie_gets_the_entries_of_its_place_only() {
             length: 0,
             written_at_ms: 0,
         };
-        copies.send(&Entry::encode(header, b""))
+        transfer.send(&Entry::encode(header, b""))
     });
     assert_eq!(is_due, [false, true, false, true]);
 }

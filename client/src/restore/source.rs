@@ -27,7 +27,7 @@ pub(super) struct Source {
     pub(super) name: String,
     remote: Remote,
     /// None if the bookie is of an earlier release, or this process is no admin.
-    surveyed: Option<SurveyResult>,
+    state: Option<SurveyResult>,
 }
 
 impl Source {
@@ -49,31 +49,31 @@ impl Source {
         };
         let (id, name) =
             (BookieId(connection.peer().instance), connection.peer().name.name.clone());
-        let mut source = Self { id, address, name, remote, surveyed: None };
-        source.survey(None).await?;
+        let mut source = Self { id, address, name, remote, state: None };
+        source.query(None).await?;
         Ok(source)
     }
 
-    pub(super) const fn is_surveyed(&self) -> bool {
-        self.surveyed.is_some()
+    pub(super) const fn can_close(&self) -> bool {
+        self.state.is_some()
     }
 
     pub(super) fn has_metastore(&self) -> bool {
-        self.surveyed.is_some_and(|it| it.has_metastore)
+        self.state.is_some_and(|it| it.has_metastore)
     }
 
     pub(super) fn is_complete(&self) -> bool {
-        self.surveyed.is_none_or(|it| it.is_complete)
+        self.state.is_none_or(|it| it.is_complete)
     }
 
     pub(super) fn mirror_revision(&self) -> u64 {
-        self.surveyed.map_or(0, |it| it.mirror_revision)
+        self.state.map_or(0, |it| it.mirror_revision)
     }
 
-    pub(super) async fn survey(&mut self, fence_below: Option<u64>) -> Result<(), Error> {
+    pub(super) async fn query(&mut self, fence_below: Option<u64>) -> Result<(), Error> {
         let request = Frame::message(kind::SURVEY, &Survey { fence_below });
         let response = self.remote.request(request, RESPONSE_TIMEOUT).await?;
-        self.surveyed = match response.kind == kind::REFUSED
+        self.state = match response.kind == kind::REFUSED
             && matches!(refusal(&response), Refusal::BadRequest(_))
         {
             true => None,

@@ -6,7 +6,7 @@ use std::mem;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 
-use inkfast_catalog::away::AwayBookie;
+use inkfast_catalog::unwritable::UnwritableBookie;
 use inkfast_protocol::log::Link;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::prefetch::Footprint;
@@ -90,7 +90,7 @@ pub(crate) enum LogTaskRequest {
 pub(crate) struct NewLedger {
     pub(crate) created: VersionedLedger,
     /// The bookies that were down or read-only when the ledger was prepared.
-    pub(crate) away: Vec<AwayBookie>,
+    pub(crate) unwritable: Vec<UnwritableBookie>,
     pub(crate) confirmations: Confirmations,
     /// The place of the ledger in its log, if it is a segment.
     pub(crate) link: Option<Link>,
@@ -115,13 +115,13 @@ impl WriterDriver {
     /// Makes the driver of a ledger that was just created.
     pub(super) fn new(
         bookies: &Bookies,
-        NewLedger { created, away, confirmations, link }: NewLedger,
+        NewLedger { created, unwritable, confirmations, link }: NewLedger,
         timers: Timers,
         metadata_requests: mpsc::Sender<MetadataRequest>,
     ) -> Arc<Mutex<Self>> {
         let VersionedLedger { version, value: metadata } = created;
         let places = metadata.replication.ensemble();
-        let failed = failed_places(bookies, &metadata, &away);
+        let failed = failed_places(bookies, &metadata, &unwritable);
         Arc::new_cyclic(|this| {
             Mutex::new(Self {
                 next: confirmations.position(EntryId::FIRST),

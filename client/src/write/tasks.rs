@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use inkfast_catalog::away::AwayBookie;
+use inkfast_catalog::unwritable::UnwritableBookie;
 use inkfast_catalog::{Catalog, CatalogError, METASTORE_BACKOFF};
 use inkfast_protocol::log::OpenSegment;
 use inkfast_protocol::log::VersionedLedger;
@@ -44,12 +44,12 @@ pub(crate) fn continue_in(
     driver: &Arc<Mutex<WriterDriver>>,
     catalog: Catalog,
     segment: OpenSegment,
-    away: &[AwayBookie],
+    unwritable: &[UnwritableBookie],
 ) {
     // The task of the ledger before ends when it has no more requests.
     let (requests, requested) = mpsc::channel(METADATA_REQUESTS_MAX);
     let created = segment.ledger.clone();
-    driver.lock().continue_in(segment, away, requests);
+    driver.lock().continue_in(segment, unwritable, requests);
     tokio::spawn(run_metadata_requests(Arc::downgrade(driver), catalog, created, requested));
 }
 

@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use inkfast_catalog::Catalog;
-use inkfast_catalog::away::AwayBookie;
+use inkfast_catalog::unwritable::UnwritableBookie;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::writer::WriteError;
@@ -85,12 +85,16 @@ impl LedgerWriter {
         bookies: &Bookies,
         catalog: Catalog,
         created: VersionedLedger,
-        away: Vec<AwayBookie>,
+        unwritable: Vec<UnwritableBookie>,
     ) -> Self {
         let ledger = created.value.ledger;
         let closed = move |_| Err(Error::Closed(format!("ledger {ledger}")));
         let confirmations = Confirmations::new(0, closed);
-        Self::start_with(bookies, catalog, NewLedger { created, away, confirmations, link: None })
+        Self::start_with(
+            bookies,
+            catalog,
+            NewLedger { created, unwritable, confirmations, link: None },
+        )
     }
 
     pub(crate) fn start_with(bookies: &Bookies, catalog: Catalog, ledger: NewLedger) -> Self {

@@ -60,7 +60,7 @@ impl Leader {
         let configured = members.iter().map(|member| member.address().to_owned()).collect();
         let mut choice = ClusterChoice { configured, claims: BTreeMap::new() };
         let mut asking = JoinSet::new();
-        let mut unanswered = BTreeSet::new();
+        let mut outstanding = BTreeSet::new();
         let mut refusals = Refusals::default();
         let mut asked = 1;
         let started_at = Instant::now();
@@ -71,7 +71,7 @@ impl Leader {
                 () = sleep_until(next) => {
                     for member in &members[..asked] {
                         let address = member.address().to_owned();
-                        if !choice.claims.contains_key(&address) && unanswered.insert(address) {
+                        if !choice.claims.contains_key(&address) && outstanding.insert(address) {
                             let (member, configured) = (member.clone(), choice.configured.clone());
                             asking.spawn(async move {
                                 let claim = member.claim(&configured).await;
@@ -84,7 +84,7 @@ impl Leader {
                 }
                 () = sleep_until(end.unwrap_or(next)), if end.is_some() => {}
                 Some(Ok((member, claim))) = asking.join_next() => {
-                    unanswered.remove(member.address());
+                    outstanding.remove(member.address());
                     refusals.note(&member, claim.as_ref().err());
                     match claim {
                         Ok(claim) => {

@@ -273,7 +273,7 @@ impl Leader {
         let started_at = Instant::now();
         let mut next = self.search.lock().next;
         let mut statuses = JoinSet::new();
-        let mut unanswered = BTreeSet::new();
+        let mut outstanding = BTreeSet::new();
         let mut refusals = Refusals::default();
         loop {
             tokio::select! {
@@ -281,7 +281,7 @@ impl Leader {
                     next = Instant::now() + probe_interval(started_at);
                     self.search.lock().next = next;
                     for member in self.members.all() {
-                        if unanswered.insert(member.address().to_owned()) {
+                        if outstanding.insert(member.address().to_owned()) {
                             statuses.spawn(async move {
                                 let sent_at = Instant::now();
                                 let answer = member.probe().await;
@@ -291,7 +291,7 @@ impl Leader {
                     }
                 }
                 Some(Ok((member, sent_at, answer))) = statuses.join_next() => {
-                    unanswered.remove(member.address());
+                    outstanding.remove(member.address());
                     refusals.note_probe(&member, sent_at, answer.as_ref().err());
                     match answer {
                         Ok((_, report)) => self.note_status(&member, &report.status),

@@ -153,7 +153,7 @@ impl PendingRequest {
     async fn complete(&mut self, leader: &Arc<Leader>) -> Result<(Arc<Member>, Reply), Error> {
         let limit = self.timeout;
         let denial = match timeout(limit, self.retry(leader)).await {
-            Ok(Some(answered)) => return Ok(answered),
+            Ok(Some(responded)) => return Ok(responded),
             Ok(None) => leader.denial(),
             Err(_) => None,
         };

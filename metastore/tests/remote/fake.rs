@@ -65,7 +65,7 @@ pub(crate) struct Behavior {
 /// How a member reacts to requests other than for its status.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Requests {
-    Answered,
+    Responded,
     /// Writes are applied without an answer, and backups break off. Others are answered.
     Swallowed,
     Refused(Option<String>),
@@ -134,7 +134,7 @@ impl Cluster {
         for (index, member) in self.members.iter().enumerate() {
             self.follow(index, leader, term);
             if index == leader {
-                member.set_requests(Requests::Answered);
+                member.set_requests(Requests::Responded);
             }
         }
     }
@@ -249,7 +249,7 @@ impl Member {
             Requests::Unanswered => pending().await,
             Requests::Denied => return Err(Error::denied("no grant")),
             Requests::Refused(leader) if !stale => return Err(Error::NotLeader { leader }),
-            Requests::Answered | Requests::Swallowed | Requests::Refused(_) => {}
+            Requests::Responded | Requests::Swallowed | Requests::Refused(_) => {}
         }
         let is_change = matches!(request, Request::Change { .. } | Request::RemoveMember(_));
         let answer = self.carry_out(request).await;
@@ -314,7 +314,7 @@ impl Member {
         let requests = self.behavior.borrow().requests.clone();
         let begun = match requests {
             Requests::Denied => Err(Error::denied("no grant")),
-            Requests::Answered => self.store.watch(prefix, after).await,
+            Requests::Responded => self.store.watch(prefix, after).await,
             Requests::Refused(leader) => Err(Error::NotLeader { leader }),
             Requests::Unanswered | Requests::Swallowed => pending().await,
         };

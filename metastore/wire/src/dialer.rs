@@ -21,7 +21,7 @@ use crate::{Backoff, Connection, Endpoint, Error, Role, handshake::HANDSHAKE_DEA
 const BACKOFF: Backoff = Backoff::from_millis(200, 3000);
 
 /// A handshake that is unreachable only after this long has run into QUIC's idle timeout. Later ones may succeed.
-const UNANSWERED: Duration = Duration::from_secs(2);
+const OUTSTANDING: Duration = Duration::from_secs(2);
 
 type Outcome = Result<Connection, Error>;
 
@@ -123,7 +123,7 @@ async fn handshake(
 ) -> Option<Outcome> {
     let started_at = Instant::now();
     match timeout(HANDSHAKE_DEADLINE, endpoint.connect(address, role, instance)).await.ok()? {
-        Err(Error::Unreachable { .. }) if started_at.elapsed() > UNANSWERED => None,
+        Err(Error::Unreachable { .. }) if started_at.elapsed() > OUTSTANDING => None,
         outcome => Some(outcome),
     }
 }

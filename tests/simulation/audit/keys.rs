@@ -17,7 +17,7 @@ pub(crate) struct Keys(BTreeMap<Key, (Version, Bytes)>);
 impl Keys {
     pub(super) fn insert(&mut self, entry: KeyValue) {
         let is_needed =
-            |key: &Key| !matches!(key, Key::Holding(..) | Key::Namespace(..) | Key::Deleted(_));
+            |key: &Key| !matches!(key, Key::Replica(..) | Key::Namespace(..) | Key::Deleted(_));
         if let Some(key) = Key::parse(&entry.key).filter(is_needed) {
             self.0.insert(key, (entry.version, entry.value));
         }

@@ -40,7 +40,7 @@ impl History {
             Key::Log(name) => self.may_change_log(revision, name),
             Key::Leader(name) => self.rights(&sender.name, name).write,
             Key::Ledger(id) => self.may_change_ledger(revision, *id),
-            Key::Holding(_, id) | Key::Namespace(_, id) | Key::Deleted(id) => {
+            Key::Replica(_, id) | Key::Namespace(_, id) | Key::Deleted(id) => {
                 changed.contains(&Key::Ledger(*id))
             }
             // Also in the revision that creates the log.

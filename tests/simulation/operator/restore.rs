@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 use std::{env, fs, process};
 
-use inkfast::restore::{Request, Survey, survey};
+use inkfast::restore::{Prepared, Request, prepare};
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_disk::Disk;
 use inkfast_metastore_server::{first_number, read_backup};
@@ -117,7 +117,7 @@ async fn restore(operator: &Operator, told: &Told, backup: Snapshot) {
             (operator.shell.run(addresses).await, first_number(SystemTime::now()).unwrap());
         let request =
             Request { backup: backup.clone(), bookies, first_number: first, ..Request::default() };
-        match survey(&endpoint, request).await {
+        match prepare(&endpoint, request).await {
             Ok(found) if !found.plan.report().risks_loss() => {
                 break (found, first, endpoint.cluster().unwrap());
             }
@@ -133,7 +133,7 @@ async fn restore(operator: &Operator, told: &Told, backup: Snapshot) {
             }
         }
     };
-    let Survey { plan, mirror, .. } = found;
+    let Prepared { plan, mirror, .. } = found;
     let report = plan.report();
     tracing::info!(target: "fault", ?report, ?mirror, "the metastore is restored");
     if !report.gaps.is_empty() && !told.history().loses_mirrors {

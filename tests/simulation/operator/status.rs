@@ -84,7 +84,7 @@ impl Operator {
         let mut checks =
             vec![permitted_stop_is_safe::check_members(&health, &report.members, &down_members)];
         // Problems of the metastore do not make a report about the replicas less true.
-        let is_refilling = health.bookies.0.iter().any(|bookie| bookie.copies.is_refilling);
+        let is_refilling = health.bookies.0.iter().any(|bookie| bookie.replicas.is_refilling);
         let is_replicated =
             report.is_healthy || (health.under_replicated.is_empty() && !is_refilling);
         if is_replicated || !report.bookies.is_empty() {

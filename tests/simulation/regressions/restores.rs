@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use inkfast::restore::{Request, survey};
+use inkfast::restore::{Request, prepare};
 use inkfast::{Error, LedgerMetadata, Log};
 use inkfast_catalog::CatalogError;
 use inkfast_catalog::restore::Plan;
@@ -131,7 +131,7 @@ fn lose_metastore_and_survey(scenario: &mut Scenario) -> (Uuid, u64, Plan) {
             Endpoint::client(&config.net, &config.identity, Uuid::new_v4(), None).unwrap();
         let first = first_number(SystemTime::now()).unwrap();
         let request = Request { bookies, first_number: first, ..Request::default() };
-        let plan = survey(&endpoint, request).await.unwrap().plan;
+        let plan = prepare(&endpoint, request).await.unwrap().plan;
         (endpoint.cluster().unwrap(), first, plan)
     });
     let (cluster, first, plan) = scenario.finish(surveyed);

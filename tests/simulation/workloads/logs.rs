@@ -8,7 +8,7 @@ use inkfast::{Log, LogOptions};
 
 use super::Session;
 
-pub(crate) use answers::Answers;
+pub(crate) use answers::Responses;
 
 mod answers;
 pub(crate) mod check;

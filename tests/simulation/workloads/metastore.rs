@@ -35,7 +35,7 @@ async fn leader_status(store: &RemoteMetastore) -> Option<MemberStatus> {
 
 /// What the metastore has told its clients. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Answers {
+pub(crate) struct Responses {
     history: History,
     seen: Arc<Mutex<Seen>>,
 }
@@ -57,13 +57,13 @@ struct WatchedRange {
     markers: Vec<(String, Version)>,
 }
 
-impl Default for Answers {
+impl Default for Responses {
     fn default() -> Self {
         Self { history: History::new("simulation/"), seen: Arc::default() }
     }
 }
 
-impl Answers {
+impl Responses {
     /// Notes that a watch begins, and returns its number.
     fn begin_watch(&self, after: Version) -> usize {
         let mut seen = self.seen();

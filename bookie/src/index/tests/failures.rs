@@ -132,7 +132,7 @@ fn a_flipped_bit_causes_an_error_or_no_difference() {
     run(&disk, &history).unwrap();
     let file_bytes = usize::try_from(disk.open(FILE).unwrap().len_bytes().unwrap()).unwrap();
     let mut random = fastrand::Rng::with_seed(7);
-    let mut damaged = 0;
+    let mut corrupt = 0;
     // The first blocks, and with INKFAST_LONG all others instead of every fifth one.
     let others = (3..file_bytes / BLOCK_BYTES).step_by(if long() { 1 } else { 5 });
     let blocks: Vec<_> = (0..3).chain(others).collect();
@@ -143,7 +143,7 @@ fn a_flipped_bit_causes_an_error_or_no_difference() {
             let disk = disk.copy();
             let within = random.usize(..if block < 3 { 600 } else { BLOCK_BYTES });
             let flip = || disk.flip_bit(FILE, block * BLOCK_BYTES + within, attempt % 8);
-            let answers = if attempt % 2 == 0 {
+            let responses = if attempt % 2 == 0 {
                 flip();
                 open(&disk).and_then(|index| model.assert_equals(&index))
             } else {
@@ -151,15 +151,15 @@ fn a_flipped_bit_causes_an_error_or_no_difference() {
                 flip();
                 model.assert_equals(&index)
             };
-            if let Err(error) = answers {
-                assert!(matches!(error, IndexError::Damaged(_)), "{error}");
-                damaged += 1;
+            if let Err(error) = responses {
+                assert!(matches!(error, IndexError::Corrupt(_)), "{error}");
+                corrupt += 1;
             }
         }
     }
     assert!(
-        damaged > blocks.len() / 2,
-        "only {damaged} flipped bits were detected in {} blocks",
+        corrupt > blocks.len() / 2,
+        "only {corrupt} flipped bits were detected in {} blocks",
         blocks.len()
     );
 }
@@ -174,7 +174,7 @@ fn damage_is_reported_by_every_later_call() {
     (3..file_bytes / BLOCK_BYTES).for_each(|block| disk.flip_bit(FILE, block * BLOCK_BYTES, 0));
     for _ in 0..2 {
         let error = index.find(ledger(3), &entries_of([5])).unwrap_err();
-        assert!(matches!(&error, IndexError::Damaged(why) if why.contains("page")), "{error}");
+        assert!(matches!(&error, IndexError::Corrupt(why) if why.contains("page")), "{error}");
     }
 }
 
@@ -186,11 +186,11 @@ fn a_truncated_or_foreign_file_is_damaged() {
     for len_bytes in [file.len_bytes().unwrap() - 1, 3 * BLOCK_BYTES as u64, 100, 0] {
         file.set_len(len_bytes).unwrap();
         let error = open(&disk).err().unwrap();
-        assert!(matches!(error, IndexError::Damaged(_)), "{error}");
+        assert!(matches!(error, IndexError::Corrupt(_)), "{error}");
     }
     file.write_at(0, &[7; 5 * BLOCK_BYTES]).unwrap();
     let error = open(&disk).err().unwrap();
-    assert!(matches!(error, IndexError::Damaged(_)), "{error}");
+    assert!(matches!(error, IndexError::Corrupt(_)), "{error}");
     Index::remove(&disk).unwrap();
     assert_eq!(open(&disk).unwrap().replay_start().unwrap(), None);
 }
@@ -206,7 +206,7 @@ fn the_mark_of_the_first_release_for_a_damaged_journal_is_a_gap() {
     });
     mark.unwrap();
     let gap = index.gap().unwrap().unwrap();
-    assert!(gap.damaged && gap.concerns_all() && gap.unread_before.is_none(), "{gap:?}");
+    assert!(gap.corrupt && gap.concerns_all() && gap.unread_before.is_none(), "{gap:?}");
 }
 
 #[test]

@@ -21,7 +21,7 @@ fn acknowledged_records_survive_a_power_loss_at_any_step() {
 
             let at = format!("seed {seed}, step {step}, {unsynced:?}");
             let (mut writer, mut shown, replayed) = try_open(&disk, SEVERAL).expect(&at);
-            assert_eq!(replayed.damages, [], "{at}");
+            assert_eq!(replayed.corruptions, [], "{at}");
             assert_eq!(shown[..acknowledged.len()], acknowledged, "{at}");
 
             // The replayed records and the next one survive another power loss.

@@ -94,7 +94,7 @@ async fn a_failed_sync_is_final() {
         disk.crash(Unsynced::Lost);
         let (mut writer, shown, replayed) = reopen(&disk);
         assert_eq!(shown, [(durable.locations[0], b"durable".to_vec())]);
-        assert_eq!(replayed.damages, []);
+        assert_eq!(replayed.corruptions, []);
         commit(&mut writer, &payloads(&["continues"])).unwrap();
     }
 }

@@ -5,7 +5,7 @@ use super::*;
 #[derive(Debug, PartialEq, Eq)]
 enum Scanned {
     Record(RecordLocation, Vec<u8>),
-    Damage(u32, u32),
+    Corruption(u32, u32),
 }
 
 /// Scans a segment in steps of this length.
@@ -20,7 +20,7 @@ fn scan(disk: &MemoryDisk, number: SegmentNumber, end: u32, step: u32) -> Vec<Sc
                 ScanItem::Record(location, _, payload) => {
                     Scanned::Record(location, payload.to_vec())
                 }
-                ScanItem::Damage { offset, bytes } => Scanned::Damage(offset, bytes),
+                ScanItem::Corruption { offset, bytes } => Scanned::Corruption(offset, bytes),
             });
         };
         from = reader.scan(number, offset..end, step, &mut visit).unwrap();
@@ -59,17 +59,17 @@ fn a_scan_reports_every_record_and_every_damaged_range() {
         for step in [1, u32::MAX] {
             let seen = scan(&disk, first, end, step);
             assert_eq!(seen[..bad], records[..bad]);
-            assert_eq!(seen[bad], Scanned::Damage(location.offset, next - location.offset));
+            assert_eq!(seen[bad], Scanned::Corruption(location.offset, next - location.offset));
             assert_eq!(seen[bad + 1..], records[bad + 1..]);
         }
     }
 
     let cut = disk.copy();
     cut.open(&first.to_string()).unwrap().set_len(u64::from(last.offset) + 7).unwrap();
-    let damage = Scanned::Damage(last.offset, end - last.offset);
-    assert_eq!(scan(&cut, first, end, 1).last(), Some(&damage), "of a file that was cut");
+    let corruption = Scanned::Corruption(last.offset, end - last.offset);
+    assert_eq!(scan(&cut, first, end, 1).last(), Some(&corruption), "of a file that was cut");
     disk.flip_bit(&first.to_string(), 30, 0);
-    assert_eq!(scan(&disk, first, end, 1), [Scanned::Damage(0, end)], "without its header");
+    assert_eq!(scan(&disk, first, end, 1), [Scanned::Corruption(0, end)], "without its header");
 }
 
 #[test]

@@ -49,8 +49,8 @@ fn only_records_after_the_start_are_replayed() {
         let first = SegmentNumber(1);
         if first < start.position.segment {
             disk.remove(&first.to_string()).unwrap();
-            let missing = JournalDamage::Missing { first, last: first };
-            assert_eq!(open_from(&disk, &start).2.damages, [missing]);
+            let missing = JournalCorruption::Missing { first, last: first };
+            assert_eq!(open_from(&disk, &start).2.corruptions, [missing]);
         }
     }
 }
@@ -131,15 +131,15 @@ fn the_number_of_a_missing_segment_is_not_reused() {
     let start = replay_start(&writer);
     disk.remove(&name(3)).unwrap();
     let third = SegmentNumber(3);
-    let missing = [JournalDamage::Missing { first: third, last: third }];
+    let missing = [JournalCorruption::Missing { first: third, last: third }];
     let (mut writer, shown, replayed) = open_from(&disk, &start);
-    assert_eq!((shown, &replayed.damages[..]), (vec![], &missing[..]));
+    assert_eq!((shown, &replayed.corruptions[..]), (vec![], &missing[..]));
     let more = commit(&mut writer, &payloads(&["more"])).unwrap();
     assert_eq!(more[0].0.segment, SegmentNumber(4));
     for start in [Some(&start), None] {
         let (_, replayed) =
             open(Arc::new(disk.clone()), settings(SMALL), start, &mut |_, _, _| Ok(())).unwrap();
-        assert_eq!(replayed.damages, missing);
+        assert_eq!(replayed.corruptions, missing);
     }
     let (_, shown, _) = try_open(&disk, SMALL).unwrap();
     assert_eq!(shown, [&all[..2], &more[..]].concat());
@@ -152,8 +152,8 @@ fn a_journal_that_ends_before_its_replay_starts_is_damaged() {
     let offset = all[2].0.offset;
     let end = start.position.offset;
     disk.open(&name(3)).unwrap().set_len(u64::from(offset)).unwrap();
-    let lost = JournalDamage::Range { segment: SegmentNumber(3), offset, bytes: end - offset };
-    assert_eq!(open_from(&disk, &start).2.damages, [lost]);
+    let lost = JournalCorruption::Range { segment: SegmentNumber(3), offset, bytes: end - offset };
+    assert_eq!(open_from(&disk, &start).2.corruptions, [lost]);
 }
 
 #[test]

@@ -20,7 +20,7 @@ fn a_last_record_torn_at_any_byte_is_cut_off() {
         let is_seen = torn_bytes as usize >= record::HEADER_BYTES;
         assert_eq!(
             replayed,
-            ReplayReport { torn_tail: is_seen.then_some(torn_tail), damages: vec![] }
+            ReplayReport { torn_tail: is_seen.then_some(torn_tail), corruptions: vec![] }
         );
         assert_eq!(shown, all, "torn at {torn}");
         assert_eq!(read(&disk, &name(1)), whole[..start as usize]);
@@ -42,7 +42,7 @@ fn a_torn_batch_is_cut_off_although_valid_records_of_it_follow() {
     let offset = all[4].0.offset;
     let bytes = batch_end(all[5].0) - offset;
     let torn_tail = Some(TornTail { segment: SegmentNumber(1), offset, bytes });
-    assert_eq!(replayed, ReplayReport { torn_tail, damages: vec![] });
+    assert_eq!(replayed, ReplayReport { torn_tail, corruptions: vec![] });
     assert_eq!(reopen(&disk).2, ReplayReport::default());
 }
 
@@ -53,7 +53,7 @@ fn the_valid_beginning_of_a_torn_batch_stays_in_the_journal() {
     for _ in 0..2 {
         let (mut writer, shown, replayed) = reopen(&disk);
         assert_eq!(shown[..5], all[..5]);
-        assert_eq!(replayed.damages, []);
+        assert_eq!(replayed.corruptions, []);
         commit(&mut writer, &payloads(&["after it"])).unwrap();
         disk.crash(Unsynced::Lost);
     }

@@ -39,7 +39,7 @@ pub(crate) struct DurableJournal {
     /// The part that the index lacks, apart from the records in memory.
     pub(crate) gap: Option<IndexGap>,
     /// The segments with damage that was found since the last checkpoint.
-    damaged: BTreeSet<SegmentNumber>,
+    corrupt: BTreeSet<SegmentNumber>,
 }
 
 impl DurableJournal {
@@ -47,9 +47,9 @@ impl DurableJournal {
         segments: BTreeMap<SegmentNumber, u32>,
         position: JournalPosition,
         gap: Option<IndexGap>,
-        damaged: BTreeSet<SegmentNumber>,
+        corrupt: BTreeSet<SegmentNumber>,
     ) -> Self {
-        Self { segments, position, gap, damaged }
+        Self { segments, position, gap, corrupt }
     }
 
     /// Returns the sequence number of the last batch.
@@ -164,8 +164,8 @@ impl StoreIndex {
     }
 
     /// Notes that a segment has damaged records that the index lacks.
-    pub(crate) fn on_damaged(&mut self, segment: SegmentNumber) {
-        self.journal.damaged.insert(segment);
+    pub(crate) fn on_corrupt(&mut self, segment: SegmentNumber) {
+        self.journal.corrupt.insert(segment);
     }
 
     /// Notes the position after a durable batch with this many entries. Returns whether the segment is to end now.
@@ -246,7 +246,7 @@ impl StoreIndex {
             segments: self.journal.segments.clone(),
             verified: mem::take(&mut self.verified),
             gap: self.journal.gap,
-            damaged: mem::take(&mut self.journal.damaged),
+            corrupt: mem::take(&mut self.journal.corrupt),
             ledgers: BTreeMap::new(),
             entries: BTreeMap::new(),
             emptied: BTreeSet::new(),

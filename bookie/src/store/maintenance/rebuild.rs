@@ -54,7 +54,7 @@ pub(crate) struct SegmentPart {
     range: PartRange,
     records: Vec<(LedgerId, Record, RecordLocation)>,
     /// Whether some records cannot be read.
-    damaged: bool,
+    corrupt: bool,
     /// Where the next part begins; none at the end of the segment.
     next: Option<u32>,
 }
@@ -72,8 +72,8 @@ impl Rebuild {
         if let Some((segment, segment_end)) = index.segment_before(unread) {
             return self.begin(PartRange { segment, from: 0, segment_end }, Duration::ZERO);
         }
-        tracing::info!(journal_is_damaged = gap.damaged, "index rebuilt");
-        index.set_gap(gap.damaged.then_some(IndexGap { unread_before: None, ..gap }));
+        tracing::info!(journal_is_corrupt = gap.corrupt, "index rebuilt");
+        index.set_gap(gap.corrupt.then_some(IndexGap { unread_before: None, ..gap }));
         index.request_checkpoint();
     }
 
@@ -97,7 +97,7 @@ impl Rebuild {
         ledgers: &mut Ledgers,
         index: &mut StoreIndex,
     ) -> BTreeSet<LedgerId> {
-        let SegmentPart { range, records, damaged, next } = part;
+        let SegmentPart { range, records, corrupt, next } = part;
         let Some(gap) = index.gap() else { return BTreeSet::new() };
         let changed: BTreeSet<LedgerId> = records.iter().map(|(ledger, ..)| *ledger).collect();
         if index.load(ledgers, changed.iter().copied()).await.is_err() {
@@ -109,10 +109,10 @@ impl Rebuild {
         for (ledger, record, location) in &records {
             ledgers.on_found(*ledger, record, *location);
         }
-        if damaged {
-            index.on_damaged(range.segment);
+        if corrupt {
+            index.on_corrupt(range.segment);
         }
-        let gap = IndexGap { damaged: gap.damaged || damaged, ..gap };
+        let gap = IndexGap { corrupt: gap.corrupt || corrupt, ..gap };
         if let Some(from) = next {
             index.set_gap(Some(gap));
             self.begin(PartRange { from, ..range }, Duration::ZERO);
@@ -144,7 +144,7 @@ impl Rebuild {
                     }
                 }
             }
-            SegmentPart { range, records: Vec::new(), damaged: true, next: None }
+            SegmentPart { range, records: Vec::new(), corrupt: true, next: None }
         });
     }
 }
@@ -152,7 +152,7 @@ impl Rebuild {
 impl SegmentPart {
     fn read(reader: &Reader, range: PartRange) -> Result<Self, JournalError> {
         let PartRange { segment, from, segment_end } = range;
-        let mut part = Self { range, records: Vec::new(), damaged: false, next: None };
+        let mut part = Self { range, records: Vec::new(), corrupt: false, next: None };
         part.next = scrub::scan(reader, segment, (from, segment_end), PART_BYTES, &mut |item| {
             let (offset, why) = match item {
                 ScanItem::Record(location, kind, payload) => match record::decode(kind, payload) {
@@ -160,12 +160,12 @@ impl SegmentPart {
                     Err(_) if kind == KIND_DROPPED => return,
                     Err(why) => (location.offset, why),
                 },
-                ScanItem::Damage { offset, bytes } => {
+                ScanItem::Corruption { offset, bytes } => {
                     (offset, format!("{bytes} bytes are corrupt"))
                 }
             };
             tracing::error!(%segment, offset, why, "journal records lost");
-            part.damaged = true;
+            part.corrupt = true;
         })?;
         Ok(part)
     }

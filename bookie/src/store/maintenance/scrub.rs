@@ -10,7 +10,7 @@ use inkfast_protocol::{EntryId, LedgerId, Refusal};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::damage::{DamagedEntries, DamagedRanges};
+use super::corruption::{CorruptEntries, CorruptRanges};
 use crate::index::{EntryLocation, Index, SegmentInfo};
 use crate::journal::{JournalError, ReadError, Reader, ScanItem, SegmentNumber};
 use crate::store::Store;
@@ -55,10 +55,10 @@ pub(crate) async fn run(store: Store, bytes_per_second: NonZeroU64) {
 
 /// The damaged entries of each segment that has any.
 #[derive(Default)]
-pub(crate) struct DamagedSegments(Mutex<BTreeMap<SegmentNumber, DamagedEntries>>);
+pub(crate) struct CorruptSegments(Mutex<BTreeMap<SegmentNumber, CorruptEntries>>);
 
-impl DamagedSegments {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<SegmentNumber, DamagedEntries>> {
+impl CorruptSegments {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<SegmentNumber, CorruptEntries>> {
         self.0.lock()
     }
 
@@ -66,14 +66,14 @@ impl DamagedSegments {
     pub(in crate::store) fn add(&self, segment: SegmentNumber, entry: (LedgerId, EntryId)) {
         let entries_max = self.entries_left(segment);
         let mut segments = self.lock();
-        let damaged = segments.entry(segment).or_default();
-        damaged.add(entry, entries_max);
+        let corrupt = segments.entry(segment).or_default();
+        corrupt.add(entry, entries_max);
     }
 
     /// Returns all corrupt segments if some entry has no name, and otherwise none.
     fn overflowed(&self) -> Vec<SegmentNumber> {
         let segments = self.lock();
-        let has_unnamed = segments.values().any(|damaged| damaged.unnamed > 0);
+        let has_unnamed = segments.values().any(|corrupt| corrupt.unnamed > 0);
         segments.keys().copied().filter(|_| has_unnamed).collect()
     }
 
@@ -81,18 +81,18 @@ impl DamagedSegments {
     fn entries_left(&self, segment: SegmentNumber) -> usize {
         let segments = self.lock();
         let others = segments.iter().filter(|(other, _)| **other != segment);
-        ENTRIES_MAX.saturating_sub(others.map(|(_, damaged)| damaged.entries.len()).sum())
+        ENTRIES_MAX.saturating_sub(others.map(|(_, corrupt)| corrupt.entries.len()).sum())
     }
 }
 
 impl Store {
     /// Returns the entries whose only copy here was damaged when it was last read, since the start. Some
     /// of them may have been added again, or deleted, in the meantime.
-    pub(crate) fn damaged_entries(&self) -> DamagedEntries {
-        let mut all = DamagedEntries::default();
-        for damaged in self.damage.lock().values() {
-            all.entries.extend_from_slice(&damaged.entries);
-            all.unnamed += damaged.unnamed;
+    pub(crate) fn corrupt_entries(&self) -> CorruptEntries {
+        let mut all = CorruptEntries::default();
+        for corrupt in self.corruption.lock().values() {
+            all.entries.extend_from_slice(&corrupt.entries);
+            all.unnamed += corrupt.unnamed;
         }
         all
     }
@@ -119,7 +119,7 @@ pub(super) fn scan(
     // After an I/O error the next part may be readable.
     let is_io = matches!(error, ReadError::Log(JournalError::Io { .. }));
     let next = if is_io { end.min(from + bytes) } else { end };
-    visit(ScanItem::Damage { offset: from, bytes: next - from });
+    visit(ScanItem::Corruption { offset: from, bytes: next - from });
     Ok(Some(next).filter(|next| *next < end))
 }
 
@@ -163,7 +163,7 @@ impl Scrub {
         }
         let Some((segments, growing)) = self.store.segments().await? else { return Ok(false) };
         self.read_at_ms.retain(|number, _| segments.contains_key(number));
-        self.store.damage.lock().retain(|number, _| is_live(&segments, *number));
+        self.store.corruption.lock().retain(|number, _| is_live(&segments, *number));
         let now = self.now_ms();
         let last_inherited = *self.last_inherited.get_or_insert(growing);
         for number in segments.keys().filter(|number| **number > last_inherited) {
@@ -171,7 +171,7 @@ impl Scrub {
         }
         let live = segments.iter().filter(|(_, info)| !info.is_dead());
         let due = live.map(|(number, info)| (self.last_read(*number, info), *number, info.bytes));
-        let overflowed = self.store.damage.overflowed();
+        let overflowed = self.store.corruption.overflowed();
         let round = |segment| if overflowed.contains(&segment) { OVERFLOW_ROUND } else { ROUND };
         let Some((_, segment, mut end)) =
             due.filter(|(at, segment, _)| self.is_due(*at, round(*segment))).min()
@@ -188,16 +188,16 @@ impl Scrub {
             end = info.bytes;
         }
         self.read_at_ms.insert(segment, self.now_ms());
-        let Some(damage) = self.read(segment, end).await? else { return Ok(false) };
-        if damage.is_empty() {
-            self.store.damage.lock().remove(&segment);
+        let Some(corruption) = self.read(segment, end).await? else { return Ok(false) };
+        if corruption.is_empty() {
+            self.store.corruption.lock().remove(&segment);
             self.store.set_verified(segment, self.now_ms()).await?;
         } else {
             if segment == growing {
                 // If its header is corrupt, the next start cannot read the repairs and appends that it gets.
                 unless_stuck(self.store.leave_segment()).await?;
             }
-            self.report(segment, damage).await?;
+            self.report(segment, corruption).await?;
         }
         Ok(true)
     }
@@ -208,8 +208,8 @@ impl Scrub {
         &self,
         segment: SegmentNumber,
         end: u32,
-    ) -> Result<Option<DamagedRanges>, Refusal> {
-        let mut damage = DamagedRanges::default();
+    ) -> Result<Option<CorruptRanges>, Refusal> {
+        let mut corruption = CorruptRanges::default();
         let mut from = Some(0);
         while let Some(offset) = from {
             if self.is_paused() {
@@ -218,38 +218,42 @@ impl Scrub {
             let began = Instant::now();
             let reader = self.store.reader.clone();
             let work = move || {
-                let mut visit = |item: ScanItem<'_>| damage.check(item);
+                let mut visit = |item: ScanItem<'_>| corruption.check(item);
                 let next = scan(&reader, segment, (offset, end), STEP_BYTES, &mut visit);
-                (next, damage)
+                (next, corruption)
             };
             let next;
-            (next, damage) = self.store.executor.run(work).await;
+            (next, corruption) = self.store.executor.run(work).await;
             // A file that cannot be opened now is not corrupt.
             from = next.map_err(|error| Refusal::Unknown(error.to_string()))?;
             let bytes = u64::from(from.unwrap_or(end) - offset);
             sleep_until(began + Duration::from_millis(bytes * 1000 / self.bytes_per_second)).await;
         }
-        Ok(Some(damage))
+        Ok(Some(corruption))
     }
 
     /// Finds the entries in damaged ranges of a segment, and reports them.
-    async fn report(&self, segment: SegmentNumber, damage: DamagedRanges) -> Result<(), Refusal> {
+    async fn report(
+        &self,
+        segment: SegmentNumber,
+        corruption: CorruptRanges,
+    ) -> Result<(), Refusal> {
         // A segment that was dropped while it was read has no records of its own any more.
         let known = self.store.segments().await?;
         if known.is_none_or(|(segments, _)| !is_live(&segments, segment)) {
             return Ok(());
         }
-        for Range { start, end } in damage.ranges() {
+        for Range { start, end } in corruption.ranges() {
             let bytes = end - start;
             tracing::error!(%segment, offset = start, bytes, "journal corrupt");
         }
-        let damaged = self.find_entries(segment, damage).await?;
-        if damaged == DamagedEntries::default() {
+        let corrupt = self.find_entries(segment, corruption).await?;
+        if corrupt == CorruptEntries::default() {
             tracing::info!(%segment, "corrupt entries were already replaced or deleted");
         } else {
-            tracing::error!(%segment, %damaged, "entries corrupt; other bookies may have replicas");
+            tracing::error!(%segment, %corrupt, "entries corrupt; other bookies may have replicas");
         }
-        self.store.damage.lock().insert(segment, damaged);
+        self.store.corruption.lock().insert(segment, corrupt);
         Ok(())
     }
 
@@ -257,25 +261,25 @@ impl Scrub {
     async fn find_entries(
         &self,
         segment: SegmentNumber,
-        damage: DamagedRanges,
-    ) -> Result<DamagedEntries, Refusal> {
-        let entries_max = self.store.damage.entries_left(segment);
-        let mut damaged = DamagedEntries::default();
+        corruption: CorruptRanges,
+    ) -> Result<CorruptEntries, Refusal> {
+        let entries_max = self.store.corruption.entries_left(segment);
+        let mut corrupt = CorruptEntries::default();
         let mut after = None;
         loop {
-            let damage = damage.clone();
+            let corruption = corruption.clone();
             let find = move |index: &Index| {
                 let mut visit = |ledger: LedgerId, entry: EntryId, location: EntryLocation| {
-                    if damage.contains(segment, location.record) {
-                        damaged.add((ledger, entry), entries_max);
+                    if corruption.contains(segment, location.record) {
+                        corrupt.add((ledger, entry), entries_max);
                     }
                 };
                 let last = index.for_each_location(after, LEDGERS_PER_TURN, &mut visit)?;
-                Ok((last, damaged))
+                Ok((last, corrupt))
             };
-            (after, damaged) = self.store.query(self.store.index()?, find).await?;
+            (after, corrupt) = self.store.query(self.store.index()?, find).await?;
             if after.is_none() {
-                return Ok(damaged);
+                return Ok(corrupt);
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use inkfast_protocol::gate::{AddSource, Answer, Stored};
+use inkfast_protocol::gate::{AddSource, Response, Stored};
 use inkfast_protocol::prefetch::LOOKAHEAD;
 use inkfast_protocol::{Entry, EntryBatch, EntryId, LedgerId, Refusal};
 
@@ -114,7 +114,7 @@ impl StoreTask {
                 Reply::Add { session, written, outcomes: outcomes.clone(), budget }
             };
             match stored {
-                Err(refusal) => reply(&entries).send(Answer::Refused(refusal)),
+                Err(refusal) => reply(&entries).send(Response::Refused(refusal)),
                 Ok(stored) if stored.iter().all(|stored| *stored == Stored::Nothing) => {
                     let reply = reply(&entries);
                     self.ask_gate(ledger, reply, |gate, request| {

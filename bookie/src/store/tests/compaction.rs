@@ -162,14 +162,14 @@ async fn segment_with_an_unreadable_entry_is_kept() {
         world.add_many(&writer(1), 1, id..id + 1, &payload).await;
         world.add_many(&writer(2), 2, 3 * id..3 * id + 3, &payload).await;
     }
-    let damaged = world.location(1, 5).await;
-    world.disk.flip_bit(&damaged.segment.to_string(), damaged.offset as usize + 100, 3);
+    let corrupt = world.location(1, 5).await;
+    world.disk.flip_bit(&corrupt.segment.to_string(), corrupt.offset as usize + 100, 3);
     world.store.delete(ledger(2)).await.unwrap();
     world.store.checkpoint().await.unwrap();
     let mut stuck = BTreeSet::new();
     while compaction::free_segment(&world.store, FreeSpace::PLENTY, &mut stuck).await.unwrap() {}
-    assert_eq!(stuck, [damaged.segment].into());
-    assert!(world.segment_files().contains(&damaged.segment.to_string()));
+    assert_eq!(stuck, [corrupt.segment].into());
+    assert!(world.segment_files().contains(&corrupt.segment.to_string()));
     for id in 0..60 {
         match world.read(1, id).await {
             Ok(read) => assert_eq!(read, entry(1, id, &payload)),

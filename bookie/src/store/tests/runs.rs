@@ -90,7 +90,7 @@ async fn every_entry_of_a_corrupt_run_is_reported_and_can_be_repaired() {
     world.disk.flip_bit(&location.segment.to_string(), location.offset as usize + 300, 3);
     let read = world.read_small(&[1, 2]).await;
     assert!(read.iter().all(|it| matches!(it, Err(Refusal::Corrupt(_)))), "{read:?}");
-    assert_eq!(world.store.damaged_entries().entries.len(), 5);
+    assert_eq!(world.store.corrupt_entries().entries.len(), 5);
     world.add_run(&recovery(), 7, 0..10).await;
     world.assert_small(0..10).await;
 }

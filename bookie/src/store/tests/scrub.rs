@@ -7,7 +7,7 @@ use tokio::time::{Instant, advance, sleep};
 use super::*;
 use crate::index::SegmentInfo;
 use crate::journal::SegmentNumber;
-use crate::store::maintenance::damage::DamagedEntries;
+use crate::store::maintenance::corruption::CorruptEntries;
 use crate::store::maintenance::scrub::Scrub;
 
 /// A moment in 2026, in Unix milliseconds.
@@ -57,7 +57,7 @@ impl World {
         self.all_segments().await.values().map(|info| info.verified_at_ms).collect()
     }
 
-    async fn damage(&self, ledger: u64, id: u64) {
+    async fn corruption(&self, ledger: u64, id: u64) {
         let location = self.location(ledger, id).await;
         self.disk.flip_bit(&location.segment.to_string(), location.offset as usize + 500, 3);
     }
@@ -78,7 +78,7 @@ async fn segments_are_read_at_the_configured_rate_and_again_after_a_week() {
     let verified = world.verified_at().await;
     assert!(verified.iter().all(|at| at.is_some_and(|at| at > NOW_MS)), "{verified:?}");
     assert!(verified.is_sorted());
-    assert_eq!(world.store.damaged_entries(), DamagedEntries::default());
+    assert_eq!(world.store.corrupt_entries(), CorruptEntries::default());
 
     advance(6 * DAY).await;
     assert_eq!(world.verify(&mut scrub).await, 0);
@@ -131,18 +131,18 @@ async fn scrub_continues_after_a_restart_with_the_segment_that_waits_longest() {
 async fn damaged_entries_are_found_by_name() {
     let world = World::with_segments().await;
     let count = world.all_segments().await.len();
-    let damaged = [(1, 2), (1, 20), (2, 2), (2, 21), (2, 22)];
-    for (ledger, id) in damaged {
-        world.damage(ledger, id).await;
+    let corrupt = [(1, 2), (1, 20), (2, 2), (2, 21), (2, 22)];
+    for (ledger, id) in corrupt {
+        world.corruption(ledger, id).await;
     }
     let mut scrub = world.scrub(NOW_MS);
     assert_eq!(world.verify(&mut scrub).await, count);
-    let DamagedEntries { entries, unnamed } = world.store.damaged_entries();
+    let CorruptEntries { entries, unnamed } = world.store.corrupt_entries();
     let mut found: Vec<_> = entries.iter().map(|(l, e)| (l.get(), e.get())).collect();
     found.sort_unstable();
-    assert_eq!((found.as_slice(), unnamed), (damaged.as_slice(), 0));
+    assert_eq!((found.as_slice(), unnamed), (corrupt.as_slice(), 0));
     let mut segments = BTreeSet::new();
-    for (ledger, id) in damaged {
+    for (ledger, id) in corrupt {
         segments.insert(world.location(ledger, id).await.segment);
     }
     assert!(segments.len() >= 2, "{segments:?}");
@@ -150,10 +150,10 @@ async fn damaged_entries_are_found_by_name() {
         assert_eq!(info.verified_at_ms.is_none(), segments.contains(&number), "{number}");
     }
     // An entry that is repaired is sound in the next round.
-    world.damage(2, 21).await;
+    world.corruption(2, 21).await;
     advance(7 * DAY).await;
     assert_eq!(world.verify(&mut scrub).await, count);
-    assert_eq!(world.store.damaged_entries().entries.len(), damaged.len() - 1);
+    assert_eq!(world.store.corrupt_entries().entries.len(), corrupt.len() - 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -161,12 +161,12 @@ async fn a_quiet_bookie_finds_corruption_in_the_segment_that_it_still_writes() {
     let world = World::new().await;
     let mut scrub = world.scrub(NOW_MS);
     world.add(&writer(1), &entry(1, 0, &"x".repeat(2000))).await.unwrap();
-    world.damage(1, 0).await;
+    world.corruption(1, 0).await;
     for _ in 0..7 {
         advance(DAY).await;
         while scrub.verify_next().await.unwrap() {}
     }
-    assert_eq!(world.store.damaged_entries().entries, [(ledger(1), EntryId::FIRST)]);
+    assert_eq!(world.store.corrupt_entries().entries, [(ledger(1), EntryId::FIRST)]);
     world.add(&writer(1), &entry(1, 1, "next")).await.unwrap();
     assert!(world.location(1, 1).await.segment > world.location(1, 0).await.segment);
 }
@@ -178,10 +178,10 @@ async fn corruption_that_a_read_found_after_the_last_checkpoint_is_not_forgotten
     world.add(&writer(1), &entry(1, 0, &payload)).await.unwrap();
     world.store.checkpoint().await.unwrap();
     world.add(&writer(1), &entry(1, 1, &payload)).await.unwrap();
-    world.damage(1, 1).await;
-    world.store.damage.add(world.location(1, 1).await.segment, (ledger(1), EntryId::new(1)));
+    world.corruption(1, 1).await;
+    world.store.corruption.add(world.location(1, 1).await.segment, (ledger(1), EntryId::new(1)));
     assert!(world.scrub(NOW_MS).verify_next().await.unwrap());
-    assert_eq!(world.store.damaged_entries().entries, [(ledger(1), EntryId::new(1))]);
+    assert_eq!(world.store.corrupt_entries().entries, [(ledger(1), EntryId::new(1))]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -196,14 +196,14 @@ async fn lost_segment_damages_all_its_entries_and_some_are_only_counted() {
             expected += u64::from(world.location(ledger, id).await.segment == segment);
         }
     }
-    let DamagedEntries { entries, unnamed } = world.store.damaged_entries();
+    let CorruptEntries { entries, unnamed } = world.store.corrupt_entries();
     assert_eq!(entries.len() as u64 + unnamed, expected);
     let unreadable = world.all_segments().await.into_keys().nth(1).unwrap();
     world.disk.fail_reads(&unreadable.to_string(), true);
     world.verify(&mut world.scrub(NOW_MS)).await;
-    let damaged = world.store.damaged_entries();
-    assert_eq!(damaged.entries.len(), 20);
-    assert!(damaged.unnamed > unnamed, "{damaged:?}");
+    let corrupt = world.store.corrupt_entries();
+    assert_eq!(corrupt.entries.len(), 20);
+    assert!(corrupt.unnamed > unnamed, "{corrupt:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -213,7 +213,7 @@ async fn scrub_reads_the_disk_and_not_the_page_cache() {
         world.disk.corrupt_cache(&number.to_string(), 6000..6100);
     }
     world.verify(&mut world.scrub(NOW_MS)).await;
-    assert_eq!(world.store.damaged_entries(), DamagedEntries::default());
+    assert_eq!(world.store.corrupt_entries(), CorruptEntries::default());
 }
 
 #[tokio::test(start_paused = true)]
@@ -235,22 +235,22 @@ async fn segment_that_is_dropped_while_it_is_read_is_not_reported() {
     }
     assert!(!files(&world).contains(&before[1]), "{before:?} {:?}", files(&world));
     scrubbing.await.unwrap().unwrap();
-    assert!(world.store.damage.lock().is_empty());
+    assert!(world.store.corruption.lock().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
 async fn damage_is_forgotten_when_its_segment_is_dropped() {
     let world = World::with_segments().await;
-    world.damage(1, 2).await;
+    world.corruption(1, 2).await;
     let mut scrub = world.scrub(NOW_MS);
     world.verify(&mut scrub).await;
-    assert_eq!(world.store.damaged_entries().entries.len(), 1);
+    assert_eq!(world.store.corrupt_entries().entries.len(), 1);
     for id in [1, 2] {
         world.store.delete(ledger(id)).await.unwrap();
     }
     world.store.checkpoint().await.unwrap();
     world.verify(&mut scrub).await;
-    assert_eq!(world.store.damaged_entries(), DamagedEntries::default());
+    assert_eq!(world.store.corrupt_entries(), CorruptEntries::default());
 }
 
 #[tokio::test(start_paused = true)]
@@ -266,10 +266,10 @@ async fn failed_journal_is_not_scrubbed() {
 #[tokio::test(start_paused = true)]
 async fn damage_that_a_read_finds_is_reported_once() {
     let world = World::with_segments().await;
-    world.damage(1, 20).await;
+    world.corruption(1, 20).await;
     for _ in 0..2 {
         assert!(matches!(world.read(1, 20).await, Err(Refusal::Corrupt(_))));
     }
-    let damaged = vec![(ledger(1), EntryId::new(20))];
-    assert_eq!(world.store.damaged_entries(), DamagedEntries { entries: damaged, unnamed: 0 });
+    let corrupt = vec![(ledger(1), EntryId::new(20))];
+    assert_eq!(world.store.corrupt_entries(), CorruptEntries { entries: corrupt, unnamed: 0 });
 }

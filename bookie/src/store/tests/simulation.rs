@@ -332,7 +332,7 @@ async fn fail_the_disk() {
                 end_power_or_process(&disk, &mut random);
             }
             world = World::open_with(disk, model.next_ledger.clone()).await.unwrap();
-            assert_eq!(world.report.damages, [], "{at}");
+            assert_eq!(world.report.corruptions, [], "{at}");
             model.check_uncertain(&world, &at).await;
             world.store.rebuilt().await.unwrap();
             assert_eq!(*world.store.gap().borrow(), None, "{at}");
@@ -348,7 +348,7 @@ async fn fail_the_disk() {
 async fn decay_the_journal() {
     let mut counts = Counts::default();
     let mut decayed = 0;
-    let mut damaged = 0;
+    let mut corrupt = 0;
     for seed in seeds(20) {
         let mut random = Rng::with_seed(seed);
         let disk = Arc::new(MemoryDisk::new());
@@ -370,14 +370,14 @@ async fn decay_the_journal() {
             world = World::open_with(disk, model.next_ledger.clone()).await.unwrap();
             model.check_uncertain(&world, &at).await;
             world.store.rebuilt().await.unwrap();
-            damaged += usize::from(world.store.gap().borrow().is_some());
+            corrupt += usize::from(world.store.gap().borrow().is_some());
             model.check_uncertain(&world, &at).await;
         }
         counts.add(&model.counts);
     }
-    eprintln!("{counts:?}, {decayed} decays, {damaged} damaged journals");
+    eprintln!("{counts:?}, {decayed} decays, {corrupt} damaged journals");
     assert!(counts.acknowledged > 1000 && counts.adds_despite_gap > 100, "poor seeds");
-    assert!(decayed > 20 && damaged > 10, "poor seeds");
+    assert!(decayed > 20 && corrupt > 10, "poor seeds");
 }
 
 /// Flips some bits of a segment that has ended. Returns whether there was one. In the last segment,

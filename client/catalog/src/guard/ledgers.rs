@@ -75,7 +75,7 @@ impl LedgerChanges {
                 (true, false) => KeyChange::Delete,
                 _ => KeyChange::Put,
             };
-            self.0.insert(Key::Holding(*bookie, id), change);
+            self.0.insert(Key::Replica(*bookie, id), change);
         }
         if before.is_none() || is_deleted {
             self.0.insert(namespace_key(metadata), change);

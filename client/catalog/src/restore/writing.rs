@@ -32,7 +32,7 @@ pub(super) fn write(
     for metadata in ledgers {
         // Before the ledger: a newer record would count as evidence that the replica is complete.
         for bookie in metadata.bookies() {
-            batches.put(Key::Holding(bookie, metadata.ledger).into(), Bytes::new())?;
+            batches.put(Key::Replica(bookie, metadata.ledger).into(), Bytes::new())?;
         }
         batches.put(namespace_key(&metadata).into(), Bytes::new())?;
         batches

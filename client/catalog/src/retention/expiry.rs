@@ -104,7 +104,7 @@ impl ClosedSegments<'_> {
     }
 
     /// Returns whether some records in closed segments have no close time yet.
-    pub fn lack_times(&self, times: &[CloseTime]) -> bool {
+    pub fn needs_times(&self, times: &[CloseTime]) -> bool {
         self.end() > times.last().map_or(0, |last| last.end).max(self.log.first())
     }
 

@@ -39,7 +39,7 @@ pub(crate) struct CanStopArgs {
 
 /// The printed answer. The field names are part of the JSON output.
 #[derive(Default, Serialize)]
-struct Answer {
+struct Verdict {
     can_stop: bool,
     /// The addresses of the daemons that the answer is about.
     bookies: Vec<String>,
@@ -61,21 +61,21 @@ impl CanStopArgs {
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         let (mut checkup, mut wait) = (Checkup::new(config)?, Wait::new(self.wait));
         loop {
-            let answer = match checkup.read().await {
-                Ok((health, client)) => self.answer(&health, client).await?,
-                Err(reasons) => Answer { reasons, ..Answer::default() },
+            let verdict = match checkup.read().await {
+                Ok((health, client)) => self.verdict(&health, client).await?,
+                Err(reasons) => Verdict { reasons, ..Verdict::default() },
             };
-            if answer.can_stop || !wait.pause(&answer.reasons).await {
+            if verdict.can_stop || !wait.pause(&verdict.reasons).await {
                 // A closed pipe must not turn a no into a success.
-                let printed = self.output.print(&answer);
-                fail_with(answer.reasons)?;
+                let printed = self.output.print(&verdict);
+                fail_with(verdict.reasons)?;
                 return Ok(printed?);
             }
         }
     }
 
     /// Fails if an argument matches no daemon.
-    async fn answer(&self, health: &Health, client: &Client) -> Result<Answer, CommandError> {
+    async fn verdict(&self, health: &Health, client: &Client) -> Result<Verdict, CommandError> {
         let stopped = self.find(health).await?;
         let objections = health.objections(client.catalog(), &stopped).await;
         let reasons = objections.unwrap_or_else(|error| vec![error.to_string()]);
@@ -85,7 +85,7 @@ impl CanStopArgs {
             health.bookies.0.iter().filter(|it| !it.is_down() && it.place.release.is_none());
         let older =
             older.filter(|it| !stopped.bookies.is_empty() && !stopped.bookies.contains(&it.id));
-        Ok(Answer {
+        Ok(Verdict {
             unverified_bookies: older.map(Bookie::name).collect(),
             can_stop: reasons.is_empty(),
             bookies: bookies.map(Bookie::name).collect(),
@@ -204,7 +204,7 @@ impl<'a> Address<'a> {
     }
 }
 
-impl fmt::Display for Answer {
+impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let bookies = self.bookies.iter().map(|address| format!("bookie {address}"));
         let members = self.members.iter().map(|address| format!("metastore member {address}"));

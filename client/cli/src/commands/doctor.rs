@@ -141,7 +141,7 @@ fn record_line(ListedRecord { segment, offset, bytes, content }: &ListedRecord) 
         RecordContent::Tombstone(ledger) => format!("tombstone  {ledger:>8}          -"),
         RecordContent::Dropped => "dropped           -          -".to_owned(),
         RecordContent::Unknown(kind) => format!("unknown {kind:>3}       -          -"),
-        RecordContent::Damage => "DAMAGE            -          -".to_owned(),
+        RecordContent::Corruption => "DAMAGE            -          -".to_owned(),
     };
     format!("{segment} {offset:>10}  {record} {bytes:>10}")
 }
@@ -170,14 +170,14 @@ fn dump(
 async fn rebuild_index(dirs: &[PathBuf]) -> Result<(), CommandError> {
     for dir in dirs {
         let _progress = Progress::spinner(format!("rebuilding the index of {}", dir.display()));
-        let RebuildReport { ledgers, entries, damages } = doctor::rebuild_index(dir).await?;
-        let damaged = match damages {
+        let RebuildReport { ledgers, entries, corruptions } = doctor::rebuild_index(dir).await?;
+        let corrupt = match corruptions {
             0 => String::new(),
-            _ => format!("; the journal is corrupt ({})", counted(damages, "problem")),
+            _ => format!("; the journal is corrupt ({})", counted(corruptions, "problem")),
         };
         let dir = dir.display();
         print_line(format_args!(
-            "{dir}: rebuilt the index with {entries} entries in {ledgers} ledgers{damaged}"
+            "{dir}: rebuilt the index with {entries} entries in {ledgers} ledgers{corrupt}"
         ))?;
     }
     Ok(())

@@ -285,7 +285,7 @@ impl ReadArgs {
 
 impl ListArgs {
     async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let lacking = match self.state {
+        let under_replicated = match self.state {
             Some(StateFilter::UnderReplicated) => {
                 client.replication_status().await?.under_replicated()
             }
@@ -304,7 +304,9 @@ impl ListArgs {
                 None => true,
                 Some(StateFilter::Open) => metadata.state == LedgerState::Open,
                 Some(StateFilter::Recovering) => metadata.state == LedgerState::InRecovery,
-                Some(StateFilter::UnderReplicated) => lacking.contains_key(&metadata.ledger),
+                Some(StateFilter::UnderReplicated) => {
+                    under_replicated.contains_key(&metadata.ledger)
+                }
                 Some(StateFilter::Misplaced) => is_misplaced,
             };
             if !is_listed {

@@ -65,10 +65,11 @@ impl StatusArgs {
             match checkup.read().await {
                 Ok((health, _)) => {
                     let mut view = ClusterView::new(&health);
-                    let (now, lacking) = (Instant::now(), health.under_replicated.len());
-                    view.repaired_per_second = before.replace((now, lacking)).map(|(at, count)| {
-                        count.saturating_sub(lacking) as f64 / (now - at).as_secs_f64()
-                    });
+                    let (now, under_replicated) = (Instant::now(), health.under_replicated.len());
+                    view.repaired_per_second =
+                        before.replace((now, under_replicated)).map(|(at, count)| {
+                            count.saturating_sub(under_replicated) as f64 / (now - at).as_secs_f64()
+                        });
                     if io::stdout().is_terminal() {
                         // Clears the screen.
                         write_line("\x1b[2J\x1b[H")?;

@@ -3,7 +3,7 @@
 use std::mem;
 
 use super::{
-    LogAnswer, LogError, LogMetadata, LogOperation, LogRequest, LogStep, LogTransaction,
+    LogError, LogMetadata, LogOperation, LogRequest, LogResponse, LogStep, LogTransaction,
     VersionedLog, commit, removal, unexpected,
 };
 use crate::LedgerId;
@@ -93,13 +93,13 @@ impl LogOperation for Deletion {
         LogStep::Request(LogRequest::ReadLog)
     }
 
-    fn on_answer(&mut self, answer: LogAnswer) -> LogStep<Self::Output> {
-        match (mem::replace(&mut self.phase, Phase::ReadingLog), answer) {
-            (Phase::ReadingLog, LogAnswer::Log(Some(log))) => self.on_log(log),
-            (Phase::ReadingLog, LogAnswer::Log(None)) => {
+    fn on_response(&mut self, response: LogResponse) -> LogStep<Self::Output> {
+        match (mem::replace(&mut self.phase, Phase::ReadingLog), response) {
+            (Phase::ReadingLog, LogResponse::Log(Some(log))) => self.on_log(log),
+            (Phase::ReadingLog, LogResponse::Log(None)) => {
                 LogStep::Done(self.log.map_or(Err(LogError::NotFound), |_| Ok(())))
             }
-            (Phase::Recovering(log), LogAnswer::Ledgers(closed)) => {
+            (Phase::Recovering(log), LogResponse::Ledgers(closed)) => {
                 if closed.is_empty() {
                     // Another client replaced the ledger or deleted it directly. Reread the log to find out which.
                     self.deleted = Some(log.value.last().ledger);
@@ -107,19 +107,19 @@ impl LogOperation for Deletion {
                 }
                 self.mark_deleting(log)
             }
-            (Phase::DeletingCursors(log), LogAnswer::CursorsDeleted) => {
+            (Phase::DeletingCursors(log), LogResponse::CursorsDeleted) => {
                 let ledgers = removal::candidates(&log.value, usize::MAX);
                 self.phase = Phase::ReadingLedgers(log, ledgers.len());
                 LogStep::Request(LogRequest::ReadLedgers(ledgers))
             }
-            (Phase::ReadingLedgers(log, count), LogAnswer::Ledgers(ledgers)) => {
+            (Phase::ReadingLedgers(log, count), LogResponse::Ledgers(ledgers)) => {
                 self.commit(removal::transaction(&log, count, ledgers))
             }
-            (Phase::Committing(transaction), LogAnswer::Committed(outcome)) => match outcome {
+            (Phase::Committing(transaction), LogResponse::Committed(outcome)) => match outcome {
                 CasOutcome::Unknown => self.commit(*transaction),
                 CasOutcome::Won(_) | CasOutcome::Lost => self.begin(),
             },
-            (_, answer) => unexpected(&answer),
+            (_, response) => unexpected(&response),
         }
     }
 }

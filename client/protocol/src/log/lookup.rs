@@ -3,7 +3,7 @@
 use std::mem;
 
 use super::{
-    LogAnswer, LogError, LogOperation, LogRequest, LogStep, Segment, VersionedLog, unexpected,
+    LogError, LogOperation, LogRequest, LogResponse, LogStep, Segment, VersionedLog, unexpected,
 };
 use crate::{EntryId, LedgerId, MetadataVersion};
 
@@ -84,15 +84,17 @@ impl LogOperation for Lookup {
         LogStep::Request(LogRequest::ReadLog)
     }
 
-    fn on_answer(&mut self, answer: LogAnswer) -> LogStep<Self::Output> {
-        match (mem::replace(&mut self.phase, Phase::ReadingLog), answer) {
-            (Phase::Verifying(version, outcome), LogAnswer::Log(Some(log)))
+    fn on_response(&mut self, response: LogResponse) -> LogStep<Self::Output> {
+        match (mem::replace(&mut self.phase, Phase::ReadingLog), response) {
+            (Phase::Verifying(version, outcome), LogResponse::Log(Some(log)))
                 if log.version == version =>
             {
                 done(outcome)
             }
-            (Phase::ReadingLog | Phase::Verifying(..), LogAnswer::Log(found)) => self.on_log(found),
-            (Phase::ReadingLedger(version, segment), LogAnswer::Ledgers(mut found)) => {
+            (Phase::ReadingLog | Phase::Verifying(..), LogResponse::Log(found)) => {
+                self.on_log(found)
+            }
+            (Phase::ReadingLedger(version, segment), LogResponse::Ledgers(mut found)) => {
                 let entry = self.position - segment.first;
                 let outcome = match found.pop().map(|ledger| ledger.value.entry_count()) {
                     Some(None) => {
@@ -108,7 +110,7 @@ impl LogOperation for Lookup {
                 self.phase = Phase::Verifying(version, outcome);
                 LogStep::Request(LogRequest::ReadLog)
             }
-            (_, answer) => unexpected(&answer),
+            (_, response) => unexpected(&response),
         }
     }
 }

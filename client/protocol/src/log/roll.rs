@@ -3,7 +3,7 @@
 use std::mem;
 
 use super::{
-    LedgerChange, LogAnswer, LogError, LogOperation, LogRequest, LogStep, LogTransaction,
+    LedgerChange, LogError, LogOperation, LogRequest, LogResponse, LogStep, LogTransaction,
     OpenSegment, SEGMENTS_MAX, VersionedLedger, VersionedLog, commit, unexpected,
 };
 use crate::writer::CasOutcome;
@@ -93,9 +93,9 @@ impl LogOperation for Roll {
         commit(&self.transaction())
     }
 
-    fn on_answer(&mut self, answer: LogAnswer) -> LogStep<Self::Output> {
-        match (mem::replace(&mut self.phase, Phase::Committing), answer) {
-            (Phase::Committing, LogAnswer::Committed(outcome)) => match outcome {
+    fn on_response(&mut self, response: LogResponse) -> LogStep<Self::Output> {
+        match (mem::replace(&mut self.phase, Phase::Committing), response) {
+            (Phase::Committing, LogResponse::Committed(outcome)) => match outcome {
                 CasOutcome::Won(version) => {
                     let closed = Some(&self.closed.value);
                     let log = self.log.value.with_next(closed, &self.next, self.log.value.epoch);
@@ -106,9 +106,9 @@ impl LogOperation for Roll {
                 CasOutcome::Unknown => self.begin(),
                 CasOutcome::Lost => self.request(Phase::RereadingLog, LogRequest::ReadLog),
             },
-            (Phase::RereadingLog, LogAnswer::Log(Some(found))) => self.on_log(found),
-            (Phase::RereadingLog, LogAnswer::Log(None)) => LogStep::Done(Err(LogError::Fenced)),
-            (Phase::RereadingLedger, LogAnswer::Ledgers(mut ledgers)) => match ledgers.pop() {
+            (Phase::RereadingLog, LogResponse::Log(Some(found))) => self.on_log(found),
+            (Phase::RereadingLog, LogResponse::Log(None)) => LogStep::Done(Err(LogError::Fenced)),
+            (Phase::RereadingLedger, LogResponse::Ledgers(mut ledgers)) => match ledgers.pop() {
                 // Not even if it was closed at the same end: only a recovery does that.
                 Some(mut found) if found.value.state == LedgerState::Open => {
                     found.value.state = self.closed.value.state;
@@ -117,13 +117,13 @@ impl LogOperation for Roll {
                 }
                 _ => LogStep::Done(Err(LogError::Fenced)),
             },
-            (Phase::Confirming, LogAnswer::Ledgers(mut ledgers)) => {
+            (Phase::Confirming, LogResponse::Ledgers(mut ledgers)) => {
                 let open = ledgers.pop().filter(|ledger| ledger.value.state == LedgerState::Open);
                 LogStep::Done(open.map_or(Err(LogError::Fenced), |ledger| {
                     Ok(OpenSegment { log: self.log.clone(), ledger })
                 }))
             }
-            (_, answer) => unexpected(&answer),
+            (_, response) => unexpected(&response),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::mem;
 
 use super::{
-    LogAnswer, LogError, LogOperation, LogRequest, LogStep, LogTransaction, VersionedLog, commit,
+    LogError, LogOperation, LogRequest, LogResponse, LogStep, LogTransaction, VersionedLog, commit,
     unexpected,
 };
 use crate::writer::CasOutcome;
@@ -94,11 +94,11 @@ impl LogOperation for Seal {
         LogStep::Request(LogRequest::ReadLog)
     }
 
-    fn on_answer(&mut self, answer: LogAnswer) -> LogStep<Self::Output> {
-        match (mem::take(&mut self.phase), answer) {
-            (Phase::Reading, LogAnswer::Log(Some(log))) => self.on_log(log),
-            (Phase::Reading, LogAnswer::Log(None)) => LogStep::Done(Err(LogError::NotFound)),
-            (Phase::Recovering(log), LogAnswer::Ledgers(mut closed)) => match closed.pop() {
+    fn on_response(&mut self, response: LogResponse) -> LogStep<Self::Output> {
+        match (mem::take(&mut self.phase), response) {
+            (Phase::Reading, LogResponse::Log(Some(log))) => self.on_log(log),
+            (Phase::Reading, LogResponse::Log(None)) => LogStep::Done(Err(LogError::NotFound)),
+            (Phase::Recovering(log), LogResponse::Ledgers(mut closed)) => match closed.pop() {
                 Some(closed) => self.on_closed(&log, Some(&closed.value)),
                 // Another client replaced the ledger or deleted it directly. Reread the log to find out which.
                 None => {
@@ -106,12 +106,13 @@ impl LogOperation for Seal {
                     self.begin()
                 }
             },
-            (Phase::Committing(transaction, end), LogAnswer::Committed(outcome)) => match outcome {
+            (Phase::Committing(transaction, end), LogResponse::Committed(outcome)) => match outcome
+            {
                 CasOutcome::Won(_) => LogStep::Done(Ok(end)),
                 CasOutcome::Unknown => self.commit(transaction, end),
                 CasOutcome::Lost => self.begin(),
             },
-            (_, answer) => unexpected(&answer),
+            (_, response) => unexpected(&response),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use super::{LogAnswer, LogMetadata, LogOperation, LogRequest, LogStep, Segment, unexpected};
+use super::{LogMetadata, LogOperation, LogRequest, LogResponse, LogStep, Segment, unexpected};
 use crate::LedgerId;
 
 /// Determines which unconfirmed records of a fenced writer are in the log.
@@ -88,11 +88,11 @@ impl LogOperation for Settlement {
         LogStep::Request(LogRequest::ReadLog)
     }
 
-    fn on_answer(&mut self, answer: LogAnswer) -> LogStep<Fates> {
-        match (mem::replace(&mut self.phase, Phase::Reading), answer) {
-            (Phase::Reading, LogAnswer::Log(Some(log))) => self.on_log(&log.value),
-            (Phase::Reading, LogAnswer::Log(None)) => LogStep::Done(Fates::UNKNOWN),
-            (Phase::Recovering(segment, unknown_below), LogAnswer::Ledgers(mut closed)) => {
+    fn on_response(&mut self, response: LogResponse) -> LogStep<Fates> {
+        match (mem::replace(&mut self.phase, Phase::Reading), response) {
+            (Phase::Reading, LogResponse::Log(Some(log))) => self.on_log(&log.value),
+            (Phase::Reading, LogResponse::Log(None)) => LogStep::Done(Fates::UNKNOWN),
+            (Phase::Recovering(segment, unknown_below), LogResponse::Ledgers(mut closed)) => {
                 match closed.pop().and_then(|closed| closed.value.entry_count()) {
                     Some(count) => {
                         LogStep::Done(Fates { unknown_below, end: segment.first + count })
@@ -104,7 +104,7 @@ impl LogOperation for Settlement {
                     }
                 }
             }
-            (_, answer) => unexpected(&answer),
+            (_, response) => unexpected(&response),
         }
     }
 }

@@ -107,8 +107,8 @@ mod tests {
 
     #[test]
     fn invalid_metadata_is_neither_encoded_nor_decoded() {
-        type Damage = fn(&mut LogMetadata);
-        let cases: [(&str, Damage); 4] = [
+        type Corruption = fn(&mut LogMetadata);
+        let cases: [(&str, Corruption); 4] = [
             ("no segment", |log| log.segments.clear()),
             ("out of order", |log| log.segments.swap(3, 4)),
             ("out of order", |log| log.segments[4].ledger = log.segments[3].ledger),
@@ -118,9 +118,9 @@ mod tests {
                 log.segments.push(Segment { ledger, ..last });
             }),
         ];
-        for (expected, damage) in cases {
+        for (expected, corruption) in cases {
             let mut invalid = largest();
-            damage(&mut invalid);
+            corruption(&mut invalid);
             let encoded = invalid.encode().unwrap_err().to_string();
             let decoded = LogMetadata::decode(&encode(&invalid)).unwrap_err().to_string();
             assert!(encoded.contains(expected), "{encoded}");

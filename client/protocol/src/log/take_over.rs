@@ -3,7 +3,7 @@
 use std::mem;
 
 use super::{
-    Deletion, LedgerChange, LogAnswer, LogError, LogMetadata, LogOperation, LogRequest, LogStep,
+    Deletion, LedgerChange, LogError, LogMetadata, LogOperation, LogRequest, LogResponse, LogStep,
     LogTransaction, OpenSegment, SEGMENTS_MAX, VersionedLedger, VersionedLog, commit, unexpected,
 };
 use crate::writer::CasOutcome;
@@ -125,9 +125,9 @@ impl LogOperation for TakeOver {
         LogStep::Request(LogRequest::ReadLog)
     }
 
-    fn on_answer(&mut self, answer: LogAnswer) -> LogStep<Self::Output> {
-        match (mem::replace(&mut self.phase, Phase::Beginning), answer) {
-            (Phase::Beginning, LogAnswer::Log(found)) => {
+    fn on_response(&mut self, response: LogResponse) -> LogStep<Self::Output> {
+        match (mem::replace(&mut self.phase, Phase::Beginning), response) {
+            (Phase::Beginning, LogResponse::Log(found)) => {
                 self.epoch = found.as_ref().map(|log| log.value.epoch);
                 let exists = found.as_ref().is_some_and(|log| !log.value.deleting);
                 if self.after.is_some_and(|after| after != self.epoch.filter(|_| exists)) {
@@ -135,11 +135,11 @@ impl LogOperation for TakeOver {
                 }
                 self.on_log(found)
             }
-            (Phase::Deleting(mut deletion), answer) => {
-                let step = deletion.on_answer(answer);
+            (Phase::Deleting(mut deletion), response) => {
+                let step = deletion.on_response(response);
                 self.continue_deletion(deletion, step)
             }
-            (Phase::Recovering(log), LogAnswer::Ledgers(mut closed)) => match closed.pop() {
+            (Phase::Recovering(log), LogResponse::Ledgers(mut closed)) => match closed.pop() {
                 Some(closed) => self.on_closed((log, Some(closed))),
                 // Another client replaced the ledger or deleted it directly. Reread the log to find out which.
                 None => {
@@ -147,14 +147,14 @@ impl LogOperation for TakeOver {
                     self.reread(None)
                 }
             },
-            (Phase::Checking(last), LogAnswer::BookiesRegistered) => self.prepare(Some(last)),
-            (Phase::Preparing(last), LogAnswer::Prepared(next)) => {
+            (Phase::Checking(last), LogResponse::BookiesRegistered) => self.prepare(Some(last)),
+            (Phase::Preparing(last), LogResponse::Prepared(next)) => {
                 let transaction = Box::new(transaction(last, &next));
                 let step = commit(&transaction);
                 self.phase = Phase::Committing(transaction, next);
                 step
             }
-            (Phase::Committing(transaction, next), LogAnswer::Committed(outcome)) => {
+            (Phase::Committing(transaction, next), LogResponse::Committed(outcome)) => {
                 match (outcome, &transaction.log) {
                     (CasOutcome::Won(version), Some(log)) => LogStep::Done(Ok(OpenSegment {
                         log: Versioned { version, value: log.clone() },
@@ -168,7 +168,7 @@ impl LogOperation for TakeOver {
                     _ => self.reread(Some(next.ledger)),
                 }
             }
-            (Phase::Rereading(tried), LogAnswer::Log(found)) => match found {
+            (Phase::Rereading(tried), LogResponse::Log(found)) => match found {
                 Some(log) if Some(log.value.last().ledger) == tried => {
                     let ledger = log.value.last().ledger;
                     self.phase = Phase::Confirming(log);
@@ -180,13 +180,13 @@ impl LogOperation for TakeOver {
                 }
                 _ => LogStep::Done(Err(LogError::Fenced)),
             },
-            (Phase::Confirming(log), LogAnswer::Ledgers(mut ledgers)) => {
+            (Phase::Confirming(log), LogResponse::Ledgers(mut ledgers)) => {
                 let open = ledgers.pop().filter(|ledger| ledger.value.state == LedgerState::Open);
                 LogStep::Done(
                     open.map_or(Err(LogError::Fenced), |ledger| Ok(OpenSegment { log, ledger })),
                 )
             }
-            (_, answer) => unexpected(&answer),
+            (_, response) => unexpected(&response),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::mem;
 
 use super::{
-    LogAnswer, LogError, LogOperation, LogRequest, LogStep, LogTransaction, VersionedLog, commit,
+    LogError, LogOperation, LogRequest, LogResponse, LogStep, LogTransaction, VersionedLog, commit,
     removal, unexpected,
 };
 use crate::LedgerId;
@@ -63,19 +63,19 @@ impl LogOperation for Trim {
         LogStep::Request(LogRequest::ReadLog)
     }
 
-    fn on_answer(&mut self, answer: LogAnswer) -> LogStep<Self::Output> {
-        match (mem::replace(&mut self.phase, Phase::ReadingLog), answer) {
-            (Phase::ReadingLog, LogAnswer::Log(found)) => match found {
+    fn on_response(&mut self, response: LogResponse) -> LogStep<Self::Output> {
+        match (mem::replace(&mut self.phase, Phase::ReadingLog), response) {
+            (Phase::ReadingLog, LogResponse::Log(found)) => match found {
                 Some(log) if !log.value.deleting => self.on_log(log),
                 _ => LogStep::Done(Err(LogError::NotFound)),
             },
-            (Phase::ReadingLedgers(log, count), LogAnswer::Ledgers(ledgers)) => {
+            (Phase::ReadingLedgers(log, count), LogResponse::Ledgers(ledgers)) => {
                 let transaction = removal::transaction(&log, count, ledgers);
                 let step = commit(&transaction);
                 self.phase = Phase::Committing(Box::new(transaction));
                 step
             }
-            (Phase::Committing(transaction), LogAnswer::Committed(outcome)) => match outcome {
+            (Phase::Committing(transaction), LogResponse::Committed(outcome)) => match outcome {
                 CasOutcome::Unknown => {
                     let step = commit(&transaction);
                     self.phase = Phase::Committing(transaction);
@@ -84,7 +84,7 @@ impl LogOperation for Trim {
                 // There may be more to remove.
                 CasOutcome::Won(_) | CasOutcome::Lost => self.begin(),
             },
-            (_, answer) => unexpected(&answer),
+            (_, response) => unexpected(&response),
         }
     }
 }

@@ -37,7 +37,7 @@ pub(super) struct ForwardRead {
     /// The first entry that was certainly never written.
     end: Option<EntryId>,
     /// The entries above `last` that are being read.
-    pending: BTreeMap<EntryId, Answers>,
+    pending: BTreeMap<EntryId, Responses>,
     /// Whether a read was refused for a temporary reason. Until then, no entry waits for a retry.
     was_refused: bool,
     /// How many entries were found.
@@ -49,7 +49,7 @@ pub(super) struct ForwardRead {
 
 /// The responses for one entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Answers {
+struct Responses {
     copy: Option<Entry>,
     /// The latest refusal of each place.
     refused: BTreeMap<usize, Refusal>,
@@ -92,18 +92,18 @@ impl ForwardRead {
 
     pub(super) fn on_copy(&mut self, entry: Entry) {
         self.largest_bytes = self.largest_bytes.max(entry.bytes().len());
-        if let Some(answers) = self.pending.get_mut(&entry.id()) {
-            answers.copy = Some(entry);
+        if let Some(responses) = self.pending.get_mut(&entry.id()) {
+            responses.copy = Some(entry);
         }
     }
 
     pub(super) fn on_refused(&mut self, place: usize, entry: EntryId, refusal: Refusal) {
-        if let Some(answers) = self.pending.get_mut(&entry) {
+        if let Some(responses) = self.pending.get_mut(&entry) {
             if refusal.is_temporary() {
-                answers.places_to_ask.insert(place);
+                responses.places_to_ask.insert(place);
                 self.was_refused = true;
             }
-            answers.refused.insert(place, refusal);
+            responses.refused.insert(place, refusal);
         }
     }
 
@@ -134,7 +134,7 @@ impl ForwardRead {
             let newest = self.pending.last_key_value().map(|(entry, _)| *entry).or(self.last);
             let entry = EntryId::after(newest);
             let places_to_ask = self.replication.write_set(entry.get()).collect();
-            self.pending.insert(entry, Answers { places_to_ask, ..Answers::default() });
+            self.pending.insert(entry, Responses { places_to_ask, ..Responses::default() });
             self.ask(entry, actions);
         }
         Ok(None)
@@ -148,7 +148,7 @@ impl ForwardRead {
     }
 
     /// Returns whether progress depends on a retry.
-    pub(super) fn is_unanswered(&self) -> bool {
+    pub(super) fn is_outstanding(&self) -> bool {
         self.write_backs.is_stuck() || (self.was_refused && self.unread().next().is_some())
     }
 
@@ -171,17 +171,17 @@ impl ForwardRead {
 
     /// Returns the entries that have not been found and have places to retry.
     fn unread(&self) -> impl Iterator<Item = EntryId> {
-        let is_unread = |answers: &Answers| {
-            answers.copy.is_none() && answers.places_to_ask != Places::default()
+        let is_unread = |responses: &Responses| {
+            responses.copy.is_none() && responses.places_to_ask != Places::default()
         };
         let pending = self.pending.iter().filter(|_| self.end.is_none());
-        pending.filter(move |(_, answers)| is_unread(answers)).map(|(entry, _)| *entry)
+        pending.filter(move |(_, responses)| is_unread(responses)).map(|(entry, _)| *entry)
     }
 
     fn ask(&mut self, entry: EntryId, actions: &mut VecDeque<RecoveryAction>) {
-        let Some(answers) = self.pending.get_mut(&entry) else { return };
+        let Some(responses) = self.pending.get_mut(&entry) else { return };
         let round = self.round;
-        let places_to_ask = mem::take(&mut answers.places_to_ask);
+        let places_to_ask = mem::take(&mut responses.places_to_ask);
         let places = self.replication.write_set(entry.get()).filter(|p| places_to_ask.contains(*p));
         let bookie = |place: usize| self.fragment.ensemble[place];
         actions.extend(places.map(|place| {
@@ -196,8 +196,8 @@ impl ForwardRead {
         actions: &mut VecDeque<RecoveryAction>,
     ) -> Result<bool, RecoveryError> {
         let next = EntryId::after(self.last);
-        let Some(answers) = self.pending.get_mut(&next) else { return Ok(false) };
-        if let Some(entry) = answers.copy.take() {
+        let Some(responses) = self.pending.get_mut(&next) else { return Ok(false) };
+        if let Some(entry) = responses.copy.take() {
             self.pending.remove(&next);
             self.last = Some(next);
             self.found_count += 1;
@@ -207,22 +207,22 @@ impl ForwardRead {
             }
             return Ok(true);
         }
-        let without = without(&answers.refused);
+        let without = without(&responses.refused);
         // A confirmed entry was written, even if no bookie has it any more.
         if self.replication.is_unwritten(next.get(), without) && Some(next) > self.confirmed {
             self.end = Some(next);
             return Ok(true);
         }
-        let may_answer =
-            |place: usize| answers.refused.get(&place).is_none_or(Refusal::is_temporary);
-        if self.replication.write_set(next.get()).any(may_answer) {
+        let may_respond =
+            |place: usize| responses.refused.get(&place).is_none_or(Refusal::is_temporary);
+        if self.replication.write_set(next.get()).any(may_respond) {
             return Ok(false);
         }
         Err(self.undecided(next))
     }
 
     fn undecided(&self, entry: EntryId) -> RecoveryError {
-        let refused = self.pending.get(&entry).map(|answers| &answers.refused);
+        let refused = self.pending.get(&entry).map(|responses| &responses.refused);
         let refused = refused.cloned().unwrap_or_default();
         let write_set = self.replication.write_set(entry.get());
         let refusals = refusals_of(&self.fragment.ensemble, write_set, &refused);

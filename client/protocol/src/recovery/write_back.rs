@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 
-use super::{RecoveryAction, RecoveryError, Round, no_answer};
+use super::{RecoveryAction, RecoveryError, Round, no_response};
 use crate::{
     BookieId, Entry, EntryId, Fragment, LedgerMetadata, Places, Refusal, Replication, Tenure,
 };
@@ -193,7 +193,7 @@ impl WriteBacks {
         let entry = entry.id();
         let mut refusals = self.refused.clone();
         for place in self.replication.write_set(entry.get()).filter(|p| !written.contains(*p)) {
-            refusals.entry(self.ensemble[place]).or_insert_with(no_answer);
+            refusals.entry(self.ensemble[place]).or_insert_with(no_response);
         }
         let needed = self.replication.acknowledgements_needed(entry.get(), *written);
         Some(RecoveryError::NotWritten { entry, needed, refusals: refusals.into_iter().collect() })
@@ -220,13 +220,13 @@ impl WriteBacks {
 
     /// Returns the failed places that miss an unconfirmed entry of theirs.
     pub(super) fn vacant_places(&self) -> Places {
-        let lacks = |found: &FoundEntry, place: usize| {
+        let is_missing = |found: &FoundEntry, place: usize| {
             let mut write_set = self.replication.write_set(found.entry.id().get());
             !found.written.contains(place) && write_set.any(|p| p == place)
         };
         (0..self.ensemble.len())
             .filter(|&place| self.failed.contains(place))
-            .filter(|&place| self.found.iter().any(|found| lacks(found, place)))
+            .filter(|&place| self.found.iter().any(|found| is_missing(found, place)))
             .collect()
     }
 

@@ -78,8 +78,8 @@ impl Writer {
             }
         }
         self.choosing &= returned == Places::default() && replacements.is_empty();
-        let lack_entries = returned.iter().filter(|place| self.lacks_entries(*place));
-        let incomplete: Vec<_> = lack_entries.map(|place| ensemble[place]).collect();
+        let incomplete_places = returned.iter().filter(|place| self.is_missing_entries(*place));
+        let incomplete: Vec<_> = incomplete_places.map(|place| ensemble[place]).collect();
         self.incomplete.extend(incomplete);
         self.begin_tenures(returned);
         if !replacements.is_empty() {

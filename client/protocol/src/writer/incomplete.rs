@@ -15,13 +15,13 @@ impl Writer {
         let has_failed = |place: &usize| self.places[*place].failure.is_some();
         let failed = (0..self.places.len()).filter(has_failed);
         let ensemble = &self.metadata.last_fragment().ensemble;
-        let incomplete = failed.filter(|place| self.lacks_entries(*place));
+        let incomplete = failed.filter(|place| self.is_missing_entries(*place));
         incomplete.map(|place| ensemble[place]).chain(self.incomplete.iter().copied()).collect()
     }
 
     /// Returns whether the bookie at a place has not acknowledged the last confirmed entry that it should
     /// have.
-    pub(super) fn lacks_entries(&self, place: usize) -> bool {
+    pub(super) fn is_missing_entries(&self, place: usize) -> bool {
         let next = EntryId::after(self.last_add_confirmed).get();
         let replication = self.metadata.replication;
         // Every place is in the write set of one of this many entries.

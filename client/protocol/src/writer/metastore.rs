@@ -136,10 +136,10 @@ impl Writer {
 
     /// Marks a request as completed. Returns false if it was not the one in flight.
     fn take_response(&mut self, request: MetastoreRequest) -> bool {
-        let answered = self.in_flight == Some(request);
-        if answered {
+        let responded = self.in_flight == Some(request);
+        if responded {
             self.in_flight = None;
         }
-        answered
+        responded
     }
 }

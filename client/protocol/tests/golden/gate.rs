@@ -6,7 +6,7 @@ use std::error::Error;
 
 use bytes::Bytes;
 use goldenscript::{Command, Context};
-use inkfast_protocol::gate::{AddSource, Answer, Gate, GateAction, Record, Stored};
+use inkfast_protocol::gate::{AddSource, Gate, GateAction, Record, Response, Stored};
 use inkfast_protocol::{Entry, EntryBatch, EntryId, Refusal, WriterId};
 
 use crate::fixtures::{entry, writer};
@@ -155,17 +155,17 @@ impl Bookie {
                     out += &format!("to the log: {}\n", describe(&record));
                     self.log.push_back(record);
                 }
-                GateAction::Answer(request, answer) => {
+                GateAction::Response(request, response) => {
                     let requests = &self.requests[usize::try_from(request).unwrap()];
-                    let answer = match answer {
-                        Answer::Added => "added".to_owned(),
-                        Answer::Fenced { last_add_confirmed } => {
+                    let response = match response {
+                        Response::Added => "added".to_owned(),
+                        Response::Fenced { last_add_confirmed } => {
                             format!("fenced, lac {}", entry_or_none(last_add_confirmed))
                         }
-                        Answer::Deleted => "deleted".to_owned(),
-                        Answer::Refused(refusal) => format!("refused: {refusal}"),
+                        Response::Deleted => "deleted".to_owned(),
+                        Response::Refused(refusal) => format!("refused: {refusal}"),
                     };
-                    out += &format!("answer to \"{requests}\": {answer}\n");
+                    out += &format!("answer to \"{requests}\": {response}\n");
                 }
             }
         }

@@ -4,8 +4,8 @@ use std::error::Error;
 
 use goldenscript::{Command, Context};
 use inkfast_protocol::log::{
-    Deletion, Fate, Fates, LedgerChange, LogAnswer, LogError, LogMetadata, LogOperation,
-    LogRequest, LogStep, LogTransaction, OpenSegment, Roll, Settlement, TakeOver, Trim,
+    Deletion, Fate, Fates, LedgerChange, LogError, LogMetadata, LogOperation, LogRequest,
+    LogResponse, LogStep, LogTransaction, OpenSegment, Roll, Settlement, TakeOver, Trim,
 };
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{Entry, EntryHeader, EntryId, LedgerId, LedgerState, Versioned};
@@ -49,7 +49,7 @@ pub(crate) enum Input {
         before: Option<u64>,
     },
     /// Executes the next requests, one if no number is given.
-    Answer(Option<usize>),
+    Response(Option<usize>),
     /// Executes a transaction without an answer.
     NoAnswer,
     /// Leaves a transaction without an answer. It may take effect later.
@@ -109,19 +109,19 @@ impl goldenscript::Runner for Runner {
             Input::EndSegment => self.end_segment(),
             Input::Remove { before } => self.remove(*before),
             Input::Delete => self.begin(Operation::Delete(Deletion::new())),
-            Input::Answer(count) => {
-                let answers = (0..count.unwrap_or(1)).map(|_| self.answer());
-                answers.collect::<Result<String, _>>()?
+            Input::Response(count) => {
+                let responses = (0..count.unwrap_or(1)).map(|_| self.respond());
+                responses.collect::<Result<String, _>>()?
             }
             Input::NoAnswer => {
                 let transaction = self.transaction()?;
                 self.store.commit(&transaction);
-                self.on_answer(LogAnswer::Committed(CasOutcome::Unknown))
+                self.on_response(LogResponse::Committed(CasOutcome::Unknown))
             }
             Input::Delay => {
                 let transaction = self.transaction()?;
                 self.store.delay(transaction);
-                self.on_answer(LogAnswer::Committed(CasOutcome::Unknown))
+                self.on_response(LogResponse::Committed(CasOutcome::Unknown))
             }
             Input::Land => {
                 self.store.land(0);
@@ -154,7 +154,7 @@ impl Runner {
         let running = self.running.take();
         self.begin(operation);
         while self.running.is_some() {
-            self.answer().expect("a request");
+            self.respond().expect("a request");
         }
         self.running = running;
     }
@@ -206,31 +206,33 @@ impl Runner {
     }
 
     /// Executes the request.
-    fn answer(&mut self) -> Result<String, &'static str> {
+    fn respond(&mut self) -> Result<String, &'static str> {
         let (operation, request) = self.running.as_ref().ok_or("no request is open")?;
         let needs_end = !matches!(operation, Operation::Delete(_)) || Deletion::NEEDS_END;
         let recover = if needs_end { Store::recover } else { Store::fence };
-        let answer = match request {
-            LogRequest::ReadLog => LogAnswer::Log(self.store.log.clone()),
+        let response = match request {
+            LogRequest::ReadLog => LogResponse::Log(self.store.log.clone()),
             LogRequest::ReadLedgers(ids) => {
-                LogAnswer::Ledgers(ids.iter().filter_map(|id| self.store.ledger(*id)).collect())
+                LogResponse::Ledgers(ids.iter().filter_map(|id| self.store.ledger(*id)).collect())
             }
             LogRequest::Recover(id) => loop {
                 if let Some(closed) = recover(&mut self.store, *id) {
-                    break LogAnswer::Ledgers(closed.into_iter().collect());
+                    break LogResponse::Ledgers(closed.into_iter().collect());
                 }
             },
-            LogRequest::CheckBookies => LogAnswer::BookiesRegistered,
-            LogRequest::PrepareLedger => LogAnswer::Prepared(self.store.prepare_ledger()),
-            LogRequest::Commit(transaction) => LogAnswer::Committed(self.store.commit(transaction)),
-            LogRequest::DeleteCursors(_) => LogAnswer::CursorsDeleted,
+            LogRequest::CheckBookies => LogResponse::BookiesRegistered,
+            LogRequest::PrepareLedger => LogResponse::Prepared(self.store.prepare_ledger()),
+            LogRequest::Commit(transaction) => {
+                LogResponse::Committed(self.store.commit(transaction))
+            }
+            LogRequest::DeleteCursors(_) => LogResponse::CursorsDeleted,
         };
-        Ok(self.on_answer(answer))
+        Ok(self.on_response(response))
     }
 
-    fn on_answer(&mut self, answer: LogAnswer) -> String {
+    fn on_response(&mut self, response: LogResponse) -> String {
         let Some((mut operation, _)) = self.running.take() else { return String::new() };
-        let (request, words) = operation.step(Some(answer));
+        let (request, words) = operation.step(Some(response));
         self.running = request.map(|request| (operation, request));
         words
     }
@@ -257,15 +259,15 @@ impl Runner {
 
 impl Operation {
     /// Begins the operation, or passes it an answer. Returns its next request, and both in words.
-    fn step(&mut self, answer: Option<LogAnswer>) -> (Option<LogRequest>, String) {
+    fn step(&mut self, response: Option<LogResponse>) -> (Option<LogRequest>, String) {
         fn run<O: LogOperation>(
             operation: &mut O,
-            answer: Option<LogAnswer>,
+            response: Option<LogResponse>,
             ended: impl FnOnce(O::Output) -> String,
         ) -> (Option<LogRequest>, String) {
-            let step = match answer {
+            let step = match response {
                 None => operation.begin(),
-                Some(answer) => operation.on_answer(answer),
+                Some(response) => operation.on_response(response),
             };
             match step {
                 LogStep::Request(request) => {
@@ -276,9 +278,9 @@ impl Operation {
             }
         }
         match self {
-            Self::TakeOver(operation) => run(operation, answer, writes),
-            Self::Roll(operation) => run(operation.as_mut(), answer, writes),
-            Self::Settle(operation) => run(operation, answer, |fates: Fates| {
+            Self::TakeOver(operation) => run(operation, response, writes),
+            Self::Roll(operation) => run(operation.as_mut(), response, writes),
+            Self::Settle(operation) => run(operation, response, |fates: Fates| {
                 let fate = |position| match fates.of(position) {
                     Fate::InLog => "in the log",
                     Fate::NotInLog => "not in the log",
@@ -287,11 +289,11 @@ impl Operation {
                 let fates = (0..6).map(|position| format!("{position} {}", fate(position)));
                 fates.collect::<Vec<_>>().join(", ")
             }),
-            Self::Trim(operation) => run(operation, answer, |trimmed| match trimmed {
+            Self::Trim(operation) => run(operation, response, |trimmed| match trimmed {
                 Ok(first) => format!("the log begins at {first}"),
                 Err(error) => error.to_string(),
             }),
-            Self::Delete(operation) => run(operation, answer, |deleted| match deleted {
+            Self::Delete(operation) => run(operation, response, |deleted| match deleted {
                 Ok(()) => "deleted".to_owned(),
                 Err(error) => error.to_string(),
             }),

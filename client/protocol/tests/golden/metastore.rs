@@ -19,7 +19,7 @@ pub(crate) struct Metastore {
     /// The compare-and-sets that the machine has requested.
     asked: VecDeque<Cas>,
     /// Unanswered compare-and-sets, which may still take effect.
-    unanswered: VecDeque<Cas>,
+    outstanding: VecDeque<Cas>,
 }
 
 type Cas = (MetadataVersion, LedgerMetadata);
@@ -69,7 +69,7 @@ enum Input {
         #[arg(key, optional)]
         length: u64,
     },
-    /// Executes the oldest compare-and-set and returns its outcome, or leaves it `unanswered`.
+    /// Executes the oldest compare-and-set and returns its outcome, or leaves it `outstanding`.
     Cas(Option<String>),
     /// Executes an unanswered compare-and-set after all.
     Land,
@@ -110,17 +110,17 @@ impl Metastore {
                 };
                 self.changed()?;
             }
-            Input::Cas(unanswered) => {
+            Input::Cas(outstanding) => {
                 let asked = self.asked.pop_front().ok_or("no compare-and-set was asked for")?;
-                if unanswered.is_some() {
-                    self.unanswered.push_back(asked);
+                if outstanding.is_some() {
+                    self.outstanding.push_back(asked);
                     return Ok(Response::Cas(CasOutcome::Unknown, "no answer".to_owned()));
                 }
                 let (outcome, words) = self.carry_out(asked)?;
                 return Ok(Response::Cas(outcome, words));
             }
             Input::Land => {
-                let late = self.unanswered.pop_front().ok_or("nothing is unanswered")?;
+                let late = self.outstanding.pop_front().ok_or("nothing is unanswered")?;
                 return Ok(Response::None(self.carry_out(late)?.1));
             }
             Input::Metadata => return Ok(Response::Metadata(self.version, self.metadata.clone())),
@@ -155,7 +155,7 @@ impl Default for Metastore {
             version: MetadataVersion(1),
             metadata: ledger(Replication::DEFAULT),
             asked: VecDeque::new(),
-            unanswered: VecDeque::new(),
+            outstanding: VecDeque::new(),
         }
     }
 }

@@ -45,7 +45,7 @@ enum Step {
     /// A bookie recovers the last segment or, if that is closed, ends it: now, or as a delayed transaction.
     EndSegment(bool),
     /// A request of an operation is executed and answered.
-    Answer(usize),
+    Response(usize),
     /// A transaction is executed without an answer.
     LoseAnswer(usize),
     /// A transaction gets no answer, and may take effect later.
@@ -68,7 +68,7 @@ fn pick() -> impl Strategy<Value = usize> {
 
 fn step(rare: u32) -> impl Strategy<Value = Step> {
     prop_oneof![
-        80 * rare => pick().prop_map(Step::Answer),
+        80 * rare => pick().prop_map(Step::Response),
         20 * rare => pick().prop_map(Step::Append),
         20 * rare => pick().prop_map(Step::Store),
         20 * rare => pick().prop_map(Step::Acknowledge),
@@ -103,7 +103,7 @@ fn run(steps: Vec<Step>, mut observe: impl FnMut(&World)) -> World {
             Step::TrimKnown(which) => world.trim_known(which),
             Step::EndSegment(is_delayed) => world.end_segment(is_delayed),
             Step::Delete => world.delete(),
-            Step::Answer(which) => world.answer(which),
+            Step::Response(which) => world.respond(which),
             Step::LoseAnswer(which) => world.lose_answer(which),
             Step::Delay(which) => world.delay(which),
             Step::Land(which) => world.store.land(which),

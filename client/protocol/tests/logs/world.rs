@@ -2,7 +2,7 @@
 
 use inkfast_protocol::LedgerId;
 use inkfast_protocol::log::{
-    Deletion, Fate, Fates, LogAnswer, LogError, LogOperation, LogRequest, LogStep, OpenSegment,
+    Deletion, Fate, Fates, LogError, LogOperation, LogRequest, LogResponse, LogStep, OpenSegment,
     Roll, Settlement, TakeOver, Trim,
 };
 use inkfast_protocol::writer::CasOutcome;
@@ -135,7 +135,7 @@ impl World {
     }
 
     /// Executes the request of an operation, and passes it the answer.
-    pub(crate) fn answer(&mut self, which: usize) {
+    pub(crate) fn respond(&mut self, which: usize) {
         if self.operations.is_empty() {
             return;
         }
@@ -148,22 +148,24 @@ impl World {
         }
         let needs_end = !matches!(operation, Operation::Delete(_)) || Deletion::NEEDS_END;
         let recover = if needs_end { Store::recover } else { Store::fence };
-        let answer = match &*request {
-            LogRequest::ReadLog => LogAnswer::Log(self.store.log.clone()),
+        let response = match &*request {
+            LogRequest::ReadLog => LogResponse::Log(self.store.log.clone()),
             LogRequest::ReadLedgers(ids) => {
-                LogAnswer::Ledgers(ids.iter().filter_map(|id| self.store.ledger(*id)).collect())
+                LogResponse::Ledgers(ids.iter().filter_map(|id| self.store.ledger(*id)).collect())
             }
             LogRequest::Recover(id) => match recover(&mut self.store, *id) {
-                Some(closed) => LogAnswer::Ledgers(closed.into_iter().collect()),
+                Some(closed) => LogResponse::Ledgers(closed.into_iter().collect()),
                 // It takes several steps.
                 None => return,
             },
-            LogRequest::CheckBookies => LogAnswer::BookiesRegistered,
-            LogRequest::PrepareLedger => LogAnswer::Prepared(self.store.prepare_ledger()),
-            LogRequest::Commit(transaction) => LogAnswer::Committed(self.store.commit(transaction)),
-            LogRequest::DeleteCursors(_) => LogAnswer::CursorsDeleted,
+            LogRequest::CheckBookies => LogResponse::BookiesRegistered,
+            LogRequest::PrepareLedger => LogResponse::Prepared(self.store.prepare_ledger()),
+            LogRequest::Commit(transaction) => {
+                LogResponse::Committed(self.store.commit(transaction))
+            }
+            LogRequest::DeleteCursors(_) => LogResponse::CursorsDeleted,
         };
-        self.on_answer(which, answer);
+        self.on_response(which, response);
     }
 
     /// Executes a transaction, and leaves it without an answer.
@@ -171,7 +173,7 @@ impl World {
         if let Some(which) = self.any_commit(which) {
             let LogRequest::Commit(transaction) = &self.operations[which].1 else { return };
             self.store.commit(transaction);
-            self.on_answer(which, LogAnswer::Committed(CasOutcome::Unknown));
+            self.on_response(which, LogResponse::Committed(CasOutcome::Unknown));
         }
     }
 
@@ -180,7 +182,7 @@ impl World {
         if let Some(which) = self.any_commit(which) {
             let LogRequest::Commit(transaction) = &self.operations[which].1 else { return };
             self.store.delay(transaction.as_ref().clone());
-            self.on_answer(which, LogAnswer::Committed(CasOutcome::Unknown));
+            self.on_response(which, LogResponse::Committed(CasOutcome::Unknown));
         }
     }
 
@@ -214,7 +216,7 @@ impl World {
             if self.operations.is_empty() {
                 return;
             }
-            self.answer(0);
+            self.respond(0);
             self.check();
         }
         panic!("the operations did not end");
@@ -233,9 +235,9 @@ impl World {
         commits.get(which % commits.len().max(1)).copied()
     }
 
-    fn on_answer(&mut self, which: usize, answer: LogAnswer) {
+    fn on_response(&mut self, which: usize, response: LogResponse) {
         let (operation, request) = &mut self.operations[which];
-        let (next, ended) = operation.step(Some(answer));
+        let (next, ended) = operation.step(Some(response));
         if let Some(next) = next {
             *request = next;
             return;
@@ -292,15 +294,15 @@ impl World {
 
 impl Operation {
     /// Begins the operation, or passes it an answer. Returns its next request, or how it has ended.
-    fn step(&mut self, answer: Option<LogAnswer>) -> (Option<LogRequest>, Ended) {
+    fn step(&mut self, response: Option<LogResponse>) -> (Option<LogRequest>, Ended) {
         fn run<O: LogOperation>(
             operation: &mut O,
-            answer: Option<LogAnswer>,
+            response: Option<LogResponse>,
             ended: impl FnOnce(O::Output) -> Ended,
         ) -> (Option<LogRequest>, Ended) {
-            let step = match answer {
+            let step = match response {
                 None => operation.begin(),
-                Some(answer) => operation.on_answer(answer),
+                Some(response) => operation.on_response(response),
             };
             match step {
                 LogStep::Request(request) => (Some(request), Ended::Other),
@@ -308,18 +310,18 @@ impl Operation {
             }
         }
         match self {
-            Self::TakeOver(operation) => run(operation, answer, Ended::TakenOver),
+            Self::TakeOver(operation) => run(operation, response, Ended::TakenOver),
             Self::TakeOverAfter(epoch, operation) => {
-                run(operation, answer, |taken| Ended::TakenOverAfter(*epoch, taken))
+                run(operation, response, |taken| Ended::TakenOverAfter(*epoch, taken))
             }
             Self::Roll(client, operation) => {
-                run(operation, answer, |rolled| Ended::Rolled(*client, rolled))
+                run(operation, response, |rolled| Ended::Rolled(*client, rolled))
             }
             Self::Settle(client, operation) => {
-                run(operation, answer, |fates| Ended::Settled(*client, fates))
+                run(operation, response, |fates| Ended::Settled(*client, fates))
             }
-            Self::Trim(_, operation) => run(operation, answer, |_| Ended::Other),
-            Self::Delete(operation) => run(operation, answer, |_| Ended::Other),
+            Self::Trim(_, operation) => run(operation, response, |_| Ended::Other),
+            Self::Delete(operation) => run(operation, response, |_| Ended::Other),
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use inkfast_protocol::admission::{Admission, Applicant, Decision};
-use inkfast_protocol::gate::{AddSource, Answer, Gate, GateAction, Record, RequestId, Stored};
+use inkfast_protocol::gate::{AddSource, Gate, GateAction, Record, RequestId, Response, Stored};
 use inkfast_protocol::{Entry, EntryId, LedgerId, LedgerMetadata, Refusal, Run, WriterId};
 
 /// The request id of re-replicated entries, whose answers are ignored.
@@ -37,7 +37,7 @@ struct Disk {
     fenced: bool,
 }
 
-type Answers = Vec<(RequestId, Answer)>;
+type Responses = Vec<(RequestId, Response)>;
 
 impl Bookie {
     pub(crate) fn new() -> Self {
@@ -75,9 +75,9 @@ impl Bookie {
     }
 
     /// Adds an entry, or a run of which no entry is on disk.
-    pub(crate) fn add(&mut self, request: RequestId, by: Option<WriterId>, run: Run) -> Answers {
+    pub(crate) fn add(&mut self, request: RequestId, by: Option<WriterId>, run: Run) -> Responses {
         let Some(capacity) = self.capacity.checked_sub(1) else {
-            return vec![(request, Answer::Refused(Refusal::ReadOnly("full".to_owned())))];
+            return vec![(request, Response::Refused(Refusal::ReadOnly("full".to_owned())))];
         };
         self.capacity = capacity;
         let adder = match by {
@@ -91,10 +91,10 @@ impl Bookie {
         };
         self.gate.on_add(request, &adder, run.into(), stored);
         let written = self.log.len();
-        let answers = self.answers();
+        let responses = self.responses();
         let is_refused = self.log.len() == written;
         assert!(by.is_none() || !self.has_reported_fence || is_refused, "a fence was forgotten");
-        answers
+        responses
     }
 
     pub(crate) fn report_confirmed(&mut self, by: WriterId, confirmed: EntryId) {
@@ -102,23 +102,23 @@ impl Bookie {
         self.gate.on_confirmed(&writer, confirmed);
     }
 
-    pub(crate) fn fence(&mut self, request: RequestId) -> Answers {
+    pub(crate) fn fence(&mut self, request: RequestId) -> Responses {
         self.gate.on_fence(request);
-        self.answers()
+        self.responses()
     }
 
     /// Stores re-replicated entries on disk.
-    pub(crate) fn copy(&mut self, entries: Vec<Entry>) -> Answers {
-        let mut answers = Vec::new();
+    pub(crate) fn copy(&mut self, entries: Vec<Entry>) -> Responses {
+        let mut responses = Vec::new();
         for entry in entries {
             self.capacity = self.capacity.saturating_add(1);
-            answers.append(&mut self.add(COPY, None, entry.into()));
+            responses.append(&mut self.add(COPY, None, entry.into()));
         }
         while self.is_unsynced() {
-            answers.append(&mut self.sync());
+            responses.append(&mut self.sync());
         }
-        answers.retain(|(request, _)| *request != COPY);
-        answers
+        responses.retain(|(request, _)| *request != COPY);
+        responses
     }
 
     pub(crate) fn is_unsynced(&self) -> bool {
@@ -148,7 +148,7 @@ impl Bookie {
     }
 
     /// Writes the next record of the log to disk.
-    pub(crate) fn sync(&mut self) -> Answers {
+    pub(crate) fn sync(&mut self) -> Responses {
         let Some(record) = self.log.pop_front() else { return Vec::new() };
         match &record {
             Record::Entries(batch) => {
@@ -165,7 +165,7 @@ impl Bookie {
             Record::Tombstone => unreachable!("no ledger is deleted here"),
         }
         self.gate.on_durable(&record);
-        self.answers()
+        self.responses()
     }
 
     pub(crate) fn restart(&mut self) {
@@ -201,17 +201,17 @@ impl Bookie {
         assert!(!self.has_reported_fence || is_fenced, "a fence was forgotten");
     }
 
-    fn answers(&mut self) -> Answers {
-        let mut answers = Vec::new();
+    fn responses(&mut self) -> Responses {
+        let mut responses = Vec::new();
         while let Some(action) = self.gate.next_action() {
             match action {
                 GateAction::Write(record) => self.log.push_back(record),
-                GateAction::Answer(request, answer) => {
-                    self.has_reported_fence |= matches!(answer, Answer::Fenced { .. });
-                    answers.push((request, answer));
+                GateAction::Response(request, response) => {
+                    self.has_reported_fence |= matches!(response, Response::Fenced { .. });
+                    responses.push((request, response));
                 }
             }
         }
-        answers
+        responses
     }
 }

@@ -2,7 +2,7 @@
 //! metastore.
 
 use inkfast_protocol::admission::Decision;
-use inkfast_protocol::gate::Answer;
+use inkfast_protocol::gate::Response;
 use inkfast_protocol::recovery::{RecoveryAction, Round};
 use inkfast_protocol::writer::{CasOutcome, WriteError, WriterAction};
 use inkfast_protocol::{
@@ -59,7 +59,7 @@ impl MachineAction {
 
 pub(crate) enum Message {
     Request(RequestId),
-    Bookie(RequestId, Answer),
+    Bookie(RequestId, Response),
     Copy(RequestId, Entry),
     Cas(RequestId, CasOutcome),
     Metadata(RequestId, MetadataVersion, LedgerMetadata),
@@ -75,7 +75,7 @@ impl World {
     pub(crate) fn arrive(&mut self, message: Message) {
         match message {
             Message::Request(request) => self.execute(request),
-            Message::Bookie(request, answer) => self.on_answer(request, answer),
+            Message::Bookie(request, response) => self.on_response(request, response),
             Message::Admission { bookie, process, metadata } => {
                 if self.bookies[bookie].process == process {
                     self.bookies[bookie].on_metadata(&metadata);
@@ -113,21 +113,21 @@ impl World {
         let run = self.pack(request, at);
         let (action, bookie) = (&self.requests[request].action, &mut self.bookies[at]);
         let by = self.metastore.metadata.writer;
-        let answers = match action {
+        let responses = match action {
             MachineAction::Add(place, tenure, entry) => {
                 let session = self.streams.get_mut(&(*place, *tenure)).unwrap();
                 if *session.process.get_or_insert(bookie.process) != bookie.process {
-                    let reset = Answer::Refused(Refusal::Unknown("reset".to_owned()));
+                    let reset = Response::Refused(Refusal::Unknown("reset".to_owned()));
                     return self.send(at, vec![(number, reset)]);
                 }
                 match bookie.admit(entry.header().ledger, session.resumes_at) {
                     Decision::Accept => bookie.add(number, Some(by), run.unwrap()),
-                    Decision::Refuse => vec![(number, Answer::Refused(Refusal::Fenced))],
+                    Decision::Refuse => vec![(number, Response::Refused(Refusal::Fenced))],
                     // The read takes too long for this session.
                     Decision::ReadState => {
                         let (process, metadata) = (bookie.process, self.metastore.metadata.clone());
                         self.in_transit.push(Message::Admission { bookie: at, process, metadata });
-                        vec![(number, Answer::Refused(Refusal::Unknown("timed out".to_owned())))]
+                        vec![(number, Response::Refused(Refusal::Unknown("timed out".to_owned())))]
                     }
                 }
             }
@@ -140,7 +140,7 @@ impl World {
             // A read fences as well.
             _ => bookie.fence(number),
         };
-        self.send(at, answers);
+        self.send(at, responses);
     }
 
     /// Returns the entry of an add. Every other add takes those behind it in its stream along, as a run.
@@ -171,7 +171,7 @@ impl World {
 
     fn execute_in_metastore(&mut self, request: RequestId) {
         let action = &self.requests[request].action;
-        let answer = match action {
+        let response = match action {
             MachineAction::Writer(WriterAction::Cas { version, metadata })
             | MachineAction::Recovery(_, RecoveryAction::Cas { version, metadata }) => {
                 let is_by_writer = matches!(action, MachineAction::Writer(_));
@@ -183,39 +183,39 @@ impl World {
                 Message::Metadata(request, *version, metadata.clone())
             }
         };
-        self.in_transit.push(answer);
+        self.in_transit.push(response);
     }
 
     /// Sends the answers of a bookie. A read is answered when its fence is durable.
-    pub(crate) fn send(&mut self, bookie: usize, answers: Vec<(u64, Answer)>) {
-        for (number, answer) in answers {
+    pub(crate) fn send(&mut self, bookie: usize, responses: Vec<(u64, Response)>) {
+        for (number, response) in responses {
             let request = usize::try_from(number).unwrap();
             // The others get their own answers, except that a writer's acknowledgement may cover them.
             let packed = self.packed.get(&request).into_iter().flatten();
-            self.in_transit.extend(packed.map(|other| Message::Bookie(*other, answer.clone())));
-            let message = match (&self.requests[request].action, answer) {
+            self.in_transit.extend(packed.map(|other| Message::Bookie(*other, response.clone())));
+            let message = match (&self.requests[request].action, response) {
                 (
                     MachineAction::Recovery(_, RecoveryAction::Read { entry, .. }),
-                    Answer::Fenced { .. },
+                    Response::Fenced { .. },
                 ) => match self.bookies[bookie].entry(*entry) {
                     Some(copy) => Message::Copy(request, copy.clone()),
                     None => {
                         let missing = self.bookies[bookie].missing_entry();
-                        Message::Bookie(request, Answer::Refused(missing))
+                        Message::Bookie(request, Response::Refused(missing))
                     }
                 },
-                (_, answer) => Message::Bookie(request, answer),
+                (_, response) => Message::Bookie(request, response),
             };
             self.in_transit.push(message);
         }
     }
 
     /// Passes a bookie's answer to the machine that sent the request.
-    fn on_answer(&mut self, request: RequestId, answer: Answer) {
+    fn on_response(&mut self, request: RequestId, response: Response) {
         self.open_requests.remove(&request);
         match self.requests[request].action.clone() {
-            MachineAction::Add(place, tenure, entry) => match answer {
-                Answer::Refused(refusal) => self.writer.on_refused(place, tenure, refusal),
+            MachineAction::Add(place, tenure, entry) => match response {
+                Response::Refused(refusal) => self.writer.on_refused(place, tenure, refusal),
                 _ => {
                     let packed = self.packed.get(&request).map_or(0, Vec::len) as u64;
                     let last = EntryId::new(entry.id().get() + packed);
@@ -223,31 +223,37 @@ impl World {
                 }
             },
             MachineAction::ReportConfirmed(_) | MachineAction::Writer(_) => {
-                panic!("{answer:?} is no answer to this action")
+                panic!("{response:?} is no answer to this action")
             }
-            MachineAction::Recovery(r, action) => self.on_recovery_answer(r, action, answer),
+            MachineAction::Recovery(r, action) => self.on_recovery_answer(r, action, response),
         }
     }
 
-    fn on_recovery_answer(&mut self, r: usize, action: RecoveryAction, answer: Answer) {
+    fn on_recovery_answer(&mut self, r: usize, action: RecoveryAction, response: Response) {
         let recovery = &mut self.recoveries[r];
-        match (action, answer) {
-            (RecoveryAction::Fence { round, place, .. }, Answer::Refused(refusal)) => {
+        match (action, response) {
+            (RecoveryAction::Fence { round, place, .. }, Response::Refused(refusal)) => {
                 recovery.on_fence_refused(round, place, refusal);
             }
-            (RecoveryAction::Fence { round, place, .. }, Answer::Fenced { last_add_confirmed }) => {
+            (
+                RecoveryAction::Fence { round, place, .. },
+                Response::Fenced { last_add_confirmed },
+            ) => {
                 recovery.on_fenced(round, place, last_add_confirmed);
             }
-            (RecoveryAction::Read { round, place, entry, .. }, Answer::Refused(refusal)) => {
+            (RecoveryAction::Read { round, place, entry, .. }, Response::Refused(refusal)) => {
                 recovery.on_read_refused(round, place, entry, refusal);
             }
-            (RecoveryAction::WriteBack { round, place, tenure, .. }, Answer::Refused(refusal)) => {
+            (
+                RecoveryAction::WriteBack { round, place, tenure, .. },
+                Response::Refused(refusal),
+            ) => {
                 recovery.on_write_refused(round, place, tenure, refusal);
             }
-            (RecoveryAction::WriteBack { round, place, tenure, entry, .. }, Answer::Added) => {
+            (RecoveryAction::WriteBack { round, place, tenure, entry, .. }, Response::Added) => {
                 recovery.on_written(round, place, tenure, entry.id()..=entry.id());
             }
-            (action, answer) => panic!("{answer:?} is no answer to {action:?}"),
+            (action, response) => panic!("{response:?} is no answer to {action:?}"),
         }
     }
 

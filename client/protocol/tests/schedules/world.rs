@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use inkfast_protocol::gate::Answer;
+use inkfast_protocol::gate::Response;
 use inkfast_protocol::recovery::{Recovery, RecoveryAction, Round};
 use inkfast_protocol::replica::Span;
 use inkfast_protocol::writer::{CasOutcome, Writer, WriterAction};
@@ -287,7 +287,7 @@ impl World {
             }
             // A recovery can only wait for the metadata.
             MachineAction::Recovery(_, RecoveryAction::ReadMetadata) => {}
-            _ => self.arrive(Message::Bookie(request, Answer::Refused(refusal))),
+            _ => self.arrive(Message::Bookie(request, Response::Refused(refusal))),
         }
         self.take_actions();
     }
@@ -326,8 +326,8 @@ impl World {
     }
 
     pub(crate) fn sync_one(&mut self, bookie: usize) {
-        let answers = self.bookies[bookie].sync();
-        self.send(bookie, answers);
+        let responses = self.bookies[bookie].sync();
+        self.send(bookie, responses);
     }
 
     pub(crate) fn hang(&mut self, which: usize) {
@@ -368,8 +368,8 @@ impl World {
         let copy = |entry| self.bookies.iter().find_map(|bookie| bookie.entry(entry)).cloned();
         let Some(entries) = due.map(copy).collect() else { return };
         let is_open = metadata.state == LedgerState::Open;
-        let answers = self.bookies[to].copy(entries);
-        self.send(to, answers);
+        let responses = self.bookies[to].copy(entries);
+        self.send(to, responses);
         self.bookies[to].leave_limbo(is_open);
     }
 
@@ -401,8 +401,8 @@ impl World {
                 entries.push(copy.clone());
             }
         }
-        let answers = self.bookies[to].copy(entries);
-        self.send(to, answers);
+        let responses = self.bookies[to].copy(entries);
+        self.send(to, responses);
         self.metastore.swap(at, place, bookie(to));
     }
 }

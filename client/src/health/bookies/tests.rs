@@ -25,14 +25,14 @@ pub(crate) fn bookies(states: &str) -> Bookies {
             read_only: "fo".contains(state).then(|| "read-only".to_owned()),
             ..Registration::default()
         };
-        let mut copies = BookieCopies::default();
-        copies.registration = (state != 'd').then(|| place.clone());
-        copies.ledgers.extend((letter == state).then(ledger));
-        copies.unresponsive = (state == 'u').then(|| Refusal::Unknown("timed out".to_owned()));
-        copies.faults.extend((state == 'h').then(|| "the disk hangs".to_owned()));
-        copies.incomplete.extend((state == 'i').then(|| (ledger(), MissingEntries::default())));
-        copies.is_refilling = state == 'r';
-        Bookie { id: id(number), copies, place, is_drained: false, is_withdrawn: state == 'o' }
+        let mut replicas = BookieReplicas::default();
+        replicas.registration = (state != 'd').then(|| place.clone());
+        replicas.ledgers.extend((letter == state).then(ledger));
+        replicas.unresponsive = (state == 'u').then(|| Refusal::Unknown("timed out".to_owned()));
+        replicas.faults.extend((state == 'h').then(|| "the disk hangs".to_owned()));
+        replicas.incomplete.extend((state == 'i').then(|| (ledger(), MissingEntries::default())));
+        replicas.is_refilling = state == 'r';
+        Bookie { id: id(number), replicas, place, is_drained: false, is_withdrawn: state == 'o' }
     };
     Bookies(states.char_indices().map(bookie).collect())
 }
@@ -71,7 +71,7 @@ fn every_fault_is_unhealthy_and_names_its_bookie_also_if_there_are_spares() {
 #[test]
 fn a_certificate_is_a_warning_until_it_expires() {
     let mut bookies = bookies("w");
-    let registration = bookies.0[0].copies.registration.as_mut().unwrap();
+    let registration = bookies.0[0].replicas.registration.as_mut().unwrap();
     registration.certificate_renew_at_ms = Some(2000);
     registration.certificate_ends_at_ms = Some(3000);
     let severity = |now_ms| bookies.findings(now_ms, 60).first().map(|it| it.severity);

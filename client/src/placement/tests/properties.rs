@@ -110,7 +110,7 @@ proptest! {
         let spares: Vec<_> = cluster.iter().filter(|it| !members.contains(&it.bookie)).cloned().collect();
         let places = (0..members.len()).filter(|_| fastrand::bool()).collect();
         let vacancies = Vacancies { ensemble: &members, sites: &sites, places };
-        let [written, restored] = [Purpose::Write, Purpose::Restore].map(|it| replacements(&spares, rule, &vacancies, it));
+        let [written, restored] = [Purpose::Write, Purpose::Repair].map(|it| replacements(&spares, rule, &vacancies, it));
         let admitted = spares.iter().filter(|it| rule.admits(&it.site)).count();
         prop_assert_eq!(restored.len(), admitted.min(places.iter().count()));
         written.into_iter().for_each(|(place, bookie)| members[place] = bookie);

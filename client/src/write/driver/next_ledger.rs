@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 
-use inkfast_catalog::away::AwayBookie;
+use inkfast_catalog::unwritable::UnwritableBookie;
 use inkfast_protocol::log::{OpenSegment, VersionedLedger};
 use inkfast_protocol::writer::{ByPlace, WriteError, Writer};
 use inkfast_protocol::{EntryId, LedgerMetadata, Refusal};
@@ -101,7 +101,7 @@ impl WriterDriver {
     pub(in crate::write) fn continue_in(
         &mut self,
         segment: OpenSegment,
-        away: &[AwayBookie],
+        unwritable: &[UnwritableBookie],
         metadata_requests: mpsc::Sender<MetadataRequest>,
     ) {
         if !self.is_detached() {
@@ -117,7 +117,7 @@ impl WriterDriver {
         self.log.link = Some(segment.log.value.link());
         self.timers.on_next_ledger();
         (self.log.roll, self.log.obstacle) = (None, None);
-        let failed = failed_places(&self.bookies, &segment.ledger.value, away);
+        let failed = failed_places(&self.bookies, &segment.ledger.value, unwritable);
         self.on_event(|writer| writer.continue_without(&failed, segment.ledger));
         self.refused_by.clear();
         self.changed.notify_waiters();
@@ -186,17 +186,18 @@ impl WriterDriver {
 pub(super) fn failed_places(
     bookies: &Bookies,
     metadata: &LedgerMetadata,
-    away: &[AwayBookie],
+    unwritable: &[UnwritableBookie],
 ) -> BTreeMap<usize, Refusal> {
     let registry = bookies.connections().registry();
     let ensemble = metadata.last_fragment().ensemble.iter().enumerate();
-    let is_away = |bookie| away.iter().any(|away| away.bookie == bookie);
-    let failed = ensemble.filter(|(_, bookie)| is_away(**bookie)).filter_map(|(place, bookie)| {
-        let refusal = match registry.registration(*bookie) {
-            Some(found) => Refusal::ReadOnly(found.read_only?),
-            None => Refusal::Unknown("the bookie is down".to_owned()),
-        };
-        Some((place, refusal))
-    });
+    let is_unwritable = |bookie| unwritable.iter().any(|unwritable| unwritable.bookie == bookie);
+    let failed =
+        ensemble.filter(|(_, bookie)| is_unwritable(**bookie)).filter_map(|(place, bookie)| {
+            let refusal = match registry.registration(*bookie) {
+                Some(found) => Refusal::ReadOnly(found.read_only?),
+                None => Refusal::Unknown("the bookie is down".to_owned()),
+            };
+            Some((place, refusal))
+        });
     failed.collect()
 }

@@ -34,7 +34,7 @@ async fn late_answers_of_a_replaced_session_confirm_nothing() {
     let (requests, _requested) = mpsc::channel(1);
     let timers = Timers::new(bookies.clone(), wake, false);
     let confirmations = Confirmations::new(0, |_| Ok(()));
-    let ledger = NewLedger { created, away: Vec::new(), confirmations, link: None };
+    let ledger = NewLedger { created, unwritable: Vec::new(), confirmations, link: None };
     let driver = WriterDriver::new(&bookies, ledger, timers, requests);
     let mut driver = driver.lock();
     let charge = driver.budget().try_charge(8).unwrap();

@@ -124,7 +124,7 @@ async fn damaged_backup_is_refused() {
     let dir = TestDir::new();
     let storage = dir.member("old", 7).await;
     let bytes = fs::read(dir.backup_of(&storage).await).unwrap();
-    let damaged = dir.path("damaged");
+    let corrupt = dir.path("damaged");
     let mut all = Vec::new();
     for length in (0..bytes.len()).step_by(5) {
         all.push(bytes[..length].to_vec());
@@ -136,13 +136,13 @@ async fn damaged_backup_is_refused() {
     let (header, _) = header(Uuid::nil(), &storage.store.applied().await.unwrap()).unwrap();
     all.push([bytes.as_slice(), &bytes[header.len()..]].concat());
     for bytes in all {
-        fs::write(&damaged, &bytes).unwrap();
-        let refused = restore(&damaged, &dir.path("new")).await.unwrap_err();
+        fs::write(&corrupt, &bytes).unwrap();
+        let refused = restore(&corrupt, &dir.path("new")).await.unwrap_err();
         assert!(matches!(refused, Error::Backup { .. }), "{refused}");
         assert!(!dir.path("new").join(LOG).exists());
     }
-    fs::write(&damaged, &bytes).unwrap();
-    restore(&damaged, &dir.path("new")).await.unwrap();
+    fs::write(&corrupt, &bytes).unwrap();
+    restore(&corrupt, &dir.path("new")).await.unwrap();
 }
 
 #[tokio::test]

@@ -25,7 +25,7 @@ struct Heard {
     /// The latest term in which this member has received a vote or a request of the leader, and when.
     last: Option<(u64, RaftInstant)>,
     /// Whether that request said that the leader has no majority.
-    leader_lacks_majority: bool,
+    leader_has_no_majority: bool,
     /// A commit index of the leader that this member is working towards, and when it was announced.
     target: Option<(Option<u64>, RaftInstant)>,
     /// When the last target was announced that this member has reached.
@@ -49,12 +49,12 @@ impl Contact {
         metrics: &RaftMetrics<Types>,
         term: u64,
         committed: Option<u64>,
-        lacks_majority: bool,
+        has_no_majority: bool,
     ) {
         let now = self.clock.now();
         let mut heard = self.heard.lock();
         heard.last = heard.last.max(Some((term, now)));
-        heard.leader_lacks_majority = lacks_majority;
+        heard.leader_has_no_majority = has_no_majority;
         heard.check_target(metrics);
         heard.target.get_or_insert((committed, now));
     }
@@ -72,7 +72,7 @@ impl Contact {
             };
         }
         match metrics.current_leader.filter(|id| *id != metrics.id && self.is_recent(last)) {
-            Some(_) if heard.leader_lacks_majority => Err("the leader has no majority"),
+            Some(_) if heard.leader_has_no_majority => Err("the leader has no majority"),
             Some(leader) => Ok(leader),
             None => Err("no contact with a leader"),
         }

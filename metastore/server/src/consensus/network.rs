@@ -254,10 +254,10 @@ impl RaftNetworkV2<Types> for PeerClient {
         request.acknowledged = acknowledged.index(self.target, term);
         request.landmarks = log.landmarks_after(request.acknowledged);
         // The metrics may not show yet that this member has won the election.
-        let lacks_majority = |metrics: &RaftMetrics<Types>| {
+        let has_no_majority = |metrics: &RaftMetrics<Types>| {
             metrics.state.is_leader() && contact.leader(metrics).is_err()
         };
-        request.lacks_majority = self.network.with_metrics(lacks_majority).unwrap_or_default();
+        request.lacks_majority = self.network.with_metrics(has_no_majority).unwrap_or_default();
         request.slowdown = clock.slowdown();
         let (body, deadline) =
             (request.encode_to_vec(), timing.append_deadline() * request.slowdown);

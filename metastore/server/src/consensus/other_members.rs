@@ -109,7 +109,7 @@ impl Consensus {
 
     /// Returns the space that changes may use, and which disks are nearly full. Returns none if there is
     /// plenty: on this member, and on as many others as a majority needs.
-    pub(crate) fn lack_of_space(&self) -> Option<(SpaceLevel, String)> {
+    pub(crate) fn space_shortage(&self) -> Option<(SpaceLevel, String)> {
         let own = self.own_space();
         let others = self.0.others.0.lock();
         let voters = self.status().members.into_iter().filter(|member| member.voter);

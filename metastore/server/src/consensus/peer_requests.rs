@@ -121,7 +121,7 @@ pub(super) async fn answer(
     request: Frame,
 ) -> Frame {
     let Frame { kind, body } = request;
-    let answered = match kind {
+    let responded = match kind {
         KIND_VOTE => match VoteRequest::decode(body) {
             Ok(request) => encoded(raft.vote(request).await),
             Err(error) => Err(error.to_string()),
@@ -139,7 +139,7 @@ pub(super) async fn answer(
         KIND_SNAPSHOT_END => install_snapshot(raft, snapshots, rollback, body).await,
         _ => Err(format!("unknown frame kind {kind}")),
     };
-    match answered {
+    match responded {
         Ok(body) => Frame { kind: KIND_DONE, body: body.into() },
         Err(why) => Frame { kind: KIND_REFUSED, body: why.into() },
     }

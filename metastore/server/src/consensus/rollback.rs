@@ -85,9 +85,9 @@ impl RollbackCheck {
         if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
             self.has_followed.store(true, Ordering::Relaxed);
         }
-        let lacks = matches!(answer, AppendEntriesResponse::Conflict)
+        let is_missing = matches!(answer, AppendEntriesResponse::Conflict)
             && previous.is_some_and(|previous| Some(previous.index) <= acknowledged);
-        if !lacks {
+        if !is_missing {
             return Ok(());
         }
         self.fail(ROLLED_BACK.to_owned(), self.log.note_rolled_back().await);

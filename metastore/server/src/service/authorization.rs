@@ -55,7 +55,7 @@ enum Judgement {
     /// Propose it with the guard's additions. Then the audit log says this of it.
     Allowed(Option<String>),
     /// It was applied before, or would fail.
-    Answered(Outcome),
+    Responded(Outcome),
     /// A condition on this key does not hold.
     Conflict(String),
     Refused(String),
@@ -168,7 +168,7 @@ impl MetastoreService {
                 audit.finish(&outcome);
                 outcome
             }
-            Judgement::Answered(outcome) => outcome,
+            Judgement::Responded(outcome) => outcome,
             // Also through the log, so that the answer is remembered: a late copy of the request must not
             // succeed.
             Judgement::Conflict(key) => self.change(request, certain_conflict(key)).await,
@@ -252,7 +252,7 @@ impl MetastoreService {
         let _permit = self.reads.acquire().await;
         let judged = self.store.read(move |rows| {
             let judgement = match state::answer_to(rows, request)? {
-                Some(answer) => Judgement::Answered(answer),
+                Some(answer) => Judgement::Responded(answer),
                 None => judge(rows, guard, &caller, &operation)?,
             };
             if let (Judgement::Allowed(_), Some(guard), Operation::Commit(transaction)) =
@@ -310,7 +310,7 @@ fn judge(
         Ok::<_, StateError>(match state::may_use_lease(rows, lease, &caller.to_string())? {
             Some(is_own) if is_own || caller.role == Role::Admin => None,
             Some(_) => Some(Judgement::Refused(foreign(lease))),
-            None => Some(Judgement::Answered(Err(Error::LeaseNotFound))),
+            None => Some(Judgement::Responded(Err(Error::LeaseNotFound))),
         })
     };
     let verdict = match operation {

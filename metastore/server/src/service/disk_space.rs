@@ -44,7 +44,7 @@ impl MetastoreService {
     /// Fails if an operation needs more space than the members may still use.
     pub(super) async fn check_space(&self, operation: &Operation) -> Result<(), Error> {
         let Operation::Commit(transaction) = operation else { return Ok(()) };
-        let Some((level, why)) = self.consensus.lack_of_space() else {
+        let Some((level, why)) = self.consensus.space_shortage() else {
             self.store.space().count(written_bytes(transaction));
             return Ok(());
         };

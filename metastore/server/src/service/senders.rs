@@ -17,7 +17,7 @@ use crate::consensus::transport::KIND_REPORT;
 use crate::proto::{Sender, Vote};
 
 /// How long the answer of the other members counts.
-const ANSWER_VALID: Duration = Duration::from_secs(2);
+const RESPONSE_VALID: Duration = Duration::from_secs(2);
 
 /// The senders that this member did not know: when it has asked the others, and whether they are members.
 pub(super) type UnknownSenders = Arc<Mutex<BTreeMap<Uuid, (Instant, bool)>>>;
@@ -47,7 +47,7 @@ impl MetastoreService {
     /// was away, and lead now. If none of them answers, they may all have been replaced.
     async fn is_new_member(&self, sender: Uuid) -> bool {
         let mut known = self.unknown_senders.lock().await;
-        known.retain(|_, (asked_at, _)| asked_at.elapsed() < ANSWER_VALID);
+        known.retain(|_, (asked_at, _)| asked_at.elapsed() < RESPONSE_VALID);
         if let Some((_, is_member)) = known.get(&sender) {
             return *is_member;
         }

@@ -38,22 +38,22 @@ pub(crate) fn open(
 }
 
 fn check_format(database: &Database, name: &str) -> Result<(), Error> {
-    let damaged = |why: String| Error::not_a_metastore(format!("{name}: {why}"));
+    let corrupt = |why: String| Error::not_a_metastore(format!("{name}: {why}"));
     let transaction = database.begin_read().map_err(|error| Error::file(name, error))?;
     let meta = match transaction.open_table(META) {
         Ok(meta) => meta,
         Err(TableError::TableDoesNotExist(_)) => {
-            return Err(damaged("the redb file belongs to another program".into()));
+            return Err(corrupt("the redb file belongs to another program".into()));
         }
-        Err(error) => return Err(damaged(error.to_string())),
+        Err(error) => return Err(corrupt(error.to_string())),
     };
     let format = meta.get(META_FORMAT).map_err(|error| Error::file(name, error))?;
     let format = format.and_then(|format| format.value().try_into().ok());
     match format.map(u32::from_le_bytes) {
         Some(found) if FORMATS.contains(&found) => Ok(()),
         Some(found) if found > FORMAT => Err(Error::NewerFormat { found }),
-        Some(found) => Err(damaged(format!("format {found} is too old for this release"))),
-        None => Err(damaged("the format version is missing".into())),
+        Some(found) => Err(corrupt(format!("format {found} is too old for this release"))),
+        None => Err(corrupt("the format version is missing".into())),
     }
 }
 

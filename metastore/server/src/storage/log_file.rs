@@ -107,26 +107,26 @@ impl LogFile {
     }
 
     fn verify(&self) -> Result<RecoveredLog, StateError> {
-        let transaction = self.0.begin_read().map_err(damaged)?;
-        let meta = transaction.open_table(META).map_err(damaged)?;
+        let transaction = self.0.begin_read().map_err(corrupt)?;
+        let meta = transaction.open_table(META).map_err(corrupt)?;
         let stored = stored_identity(&meta)?;
-        let vote = value(&meta, META_VOTE)?.map(Vote::decode).transpose().map_err(damaged)?;
-        let purged = value(&meta, META_PURGED)?.map(LogId::decode).transpose().map_err(damaged)?;
+        let vote = value(&meta, META_VOTE)?.map(Vote::decode).transpose().map_err(corrupt)?;
+        let purged = value(&meta, META_PURGED)?.map(LogId::decode).transpose().map_err(corrupt)?;
         let first = purged.map_or(0, |purged| purged.index + 1);
         let landmarks = value(&meta, META_LANDMARKS)?.map(StoredLandmarks::decode);
-        let landmarks = landmarks.transpose().map_err(damaged)?.unwrap_or_default();
+        let landmarks = landmarks.transpose().map_err(corrupt)?.unwrap_or_default();
         let mut landmarks = Landmarks::from_committed(landmarks.committed);
         let mut last = purged;
         let mut next = first;
-        let entries = transaction.open_table(ENTRIES).map_err(damaged)?;
-        for row in entries.range::<u64>(..).map_err(damaged)? {
-            let (index, sealed) = row.map_err(damaged)?;
+        let entries = transaction.open_table(ENTRIES).map_err(corrupt)?;
+        for row in entries.range::<u64>(..).map_err(corrupt)? {
+            let (index, sealed) = row.map_err(corrupt)?;
             let entry = decode_entry(index.value(), sealed.value())?;
             if entry.log_id.index != next {
-                return Err(damaged(format!("entry {next} is missing: found {}", index.value())));
+                return Err(corrupt(format!("entry {next} is missing: found {}", index.value())));
             }
             if last.is_some_and(|last| entry.log_id.leader_id < last.leader_id) {
-                return Err(damaged(format!("entry {next} has a lower term than its predecessor")));
+                return Err(corrupt(format!("entry {next} has a lower term than its predecessor")));
             }
             landmarks.on_append(last, &entry);
             last = Some(entry.log_id);
@@ -162,7 +162,7 @@ impl LogFile {
             write_all(&transaction, changes)?;
             Ok(transaction.commit()?)
         };
-        commit().map_err(|error: redb::Error| damaged(error))
+        commit().map_err(|error: redb::Error| corrupt(error))
     }
 
     /// Reads the entries of a range, at most `bytes_max` in all, but at least one. Skips entries that
@@ -172,12 +172,12 @@ impl LogFile {
         range: RangeInclusive<u64>,
         bytes_max: usize,
     ) -> Result<ReadEntries, StateError> {
-        let transaction = self.0.begin_read().map_err(damaged)?;
-        let table = transaction.open_table(ENTRIES).map_err(damaged)?;
+        let transaction = self.0.begin_read().map_err(corrupt)?;
+        let table = transaction.open_table(ENTRIES).map_err(corrupt)?;
         let mut entries = Vec::new();
         let mut bytes = 0;
-        for row in table.range(range).map_err(damaged)? {
-            let (index, sealed) = row.map_err(damaged)?;
+        for row in table.range(range).map_err(corrupt)? {
+            let (index, sealed) = row.map_err(corrupt)?;
             bytes += sealed.value().len();
             if bytes > bytes_max && !entries.is_empty() {
                 return Ok(ReadEntries { entries, is_partial: true });
@@ -247,28 +247,28 @@ fn value(
     meta: &impl ReadableTable<&'static str, &'static [u8]>,
     name: &str,
 ) -> Result<Option<Bytes>, StateError> {
-    let Some(sealed) = meta.get(name).map_err(damaged)? else { return Ok(None) };
+    let Some(sealed) = meta.get(name).map_err(corrupt)? else { return Ok(None) };
     match unseal(name.as_bytes(), sealed.value()) {
         Some(value) => Ok(Some(Bytes::copy_from_slice(value))),
-        None => Err(damaged(format!("the {name} record is corrupt"))),
+        None => Err(corrupt(format!("the {name} record is corrupt"))),
     }
 }
 
 fn decode_entry(index: u64, sealed: &[u8]) -> Result<Entry, StateError> {
     let value = unseal(&index.to_le_bytes(), sealed)
-        .ok_or_else(|| damaged(format!("entry {index} is corrupt")))?;
+        .ok_or_else(|| corrupt(format!("entry {index} is corrupt")))?;
     let entry = Entry::decode(Bytes::copy_from_slice(value))
-        .map_err(|error| damaged(format!("entry {index}: {error}")))?;
+        .map_err(|error| corrupt(format!("entry {index}: {error}")))?;
     if entry.log_id.index != index {
-        return Err(damaged(format!("entry {} is stored as entry {index}", entry.log_id.index)));
+        return Err(corrupt(format!("entry {} is stored as entry {index}", entry.log_id.index)));
     }
     Ok(entry)
 }
 
 fn no_identity() -> StateError {
-    damaged("the identity of the member is missing")
+    corrupt("the identity of the member is missing")
 }
 
-fn damaged(why: impl Display) -> StateError {
+fn corrupt(why: impl Display) -> StateError {
     StateError(format!("{LOG}: {why}"))
 }

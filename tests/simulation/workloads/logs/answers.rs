@@ -12,7 +12,7 @@ use crate::oracle::Oracle;
 
 /// The answers about all logs. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct Answers(Arc<Mutex<BTreeMap<String, History>>>);
+pub(crate) struct Responses(Arc<Mutex<BTreeMap<String, History>>>);
 
 /// What clients were told of a log.
 #[derive(Default)]
@@ -47,7 +47,7 @@ pub(super) struct Takeover {
     end: u64,
 }
 
-impl Answers {
+impl Responses {
     /// Notes that a client begins to take a log over.
     pub(super) fn begin_takeover(&self, log: &str) -> Takeover {
         let mut logs = self.lock();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use inkfast_metastore::{Error, Metastore, RemoteMetastore, Scan, Transaction};
 use tokio::time::{Instant, sleep};
 
-use super::Answers;
+use super::Responses;
 use crate::workloads::Session;
 
 /// Longer than most elections, so that a lease can be kept alive across them.
@@ -77,7 +77,7 @@ async fn hold(session: &Session, store: &RemoteMetastore) -> Result<(), Error> {
 }
 
 /// Checks that all leases end with their keys once no client keeps them alive, and that other keys stay.
-pub(super) async fn check(store: &RemoteMetastore, answers: &Answers) -> Result<(), String> {
+pub(super) async fn check(store: &RemoteMetastore, answers: &Responses) -> Result<(), String> {
     if let Ok(lease) = store.grant_lease(TTL).await {
         let write = Transaction::new().put_leased(format!("{PREFIX}last"), "", lease);
         let _ = store.commit(write).await;

@@ -12,7 +12,7 @@ use inkfast_metastore::{
     Error, KeyValue, LeaseId, MemoryMetastore, Metastore, Page, Scan, Transaction, Version, Watch,
 };
 use inkfast_protocol::log::{
-    LogAnswer, LogMetadata, LogOperation, LogRequest, LogStep, Roll, TakeOver, Trim,
+    LogMetadata, LogOperation, LogRequest, LogResponse, LogStep, Roll, TakeOver, Trim,
     VersionedLedger, VersionedLog,
 };
 use inkfast_protocol::writer::CasOutcome;
@@ -170,24 +170,24 @@ impl Cluster {
         loop {
             step = match step {
                 LogStep::Request(request) => {
-                    operation.on_answer(self.answer(request, O::NEEDS_END).await)
+                    operation.on_response(self.respond(request, O::NEEDS_END).await)
                 }
                 LogStep::Done(output) => return output,
             };
         }
     }
 
-    async fn answer(&self, request: LogRequest, needs_end: bool) -> LogAnswer {
+    async fn respond(&self, request: LogRequest, needs_end: bool) -> LogResponse {
         let (catalog, name) = (&self.catalog, &self.name);
         let read = async |ids: Vec<LedgerId>| {
             let mut found = Vec::new();
             for id in ids {
                 found.extend(catalog.existing_ledger(id).await.unwrap());
             }
-            LogAnswer::Ledgers(found)
+            LogResponse::Ledgers(found)
         };
         match request {
-            LogRequest::ReadLog => LogAnswer::Log(catalog.log(name).await.unwrap()),
+            LogRequest::ReadLog => LogResponse::Log(catalog.log(name).await.unwrap()),
             LogRequest::ReadLedgers(ids) => read(ids).await,
             LogRequest::Recover(id) => {
                 let found = catalog.existing_ledger(id).await.unwrap();
@@ -199,15 +199,15 @@ impl Cluster {
                 }
                 read(vec![id]).await
             }
-            LogRequest::PrepareLedger => LogAnswer::Prepared(self.prepare().await),
-            LogRequest::CheckBookies => LogAnswer::BookiesRegistered,
+            LogRequest::PrepareLedger => LogResponse::Prepared(self.prepare().await),
+            LogRequest::CheckBookies => LogResponse::BookiesRegistered,
             LogRequest::Commit(change) => {
                 let details = ChangeDetails::default();
-                LogAnswer::Committed(catalog.commit_log(name, &change, &details).await.unwrap())
+                LogResponse::Committed(catalog.commit_log(name, &change, &details).await.unwrap())
             }
             LogRequest::DeleteCursors(id) => {
                 catalog.delete_dependents(name, id).await.unwrap();
-                LogAnswer::CursorsDeleted
+                LogResponse::CursorsDeleted
             }
         }
     }

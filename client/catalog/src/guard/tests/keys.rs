@@ -35,7 +35,7 @@ fn row(kind: Kind, name: &str, keys: &Keys) -> Row {
         }
         Kind::Namespace => (Key::Namespace("default".into(), id(3)), empty, ALL, ADMIN),
         Kind::Request => (Key::Request(uuid), number, ALL, ADMIN),
-        Kind::Holding => (Key::Holding(BOOKIE, id(3)), empty, ALL, unleased(BOOKIES)),
+        Kind::Replica => (Key::Replica(BOOKIE, id(3)), empty, ALL, unleased(BOOKIES)),
         Kind::Deleted => (
             Key::Deleted(id(1)),
             stored(Key::Deleted(id(1))),
@@ -81,7 +81,7 @@ fn row(kind: Kind, name: &str, keys: &Keys) -> Row {
             (Key::Cookie(BOOKIE), cookie("own"), ALL, [BOOKIES, BOOKIES, NOBODY, NOBODY])
         }
         Kind::Registration => (Key::Registration(BOOKIE), empty, ALL, [BOOKIES; 4]),
-        Kind::Place => (Key::Place(BOOKIE), empty, ALL, unleased(BOOKIES)),
+        Kind::LastRegistration => (Key::LastRegistration(BOOKIE), empty, ALL, unleased(BOOKIES)),
         Kind::Directory => (Key::Directory(BOOKIE, uuid), empty, ALL, unleased(BOOKIES)),
         Kind::Collected => (Key::Collected(BOOKIE), number, ALL, unleased(BOOKIES)),
         Kind::Drain => (Key::Drain(BOOKIE), empty, ALL, ADMIN),
@@ -165,7 +165,7 @@ async fn a_bookie_writes_no_key_of_another() {
     for write in [
         put(Key::Cookie(BOOKIE), &cookie("other"), None),
         put(Key::Registration(BOOKIE), &registration.to_stored(), None),
-        put(Key::Place(BOOKIE), &registration.to_stored(), None),
+        put(Key::LastRegistration(BOOKIE), &registration.to_stored(), None),
     ] {
         request(&keys, "app", write).assert_refused(Role::Bookie, "only the role admin");
     }

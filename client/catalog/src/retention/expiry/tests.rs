@@ -79,7 +79,7 @@ fn a_new_writer_does_not_reset_the_age() {
     let times = closed.with_times(&[], id(0), clocks(NOW, NOW));
     log.segments[3] = Segment { ledger: id(9), created_at_ms: NOW + HOUR, ..log.segments[3] };
     let closed = ClosedSegments { log: &log, last_count: None };
-    assert!(!closed.lack_times(&times));
+    assert!(!closed.needs_times(&times));
     assert_eq!(closed.with_times(&times, id(0), clocks(NOW + HOUR, NOW + HOUR)), times);
 }
 
@@ -87,7 +87,7 @@ fn a_new_writer_does_not_reset_the_age() {
 fn a_closed_last_segment_expires_too() {
     let log = log();
     let closed = ClosedSegments { log: &log, last_count: Some(5) };
-    assert!(closed.lack_times(&[CloseTime { end: 30, time_ms: 0 }]));
+    assert!(closed.needs_times(&[CloseTime { end: 30, time_ms: 0 }]));
     assert_eq!(by_age(closed, &[CloseTime { end: 35, time_ms: 0 }], Some(clocks(NOW, NOW))), 35);
 }
 

@@ -43,9 +43,9 @@ struct DirectoryView {
 impl BookieDetails {
     pub(super) async fn read(catalog: &Catalog, bookie: BookieId) -> Result<Self, Error> {
         let cookie = catalog.cookie(bookie).await?.unwrap_or_default();
-        let copies =
+        let replicas =
             catalog.replication_status().await?.bookies.remove(&bookie).unwrap_or_default();
-        let registration = copies.registration.as_ref();
+        let registration = replicas.registration.as_ref();
         let directories = catalog.directories_of(bookie).await?.into_iter();
         let directories = directories.map(|(log, _, state)| DirectoryView {
             log: log.to_string(),
@@ -62,9 +62,9 @@ impl BookieDetails {
             capacity_bytes: registration.map(|found| found.capacity_bytes),
             free_bytes: registration.map(|found| found.free_bytes),
             addresses: registration.map(|found| found.addresses.clone()).unwrap_or_default(),
-            ledgers: copies.ledgers.len(),
-            incomplete_ledgers: copies.incomplete.len(),
-            missing_bytes: copies.missing_bytes(),
+            ledgers: replicas.ledgers.len(),
+            incomplete_ledgers: replicas.incomplete.len(),
+            missing_bytes: replicas.missing_bytes(),
             directories: directories.collect(),
         })
     }

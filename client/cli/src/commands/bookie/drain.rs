@@ -228,7 +228,7 @@ async fn watch_drain(bookie: BookieId, config: Option<&Path>) -> Result<(), Comm
     let mut reported = String::new();
     loop {
         let status = client.replication_status().await?;
-        let ledgers = status.bookies.get(&bookie).map(|copies| &copies.ledgers[..]);
+        let ledgers = status.bookies.get(&bookie).map(|replicas| &replicas.ledgers[..]);
         let ledgers = ledgers.unwrap_or_default();
         moved.extend(ledgers);
         let count = ledgers.len();

@@ -39,9 +39,9 @@ impl ImpactView {
     /// An incomplete replica counts as missing.
     pub(super) async fn read(client: &Client, bookies: &BTreeSet<BookieId>) -> Result<Self, Error> {
         let (catalog, status) = (client.catalog(), client.replication_status().await?);
-        let mut lacking = status.under_replicated();
+        let mut under_replicated = status.under_replicated();
         let named = bookies.iter().filter_map(|bookie| status.bookies.get(bookie));
-        let ledgers: BTreeSet<_> = named.flat_map(|copies| copies.ledgers.clone()).collect();
+        let ledgers: BTreeSet<_> = named.flat_map(|replicas| replicas.ledgers.clone()).collect();
         let read = |ledger: LedgerId| async move {
             match catalog.ledger(ledger).await {
                 Err(CatalogError::LedgerDeleted(_) | CatalogError::LedgerNotFound(_)) => Ok(None),
@@ -52,7 +52,7 @@ impl ImpactView {
         let mut view = Self::default();
         while let Some(metadata) = metadata.try_next().await? {
             let Some(metadata) = metadata else { continue };
-            let mut without = lacking.remove(&metadata.ledger).unwrap_or_default();
+            let mut without = under_replicated.remove(&metadata.ledger).unwrap_or_default();
             without.extend(bookies);
             let affected = match metadata.impact_without(&without) {
                 None => continue,

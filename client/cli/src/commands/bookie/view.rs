@@ -48,16 +48,16 @@ impl BookiesView {
 
 impl BookieView {
     pub(crate) fn new(bookie: &Bookie) -> Self {
-        let Bookie { id, copies, place, .. } = bookie;
-        let registration = copies.registration.as_ref();
+        let Bookie { id, replicas, place, .. } = bookie;
+        let registration = replicas.registration.as_ref();
         let reason = registration.and_then(|found| found.read_only.clone());
         let mut warnings = registration.map(|found| found.warnings.clone()).unwrap_or_default();
-        warnings.retain(|warning| !copies.faults.contains(warning));
-        warnings.extend(copies.faults.iter().cloned());
+        warnings.retain(|warning| !replicas.faults.contains(warning));
+        warnings.extend(replicas.faults.iter().cloned());
         Self {
             id: id.to_string(),
             state: match reason {
-                _ if bookie.is_drained && copies.ledgers.is_empty() => "drained",
+                _ if bookie.is_drained && replicas.ledgers.is_empty() => "drained",
                 _ if bookie.is_drained => "draining",
                 _ if bookie.is_down() => "away",
                 Some(_) => "read-only",
@@ -68,9 +68,9 @@ impl BookieView {
             rack: place.rack.clone(),
             group: place.group.clone(),
             free_bytes: registration.map(|found| found.free_bytes),
-            ledgers: copies.ledgers.len(),
-            incomplete_ledgers: copies.incomplete.len(),
-            missing_bytes: copies.missing_bytes(),
+            ledgers: replicas.ledgers.len(),
+            incomplete_ledgers: replicas.incomplete.len(),
+            missing_bytes: replicas.missing_bytes(),
             certificate_ends_at_ms: registration.and_then(|found| found.certificate_ends_at_ms),
             version: registration.and_then(|found| found.release.clone()),
             warnings,

@@ -90,7 +90,7 @@ impl DirectoryView {
                     format!("sound, up to {segment} at offset {offset}")
                 }
                 IndexReport::Missing => "missing".to_owned(),
-                IndexReport::Damaged(_) => "unreadable".to_owned(),
+                IndexReport::Corrupt(_) => "unreadable".to_owned(),
             },
             torn_tail: report.torn_tail.map(|cut| {
                 format!("{} bytes of {} from offset {} on", cut.bytes, cut.segment, cut.offset)

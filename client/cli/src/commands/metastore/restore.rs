@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use inkfast::restore::{Request, Survey, survey};
+use inkfast::restore::{Prepared, Request, prepare};
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_catalog::restore::InForce;
 use inkfast_catalog::restored::fence_writers;
@@ -20,7 +20,7 @@ use crate::config::{self, User};
 use crate::error::CommandError;
 use crate::input::confirm;
 use crate::output::{Progress, counted, note, print_line};
-use view::{print_in_force, print_survey};
+use view::{print_in_force, print_prepared};
 
 mod view;
 
@@ -106,10 +106,10 @@ impl RestoreArgs {
             .map(|dir| prepare_member(&Disks::Os, dir).map(|it| (it, dir)))
             .transpose()?;
         let first = first_number(SystemTime::now())?;
-        let found = survey(&endpoint, Request { first_number: first, ..request }).await?;
+        let found = prepare(&endpoint, Request { first_number: first, ..request }).await?;
         let report = found.plan.report();
         drop(progress);
-        print_survey(&found, &report, file)?;
+        print_prepared(&found, &report, file)?;
         if report.risks_loss() && !self.accept_loss {
             return Err(CommandError::Failed(format!(
                 "{} may have the only replicas of confirmed records: start each and repeat the command, with \
@@ -117,7 +117,7 @@ impl RestoreArgs {
                 counted(report.unsure_count, "bookie")
             )));
         }
-        let (Some((member, dir)), Some(cluster), Survey { plan, .. }) =
+        let (Some((member, dir)), Some(cluster), Prepared { plan, .. }) =
             (member, endpoint.cluster(), found)
         else {
             return Ok(());

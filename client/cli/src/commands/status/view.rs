@@ -56,8 +56,8 @@ impl ClusterView {
         let down = health.bookies.0.iter().filter(|bookie| bookie.is_down());
         let down: BTreeSet<_> = down.map(|bookie| bookie.id).collect();
         let mut counts = BTreeMap::<usize, usize>::new();
-        for lacking in health.under_replicated.values() {
-            *counts.entry(lacking.intersection(&down).count()).or_default() += 1;
+        for under_replicated in health.under_replicated.values() {
+            *counts.entry(under_replicated.intersection(&down).count()).or_default() += 1;
         }
         // These have incomplete replicas, but no bookie down.
         counts.remove(&0);
@@ -85,7 +85,7 @@ impl ClusterView {
                 .iter()
                 .map(|it| it.to_string())
                 .collect(),
-            metadata_mirrors: health.bookies.0.iter().filter(|it| it.copies.has_mirror).count(),
+            metadata_mirrors: health.bookies.0.iter().filter(|it| it.replicas.has_mirror).count(),
             problems: all_except(Severity::Warning),
             warnings: all_except(Severity::Unhealthy),
             repaired_per_second: None,
@@ -126,9 +126,11 @@ impl fmt::Display for ClusterView {
             write!(f, "\n\nWARNING: {warning}")?;
         }
         let degraded: usize = self.degraded_ledgers.iter().map(|degraded| degraded.ledgers).sum();
-        let lacking = degraded.max(count);
-        if let Some(rate) = self.repaired_per_second.filter(|rate| *rate > 0.0 && lacking > 0) {
-            let left = lacking as f64 / rate;
+        let under_replicated = degraded.max(count);
+        if let Some(rate) =
+            self.repaired_per_second.filter(|rate| *rate > 0.0 && under_replicated > 0)
+        {
+            let left = under_replicated as f64 / rate;
             write!(f, "\nrepairing {rate:.0} ledgers/s, {left:.0} s left")?;
         }
         match self.metadata_mirrors {

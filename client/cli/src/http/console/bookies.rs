@@ -65,24 +65,25 @@ pub(super) fn bookie(monitor: &Monitor, parameters: &Parameters) -> Json {
     };
     let bookie = health.bookies.0.iter().find(|it| it.id == id).ok_or_else(unknown)?;
     let replica = |ledger: &LedgerId| {
-        let (known, lacking) = (survey.ledgers.get(ledger)?, health.under_replicated.get(ledger));
+        let (known, under_replicated) =
+            (survey.ledgers.get(ledger)?, health.under_replicated.get(ledger));
         Some(ReplicaView {
             ledger: ledger.get(),
             log: known.log.as_deref(),
             open: !matches!(known.state, LedgerState::Closed { .. }),
             bytes: known.size.map(|_| known.bytes_on(id)),
-            missing: lacking.is_some_and(|bookies| bookies.contains(&id)),
-            under_replicated: lacking.is_some(),
+            missing: under_replicated.is_some_and(|bookies| bookies.contains(&id)),
+            under_replicated: under_replicated.is_some(),
             misplaced: health.misplaced.contains_key(ledger),
         })
     };
-    let page = bookie.copies.ledgers.iter().rev().skip(parameters.from()).take(PAGE);
+    let page = bookie.replicas.ledgers.iter().rev().skip(parameters.from()).take(PAGE);
     let load = monitor.state().loads.bookies.get(&id).cloned();
     json(&BookieDetails {
         certificate: bookie.place.certificate.as_deref(),
         certificate_renew_at_ms: bookie.place.certificate_renew_at_ms,
         load,
-        ledger_count: bookie.copies.ledgers.len(),
+        ledger_count: bookie.replicas.ledgers.len(),
         ledgers: page.filter_map(replica).collect(),
     })
 }

@@ -74,7 +74,7 @@ pub(super) fn overview(monitor: &Monitor) -> Json {
         view: BookieView::new(bookie),
         down: bookie.is_down(),
         unresponsive: state.loads.unresponsive.contains(&bookie.id),
-        capacity_bytes: bookie.copies.registration.as_ref().map(|it| it.capacity_bytes),
+        capacity_bytes: bookie.replicas.registration.as_ref().map(|it| it.capacity_bytes),
         stored_bytes: survey.map_or(0, |survey| survey.totals.stored_bytes(bookie.id)),
         load: state.loads.bookies.get(&bookie.id).map(|load| load.rates),
     };

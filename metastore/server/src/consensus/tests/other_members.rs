@@ -139,26 +139,26 @@ fn majority_needs_free_disk_space() {
             all[member].store.space().set(Space { device: 1, capacity_bytes: 1 << 40, free_bytes });
             sleep(Duration::from_secs(5)).await;
         };
-        assert_eq!(leader.lack_of_space(), None);
+        assert_eq!(leader.space_shortage(), None);
         set_free(1, 1000).await;
-        assert_eq!(leader.lack_of_space(), None);
+        assert_eq!(leader.space_shortage(), None);
         set_free(2, 200 << 20).await;
-        let (level, why) = leader.lack_of_space().unwrap();
+        let (level, why) = leader.space_shortage().unwrap();
         assert_eq!(level, SpaceLevel::Low);
         assert!(why.contains(&all[1].identity.id.to_string()), "{why}");
         assert!(why.contains(&all[2].identity.id.to_string()), "{why}");
 
         set_free(2, 1 << 30).await;
-        assert_eq!(leader.lack_of_space(), None);
+        assert_eq!(leader.space_shortage(), None);
         // Now every change needs the member with the full disk.
         network.state().members.remove(&all[2].identity.id);
         sleep(Duration::from_secs(5)).await;
-        assert!(leader.lack_of_space().is_some());
+        assert!(leader.space_shortage().is_some());
         set_free(1, 1 << 30).await;
-        assert_eq!(leader.lack_of_space(), None);
+        assert_eq!(leader.space_shortage(), None);
         // The leader would stop, although the others have space.
         set_free(0, 1000).await;
-        assert_eq!(leader.lack_of_space().unwrap().0, SpaceLevel::Full);
+        assert_eq!(leader.space_shortage().unwrap().0, SpaceLevel::Full);
         assert!(leader.warnings()[0].contains("nearly full"), "{:?}", leader.warnings());
     });
 }

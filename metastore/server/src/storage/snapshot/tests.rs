@@ -150,10 +150,10 @@ fn damaged_or_incomplete_snapshot_is_refused() {
         };
         let twice = [chunks.as_slice(), &chunks[last..]].concat();
         let all = [without(0), without(1), without(last), swapped, flipped, twice, Vec::new()];
-        for (number, damaged) in all.into_iter().enumerate() {
+        for (number, corrupt) in all.into_iter().enumerate() {
             let (disk, other) = filled(3).await;
             let before = all_rows(&other).await;
-            assert!(receive(&other, damaged).await.is_err(), "damage {number}");
+            assert!(receive(&other, corrupt).await.is_err(), "damage {number}");
             assert_eq!(disk.list().unwrap(), ["log.redb", "state.redb"]);
             assert_eq!(all_rows(&other).await, before);
         }

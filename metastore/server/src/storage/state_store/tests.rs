@@ -125,8 +125,8 @@ async fn operations_fail_when_the_disk_does_not_answer() {
 
 #[tokio::test(start_paused = true)]
 async fn a_suspended_process_has_not_waited_for_its_disk() {
-    let (answer, answered) = mpsc::channel();
-    let work = move || Ok(answered.recv().unwrap());
+    let (answer, responded) = mpsc::channel();
+    let work = move || Ok(responded.recv().unwrap());
     let mut running = pin!(run_within(Executor::Threads, DISK_DEADLINE, work));
     assert_eq!(poll_immediate(&mut running).await, None);
     advance(2 * DISK_DEADLINE).await;

@@ -147,11 +147,11 @@ struct EchoService;
 impl Service for EchoService {
     async fn serve(&self, _peer: Arc<Peer>, stream: Stream) {
         // An error is expected: the client closes the stream when it has measured.
-        let _ = answer(stream).await;
+        let _ = respond(stream).await;
     }
 }
 
-async fn answer(Stream { mut sender, mut receiver }: Stream) -> Result<(), Error> {
+async fn respond(Stream { mut sender, mut receiver }: Stream) -> Result<(), Error> {
     while let Some(frame) = receiver.next().await? {
         let mut frames = FrameBatch::default();
         if frame.kind == REPEAT {

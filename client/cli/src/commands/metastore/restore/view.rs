@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::path::Path;
 
-use inkfast::restore::Survey;
+use inkfast::restore::Prepared;
 use inkfast_catalog::guard::{describe_acl, describe_limits};
 use inkfast_catalog::restore::{InForce, LOST_AND_FOUND, Report};
 
@@ -13,21 +13,21 @@ use crate::output::{note, print_line};
 /// How many names a line lists.
 const LISTED_MAX: usize = 20;
 
-pub(super) fn print_survey(
-    survey: &Survey,
+pub(super) fn print_prepared(
+    prepared: &Prepared,
     report: &Report,
     backup: Option<&Path>,
 ) -> Result<(), CommandError> {
-    for (address, why) in &survey.failures {
+    for (address, why) in &prepared.failures {
         note(format_args!("warning: bookie {address} does not respond: {why}"));
     }
-    if !survey.is_exact {
+    if !prepared.is_exact {
         note(format_args!(
             "warning: the bookies cannot fence the writers, because admin.pem is missing or a bookie runs a \
              release before 0.1.3: every log gets a gap, and `inkfast ledger recover --all` must close the ledgers"
         ));
     }
-    match (&survey.mirror, backup) {
+    match (&prepared.mirror, backup) {
         (Some(bookie), _) => print_line(format_args!("metadata: the mirror on bookie {bookie}"))?,
         (None, Some(backup)) => {
             print_line(format_args!("metadata: the backup {}", backup.display()))?

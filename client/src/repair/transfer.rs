@@ -13,7 +13,7 @@ use crate::bookies::{AddEvent, Bookies, SendQueue};
 /// The most bytes that were sent and that a bookie has not written yet, apart from one entry.
 const UNWRITTEN_BYTES_MAX: usize = 4 << 20;
 
-pub(super) struct Copies<'a> {
+pub(super) struct Transfer<'a> {
     ledger: LedgerId,
     replication: Replication,
     /// The bookies that get copies, each with its place in the ensemble.
@@ -27,7 +27,7 @@ pub(super) struct Copies<'a> {
     unwritten_bytes: usize,
 }
 
-impl<'a> Copies<'a> {
+impl<'a> Transfer<'a> {
     pub(super) fn new(
         connections: &Bookies,
         metadata: &LedgerMetadata,
@@ -105,7 +105,7 @@ mod tests {
     async fn a_write_ends_with_its_acknowledgement_however_late_that_is_taken() {
         let (sender, events) = mpsc::unbounded_channel();
         let (entry, sent_at) = (EntryId::FIRST, Instant::now());
-        let mut copies = Copies {
+        let mut transfer = Transfer {
             ledger: LedgerId::new(1).unwrap(),
             replication: Replication::DEFAULT,
             bookies: &BTreeMap::new(),
@@ -117,7 +117,7 @@ mod tests {
         let took = Duration::from_secs(5);
         let added = AddEvent::Added { first: entry, last: entry, is_followed: false };
         sender.send((0, added, sent_at + took)).unwrap();
-        assert_eq!(copies.written().await.unwrap(), took);
-        assert!(copies.are_written());
+        assert_eq!(transfer.written().await.unwrap(), took);
+        assert!(transfer.are_written());
     }
 }

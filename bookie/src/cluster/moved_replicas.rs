@@ -3,7 +3,7 @@
 //! A repair may be copying the same ledger back, before the metadata names this bookie again. So a removal has
 //! three steps:
 //! 1. The bookie refuses new sessions of repairs for the ledger.
-//! 2. It [renounces](Catalog::renounce_copies) the ledger. A repair whose session is older has read older metadata,
+//! 2. It [renounces](Catalog::renounce_replicas) the ledger. A repair whose session is older has read older metadata,
 //!    and can no longer commit.
 //! 3. It removes the entries, and then accepts sessions again.
 //!
@@ -133,7 +133,7 @@ impl Removal {
         let renounced = stream::iter(ledgers).map(|ledger| async move {
             let Some(known) = catalog.moved_ledger(ledger, bookie).await? else { return Ok(None) };
             let refusal = known.value.entry_count().map(|_| writers.refuse_repairs(ledger));
-            let is_renounced = catalog.renounce_copies(known.clone()).await?;
+            let is_renounced = catalog.renounce_replicas(known.clone()).await?;
             Ok::<_, Failure>(Some((known.value, refusal.filter(|_| is_renounced))))
         });
         let outcomes: Vec<_> = renounced.buffer_unordered(REQUESTS_MAX).try_collect().await?;

@@ -10,7 +10,7 @@ pub struct ReplayReport {
     pub torn_tail: Option<TornTail>,
     /// Ranges that were durable and are now unreadable. If there are any, the journal cannot prove
     /// that a record never existed.
-    pub damages: Vec<JournalDamage>,
+    pub corruptions: Vec<JournalCorruption>,
 }
 
 /// A partially written batch at the end of the journal.
@@ -26,7 +26,7 @@ pub struct TornTail {
 
 /// A part of the journal that was durable and is now unreadable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum JournalDamage {
+pub enum JournalCorruption {
     /// Corrupt bytes within a segment.
     #[error("{segment} is corrupt: {bytes} bytes at offset {offset}")]
     Range {
@@ -47,7 +47,7 @@ pub enum JournalDamage {
     },
 }
 
-impl JournalDamage {
+impl JournalCorruption {
     /// Returns the damaged segments.
     pub(crate) fn segments(&self) -> impl Iterator<Item = SegmentNumber> + use<> {
         let numbers = match self {

@@ -15,9 +15,9 @@ const DISPLAYED_MAX: usize = 20;
 
 /// Damaged byte ranges of a segment, in ascending order.
 #[derive(Clone, Default)]
-pub(super) struct DamagedRanges(Vec<Range<u32>>);
+pub(super) struct CorruptRanges(Vec<Range<u32>>);
 
-impl DamagedRanges {
+impl CorruptRanges {
     pub(super) const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -29,7 +29,7 @@ impl DamagedRanges {
     /// Adds an item of a scan if it is damaged. Items come in ascending order.
     pub(super) fn check(&mut self, item: ScanItem<'_>) {
         match item {
-            ScanItem::Damage { offset, bytes } => self.add(offset..offset + bytes),
+            ScanItem::Corruption { offset, bytes } => self.add(offset..offset + bytes),
             // The journal's checksum holds and the entry's own does not: it was damaged before it came
             // to the journal.
             ScanItem::Record(location, kind, payload)
@@ -61,14 +61,14 @@ impl DamagedRanges {
 
 /// Entries whose replica on this bookie is corrupt.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct DamagedEntries {
+pub(crate) struct CorruptEntries {
     /// At most a hundred thousand. Those of one segment are sorted.
     pub(crate) entries: Vec<(LedgerId, EntryId)>,
     /// How many there are beside them.
     pub(crate) unnamed: u64,
 }
 
-impl DamagedEntries {
+impl CorruptEntries {
     /// Adds an entry: by name if there are fewer than `entries_max`, else to the count.
     pub(super) fn add(&mut self, entry: (LedgerId, EntryId), entries_max: usize) {
         match self.entries.binary_search(&entry) {
@@ -80,7 +80,7 @@ impl DamagedEntries {
 }
 
 /// Displays how many entries there are, and the first of them.
-impl fmt::Display for DamagedEntries {
+impl fmt::Display for CorruptEntries {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let count = self.entries.len() as u64 + self.unnamed;
         write!(f, "{count} entries")?;

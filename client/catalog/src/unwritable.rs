@@ -12,7 +12,7 @@ use crate::{Catalog, CatalogError, Cookie, Key, Kind, Registration};
 
 /// A bookie that is down or read-only, and is expected to become writable again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct AwayBookie {
+pub struct UnwritableBookie {
     /// The bookie.
     pub bookie: BookieId,
     /// Whether it runs, and is only read-only. It can be fenced then.
@@ -27,10 +27,10 @@ impl Catalog {
     ///
     /// Bookies do not come back that are drained, that an operator has made read-only, or whose name a
     /// running bookie has now. `running` are the registrations of all running bookies.
-    pub async fn away_bookies(
+    pub async fn unwritable_bookies(
         &self,
         running: &[(BookieId, Registration)],
-    ) -> Result<Vec<AwayBookie>, CatalogError> {
+    ) -> Result<Vec<UnwritableBookie>, CatalogError> {
         let cookies = self.cookies().await?;
         let mut leaving = self.drained_bookies().await?;
         leaving.extend(self.read_only_bookies().await?);
@@ -41,20 +41,20 @@ impl Catalog {
         let distinct: BTreeSet<_> = names.iter().copied().collect();
         // Bookies may also share one certificate. Then its name says nothing about a single one.
         let is_succeeded = |name: &str| distinct.len() == names.len() && distinct.contains(name);
-        let mut away = Vec::new();
+        let mut unwritable = Vec::new();
         for (bookie, version, cookie) in &cookies {
-            let is_away = match registration(*bookie) {
+            let is_unwritable = match registration(*bookie) {
                 Some(found) => found.read_only.is_some(),
                 None => !is_succeeded(&cookie.name),
             };
-            if is_away && !leaving.contains(bookie) {
+            if is_unwritable && !leaving.contains(bookie) {
                 let is_running = registration(*bookie).is_some();
-                let found = AwayBookie { bookie: *bookie, is_running, cookie: *version };
-                away.push((!is_running, u64::MAX - cookie.formatted_at_ms, found));
+                let found = UnwritableBookie { bookie: *bookie, is_running, cookie: *version };
+                unwritable.push((!is_running, u64::MAX - cookie.formatted_at_ms, found));
             }
         }
-        away.sort_by_key(|(is_stopped, age, _)| (*is_stopped, *age));
-        Ok(away.into_iter().map(|(.., found)| found).collect())
+        unwritable.sort_by_key(|(is_stopped, age, _)| (*is_stopped, *age));
+        Ok(unwritable.into_iter().map(|(.., found)| found).collect())
     }
 
     /// Returns the cookies of all bookies, with their versions.
@@ -70,8 +70,11 @@ impl Catalog {
 /// was removed meanwhile, and no repair would replace it.
 ///
 /// These must be the last conditions: a [conflict](explain) on one of them then means that all others hold.
-pub(crate) fn require(mut transaction: Transaction, away: &[AwayBookie]) -> Transaction {
-    for AwayBookie { bookie, cookie, .. } in away {
+pub(crate) fn require(
+    mut transaction: Transaction,
+    unwritable: &[UnwritableBookie],
+) -> Transaction {
+    for UnwritableBookie { bookie, cookie, .. } in unwritable {
         let exists = at(Key::Cookie(*bookie), Some(*cookie));
         transaction.conditions.extend([exists, at(Key::Drain(*bookie), None)]);
     }
@@ -110,9 +113,9 @@ mod tests {
         catalog
     }
 
-    async fn away(catalog: &Catalog, running: &[(BookieId, Registration)]) -> Vec<BookieId> {
-        let away = catalog.away_bookies(running).await.unwrap();
-        away.iter().map(|away| away.bookie).collect()
+    async fn unwritable(catalog: &Catalog, running: &[(BookieId, Registration)]) -> Vec<BookieId> {
+        let unwritable = catalog.unwritable_bookies(running).await.unwrap();
+        unwritable.iter().map(|unwritable| unwritable.bookie).collect()
     }
 
     fn running(bookies: impl IntoIterator<Item = u128>) -> Vec<(BookieId, Registration)> {
@@ -124,27 +127,27 @@ mod tests {
         let catalog = catalog_with(&["a", "b", "c", "d", "e", "a"]).await;
         let mut running = running([0, 1]);
         // The last bookie has the name of the first one, which runs.
-        assert_eq!(away(&catalog, &running).await, [id(4), id(3), id(2)]);
+        assert_eq!(unwritable(&catalog, &running).await, [id(4), id(3), id(2)]);
         running[1].1.read_only = Some("its disk is full".to_owned());
-        assert_eq!(away(&catalog, &running).await, [id(1), id(4), id(3), id(2)]);
+        assert_eq!(unwritable(&catalog, &running).await, [id(1), id(4), id(3), id(2)]);
         catalog.set_drained(id(4), true).await.unwrap();
         catalog.set_read_only(id(1), true).await.unwrap();
-        assert_eq!(away(&catalog, &running).await, [id(3), id(2)]);
+        assert_eq!(unwritable(&catalog, &running).await, [id(3), id(2)]);
     }
 
     #[tokio::test]
     async fn the_name_of_a_shared_certificate_excludes_no_bookie() {
         let catalog = catalog_with(&["bookie", "bookie", "bookie"]).await;
-        assert_eq!(away(&catalog, &running([0, 1])).await, [id(2)]);
+        assert_eq!(unwritable(&catalog, &running([0, 1])).await, [id(2)]);
     }
 
     #[tokio::test]
     async fn no_ledger_is_created_on_a_bookie_that_is_drained_or_removed() {
         let catalog = catalog_with(&["a", "b", "c"]).await;
-        let away = catalog.away_bookies(&running([0, 1])).await.unwrap();
+        let unwritable = catalog.unwritable_bookies(&running([0, 1])).await.unwrap();
         let create = async || {
             let metadata = open_ledger(catalog.next_ledger_id().await.unwrap());
-            catalog.create_without(&away, &metadata).await
+            catalog.create_without(&unwritable, &metadata).await
         };
         assert!(matches!(create().await, Ok(Some(_))));
         catalog.set_drained(id(2), true).await.unwrap();

@@ -14,7 +14,7 @@ async fn a_corrupt_byte_before_the_last_batch_is_damage() {
             let (_, shown, replayed) = reopen(&disk);
             assert_eq!(
                 replayed,
-                ReplayReport { torn_tail: None, damages: vec![range(1, start, next)] }
+                ReplayReport { torn_tail: None, corruptions: vec![range(1, start, next)] }
             );
             assert_eq!(shown, [&all[..victim], &all[victim + 1..]].concat(), "at {offset}");
 
@@ -32,13 +32,13 @@ async fn a_corrupt_byte_before_the_last_batch_is_damage() {
 fn a_damaged_journal_takes_new_records() {
     let (disk, mut all) = six_records();
     disk.flip_bit(&name(1), all[1].0.offset as usize, 0);
-    let damages = vec![range(1, all[1].0.offset, all[2].0.offset)];
+    let corruptions = vec![range(1, all[1].0.offset, all[2].0.offset)];
     let (mut writer, ..) = reopen(&disk);
     all.remove(1);
     all.extend(commit(&mut writer, &payloads(&["seventh"])).unwrap());
     disk.crash(Unsynced::Lost);
     let (_, shown, replayed) = reopen(&disk);
-    assert_eq!((shown, replayed), (all, ReplayReport { torn_tail: None, damages }));
+    assert_eq!((shown, replayed), (all, ReplayReport { torn_tail: None, corruptions }));
 }
 
 #[test]
@@ -46,19 +46,19 @@ fn any_damage_before_the_last_segment_is_reported() {
     let (disk, all) = three_segments();
     assert_eq!(try_open(&disk, SMALL).unwrap().1, all);
     let len = batch_end(all[1].0);
-    let damaged = |disk: &MemoryDisk, damage: JournalDamage| {
+    let corrupt = |disk: &MemoryDisk, corruption: JournalCorruption| {
         let (_, shown, replayed) = try_open(disk, SMALL).unwrap();
-        assert_eq!(replayed, ReplayReport { torn_tail: None, damages: vec![damage] });
+        assert_eq!(replayed, ReplayReport { torn_tail: None, corruptions: vec![corruption] });
         assert_eq!(shown, [all[0].clone(), all[2].clone()]);
     };
     // The last record of a segment is no torn tail if another segment follows.
     disk.flip_bit(&name(2), all[1].0.end() as usize - 1, 0);
-    damaged(&disk, range(2, START, len));
+    corrupt(&disk, range(2, START, len));
     disk.flip_bit(&name(2), 20, 0);
-    damaged(&disk, range(2, 0, len));
+    corrupt(&disk, range(2, 0, len));
     disk.remove(&name(2)).unwrap();
     let second = SegmentNumber(2);
-    damaged(&disk, JournalDamage::Missing { first: second, last: second });
+    corrupt(&disk, JournalCorruption::Missing { first: second, last: second });
 }
 
 #[test]
@@ -67,10 +67,10 @@ fn a_truncated_segment_is_reported() {
     let file = disk.open(&name(2)).unwrap();
     file.set_len(u64::from(START)).unwrap();
     let rest = range(2, START, batch_end(all[1].0));
-    assert_eq!(try_open(&disk, SMALL).unwrap().2.damages, [rest]);
+    assert_eq!(try_open(&disk, SMALL).unwrap().2.corruptions, [rest]);
     file.set_len(10).unwrap();
     let all_of_it = range(2, 0, batch_end(all[1].0));
-    assert_eq!(try_open(&disk, SMALL).unwrap().2.damages, [all_of_it]);
+    assert_eq!(try_open(&disk, SMALL).unwrap().2.corruptions, [all_of_it]);
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn a_last_segment_with_a_damaged_header_takes_no_more_records() {
     disk.flip_bit(&name(3), 3, 3);
     let (mut writer, shown, replayed) = try_open(&disk, SMALL).unwrap();
     assert_eq!(shown, all[..2]);
-    assert_eq!(replayed.damages, [range(3, 0, batch_end(all[2].0))]);
+    assert_eq!(replayed.corruptions, [range(3, 0, batch_end(all[2].0))]);
     let [(location, _)] = commit(&mut writer, &payloads(&["new"])).unwrap().try_into().unwrap();
     assert_eq!((location.segment, location.offset), (SegmentNumber(4), START));
     assert_eq!(try_open(&disk, SMALL).unwrap().1.len(), 3);
@@ -90,9 +90,9 @@ fn a_journal_whose_only_segment_was_emptied_is_damaged() {
     let (disk, _) = six_records();
     disk.open(&name(1)).unwrap().set_len(0).unwrap();
     let (mut writer, shown, replayed) = reopen(&disk);
-    assert_eq!((shown, replayed.damages), (vec![], vec![range(1, 0, 0)]));
+    assert_eq!((shown, replayed.corruptions), (vec![], vec![range(1, 0, 0)]));
     commit(&mut writer, &payloads(&["in the second"])).unwrap();
-    assert_eq!(reopen(&disk).2.damages, [range(1, 0, 0)]);
+    assert_eq!(reopen(&disk).2.corruptions, [range(1, 0, 0)]);
 }
 
 #[test]

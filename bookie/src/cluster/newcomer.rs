@@ -12,7 +12,7 @@ use inkfast_wire::{Endpoint, Remote, Role, Target};
 use crate::Error;
 
 /// The name, addresses and directory of a bookie that is about to start.
-pub(crate) struct NewPlace<'a> {
+pub(crate) struct NewBookie<'a> {
     pub(crate) catalog: &'a Catalog,
     /// Connects to other bookies.
     pub(crate) endpoint: &'a Endpoint,
@@ -24,12 +24,12 @@ pub(crate) struct NewPlace<'a> {
     pub(crate) addresses: Vec<String>,
 }
 
-impl NewPlace<'_> {
-    /// Fails if another bookie is running at one of the addresses. With `is_away_checked`, also
+impl NewBookie<'_> {
+    /// Fails if another bookie is running at one of the addresses. With `is_down_checked`, also
     /// fails if a bookie with this name or address is down.
-    pub(crate) async fn check(&self, is_away_checked: bool) -> Result<(), Error> {
+    pub(crate) async fn check(&self, is_down_checked: bool) -> Result<(), Error> {
         self.check_running(None).await?;
-        if is_away_checked { self.check_away().await } else { Ok(()) }
+        if is_down_checked { self.check_down().await } else { Ok(()) }
     }
 
     /// Fails if a bookie other than `own` runs at one of the addresses: clients would reach only one of them.
@@ -51,11 +51,11 @@ impl NewPlace<'_> {
     }
 
     /// Fails if a bookie with this name or address has ledgers, and does not run.
-    async fn check_away(&self) -> Result<(), Error> {
+    async fn check_down(&self) -> Result<(), Error> {
         let registered: BTreeMap<_, _> = self.catalog.registrations().await?.into_iter().collect();
         // Several bookies may share a name, and do so by default.
         let mut is_name_shared = self.name == Role::Bookie.to_string();
-        let mut away = Vec::new();
+        let mut down = Vec::new();
         for bookie in self.catalog.bookies().await? {
             let cookie = self.catalog.cookie(bookie).await?;
             let has_name = !is_name_shared && cookie.is_some_and(|cookie| cookie.name == self.name);
@@ -67,10 +67,10 @@ impl NewPlace<'_> {
                     is_name_shared = true;
                 }
                 Some(found) if !has_name && self.shared_addresses(found).is_empty() => {}
-                _ => away.push((bookie, has_name)),
+                _ => down.push((bookie, has_name)),
             }
         }
-        for (bookie, has_name) in away {
+        for (bookie, has_name) in down {
             let last = self.catalog.last_registration(bookie).await?.unwrap_or_default();
             let is_here = has_name && !is_name_shared || !self.shared_addresses(&last).is_empty();
             if is_here && !self.catalog.ledgers_of(bookie, None).await?.is_empty() {

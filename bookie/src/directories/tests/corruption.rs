@@ -21,7 +21,7 @@ impl World {
     }
 
     /// Damages the first entry of a ledger in the journal, and removes the index.
-    async fn damage(self, id: u64) -> Self {
+    async fn corruption(self, id: u64) -> Self {
         let store = self.directories.find(ledger(id)).await.unwrap();
         let mut located = store.locate(ledger(id), vec![EntryId::new(0)]).await.unwrap();
         let location = located.remove(0).1.unwrap();
@@ -45,7 +45,7 @@ async fn older_ledgers_without_records_go_by_the_rules_of_the_damaged_store() {
     let world = World::new(2).await;
     let ids = world.ledger_on_each_disk().await;
     world.add(ids[0], 1).await.unwrap();
-    let world = world.damage(ids[0]).await;
+    let world = world.corruption(ids[0]).await;
     let (_, growing) = world.directories.store(0).segments().await.unwrap().unwrap();
     assert!(growing > SegmentNumber::FIRST, "the next start would find the damage again");
     assert_unknown(world.read(999, 0).await);
@@ -68,7 +68,7 @@ async fn older_ledgers_without_records_go_by_the_rules_of_the_damaged_store() {
     assert_eq!(disks.len(), 2);
 
     // With two damaged disks, either may have lost the records of an older ledger.
-    let world = world.damage(ids[1]).await;
+    let world = world.corruption(ids[1]).await;
     assert_unknown(world.read(998, 0).await);
     assert_unknown(world.recover(998, 0).await);
     assert_eq!(world.recover(999, 1).await, Ok(()));

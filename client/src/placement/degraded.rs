@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use inkfast_catalog::away::AwayBookie;
+use inkfast_catalog::unwritable::UnwritableBookie;
 use inkfast_protocol::{BookieId, Places, Replication};
 
 use super::choose::Ensemble;
@@ -13,9 +13,9 @@ use super::{Candidate, Rule, Site};
 ///
 /// Returns none if without them the ledger could not be written or not be recovered. The ensemble satisfies the
 /// rule, so it stays valid when they return. With strict racks, every write set spans two racks without them.
-pub(crate) fn incomplete_ensemble(
+pub(crate) fn degraded_ensemble(
     candidates: &[Candidate],
-    away: &[(AwayBookie, Site)],
+    unwritable: &[(UnwritableBookie, Site)],
     rule: Rule,
 ) -> Option<Vec<BookieId>> {
     let (replication, size) = (rule.replication, rule.replication.ensemble());
@@ -30,13 +30,14 @@ pub(crate) fn incomplete_ensemble(
             writable.iter().map(|(place, it)| (*place, it.bookie)).collect();
         let mut running = live;
         for place in places {
-            let mut unused =
-                away.iter().filter(|(away, _)| chosen.values().all(|it| *it != away.bookie));
-            let (away, site) =
+            let mut unused = unwritable
+                .iter()
+                .filter(|(unwritable, _)| chosen.values().all(|it| *it != unwritable.bookie));
+            let (unwritable, site) =
                 unused.find(|(_, site)| rule.cost_with(&sites, place, site).violations == 0)?;
             sites[place] = Some(site);
-            chosen.insert(place, away.bookie);
-            running = running.union(away.is_running.then_some(place).into_iter().collect());
+            chosen.insert(place, unwritable.bookie);
+            running = running.union(unwritable.is_running.then_some(place).into_iter().collect());
         }
         replication.may_begin_on(live, running).then(|| chosen.into_values().collect())
     })
@@ -78,13 +79,13 @@ mod tests {
     use super::*;
     use crate::placement::tests::{in_racks, site};
 
-    fn away(racks: &str, is_running: &[bool]) -> Vec<(AwayBookie, Site)> {
-        let away = |(number, is_running): (u128, &bool)| AwayBookie {
+    fn unwritable(racks: &str, is_running: &[bool]) -> Vec<(UnwritableBookie, Site)> {
+        let unwritable = |(number, is_running): (u128, &bool)| UnwritableBookie {
             bookie: BookieId(Uuid::from_u128(number)),
             is_running: *is_running,
             cookie: Version::new(1),
         };
-        (100..).zip(is_running).map(away).zip(racks.chars().map(site)).collect()
+        (100..).zip(is_running).map(unwritable).zip(racks.chars().map(site)).collect()
     }
 
     fn choose(
@@ -95,7 +96,7 @@ mod tests {
     ) -> Option<Vec<BookieId>> {
         let placement = Placement { strict_racks, ..Placement::default() };
         let rule = Rule { replication: Replication::new(e, w, a).unwrap(), placement };
-        incomplete_ensemble(&in_racks(racks), &away("zz", is_running), rule)
+        degraded_ensemble(&in_racks(racks), &unwritable("zz", is_running), rule)
     }
 
     #[test]
@@ -104,12 +105,13 @@ mod tests {
         for (size, missing) in [(3, 1), (6, 2)] {
             let rule = Rule { replication: Replication::new(size, 3, 2).unwrap(), placement };
             let chosen =
-                incomplete_ensemble(&in_racks("aaabbb"), &away("acc", &[false; 3]), rule).unwrap();
+                degraded_ensemble(&in_racks("aaabbb"), &unwritable("acc", &[false; 3]), rule)
+                    .unwrap();
             let down: Vec<_> =
                 chosen.iter().map(|it| it.0.as_u128()).filter(|it| *it >= 100).collect();
             assert!(down.len() == missing && !down.contains(&100), "{chosen:?}");
             assert_eq!(
-                incomplete_ensemble(&in_racks("aaabbb"), &away("ab", &[false; 2]), rule),
+                degraded_ensemble(&in_racks("aaabbb"), &unwritable("ab", &[false; 2]), rule),
                 None
             );
         }

@@ -181,7 +181,7 @@ async fn damaged_records_that_the_index_lacks_concern_older_ledgers_until_they_a
     assert!(matches!(again, Err(Refusal::Corrupt(_))), "{again:?}");
 
     let mut world = world.crash().await;
-    assert_eq!(world.report.damages.len(), 1);
+    assert_eq!(world.report.corruptions.len(), 1);
     let mut created = Vec::new();
     for start in 0..3 {
         world.bounded_gap().await;
@@ -217,11 +217,11 @@ async fn damaged_records_that_the_index_lacks_concern_older_ledgers_until_they_a
 #[tokio::test]
 async fn dead_segments_of_a_damaged_journal_are_dropped_except_for_damaged_ones() {
     let world = World::with_ledgers(100).await;
-    let damaged = world.damage_entry(7, 50).await.to_string();
+    let corrupt = world.damage_entry(7, 50).await.to_string();
     world.damage_index();
     let world = world.crash().await;
     world.store.rebuilt().await.unwrap();
-    assert!(world.bounded_gap().await.damaged);
+    assert!(world.bounded_gap().await.corrupt);
     let before = world.segment_files();
     for id in [7, 8].into_iter().chain(1000..1100) {
         world.store.delete(ledger(id)).await.unwrap();
@@ -230,11 +230,11 @@ async fn dead_segments_of_a_damaged_journal_are_dropped_except_for_damaged_ones(
         world.store.checkpoint().await.unwrap();
     }
     let after = world.segment_files();
-    assert!(after.len() < before.len() && after.contains(&damaged), "{before:?} {after:?}");
+    assert!(after.len() < before.len() && after.contains(&corrupt), "{before:?} {after:?}");
 
     world.damage_index();
     let world = world.crash().await;
     world.store.rebuilt().await.unwrap();
-    assert!(world.bounded_gap().await.damaged, "the damage is forgotten");
+    assert!(world.bounded_gap().await.corrupt, "the damage is forgotten");
     world.assert_unknown(9, 0).await;
 }
