@@ -32,11 +32,23 @@ const LAYERS: &[(&str, &str, MayUse)] = &[
         Only(&["inkfast-catalog", "inkfast-metastore", "inkfast-protocol", "inkfast-wire"]),
     ),
     (
+        "inkfast-control",
+        "bookie/control",
+        Only(&[
+            "inkfast",
+            "inkfast-catalog",
+            "inkfast-metastore",
+            "inkfast-protocol",
+            "inkfast-wire",
+        ]),
+    ),
+    (
         "inkfast-bookie",
         "bookie",
         Only(&[
             "inkfast",
             "inkfast-catalog",
+            "inkfast-control",
             "inkfast-disk",
             "inkfast-metastore",
             "inkfast-protocol",

@@ -10,6 +10,8 @@ use futures::future::{BoxFuture, FutureExt, select_all};
 use inkfast::placement::Site;
 use inkfast::{Budgets, Client, Deadlines};
 use inkfast_catalog::Catalog;
+use inkfast_control::repair::Repairs;
+use inkfast_control::{placement, retention};
 use inkfast_metastore::{DEFAULT_TIMEOUT, Metastore, RemoteMetastore};
 use inkfast_protocol::BookieId;
 use inkfast_wire::{
@@ -23,10 +25,8 @@ use uuid::Uuid;
 use crate::Error;
 use crate::cluster::own_replicas::OwnReplicas;
 use crate::cluster::registration::Registrar;
-use crate::cluster::repair::Repairs;
 use crate::cluster::{
-    garbage_collection, mirror, moved_replicas, placement, replica_checks, retention,
-    stale_directories,
+    garbage_collection, mirror, moved_replicas, read_only, replica_checks, stale_directories,
 };
 use crate::directories::identity::BookieIdentity;
 use crate::directories::ownership::ClaimedDirectories;
@@ -375,11 +375,11 @@ fn start_repairs(
     writers: &Writers,
     bookie: BookieId,
     process: Uuid,
-) -> [Task; 6] {
-    let (repairer, catalog) = (client.repairer(), client.catalog().clone());
+) -> [Task; 7] {
+    let (mover, catalog) = (inkfast_control::mover::Mover::new(&client), client.catalog().clone());
     let replicas = OwnReplicas {
         client: client.clone(),
-        repairer: repairer.clone(),
+        mover: mover.clone(),
         bookie,
         process,
         directories: directories.clone(),
@@ -388,12 +388,13 @@ fn start_repairs(
     let (awaiting, awaiting_end) = watch::channel(BTreeSet::new());
     let checks = replica_checks::run(replicas.clone(), awaiting);
     let retention = retention::run(client.clone(), bookie);
-    let placement = placement::run(catalog.clone(), repairer.clone(), bookie);
+    let placement = placement::run(catalog.clone(), mover.clone(), bookie);
     let removal =
         moved_replicas::run(catalog.clone(), bookie, directories.clone(), writers.clone());
-    let directories = directories.clone();
-    let repairs = Repairs { client, repairer, catalog, bookie, directories, awaiting_end };
+    let operator = read_only::run(catalog.clone(), bookie, directories.clone());
+    let repairs = Repairs { client, mover, catalog, bookie, awaiting_end };
     [
+        Task::new("read-only setting", tokio::spawn(operator)),
         Task::new("replica checks", tokio::spawn(checks)),
         Task::new("corrupt entry repair", tokio::spawn(replicas.replace_corrupt())),
         Task::new("repairs", tokio::spawn(repairs.run())),

@@ -25,19 +25,19 @@ use add_stream::AddStream;
 use backlog::Backlog;
 use connections::Lane;
 
-pub(crate) use add_stream::{AddEvent, AddSession};
-pub(crate) use connections::{Connections, refusal};
+pub use add_stream::AddEvent;
+pub(crate) use add_stream::AddSession;
+pub use connections::{Connections, refusal, unreachable};
 pub(crate) use denials::{denial, unconfirmed};
 pub(crate) use in_flight::{Charge, InFlight, InFlightBudget, InFlightPermit};
-pub(crate) use registry::Registry;
-pub(crate) use send_queue::SendQueue;
+pub use registry::Registry;
+pub use send_queue::SendQueue;
 
 mod add_stream;
 mod backlog;
 mod connections;
 mod denials;
 mod in_flight;
-mod probe;
 pub(crate) mod push_stream;
 pub(crate) mod read_stream;
 mod ready_list;
@@ -54,7 +54,7 @@ const UNCONFIRMED_BYTES_MIN: usize = 2 << 20;
 /// Adds entries to the bookies, within the budgets that all ledgers of a client share. Clones are
 /// the same.
 #[derive(Clone)]
-pub(crate) struct Bookies(Arc<Shared>);
+pub struct Bookies(Arc<Shared>);
 
 struct Shared {
     connections: Connections,
@@ -86,7 +86,8 @@ impl Bookies {
         }))
     }
 
-    pub(crate) fn connections(&self) -> &Connections {
+    /// Returns the connections to the bookies.
+    pub fn connections(&self) -> &Connections {
         &self.0.connections
     }
 
@@ -117,7 +118,7 @@ impl Bookies {
 
     /// Begins to write entries of a ledger back to a bookie, for a recovery or a repair. Their queue has one
     /// place.
-    pub(crate) fn write_back(
+    pub fn write_back(
         &self,
         bookie: BookieId,
         ledger: LedgerId,

@@ -23,7 +23,6 @@ use crate::directives::{DirectiveFeed, DirectiveWatch};
 use crate::leases::LeasePool;
 use crate::placement::Rule;
 use crate::recover::forced_end;
-use crate::repair::Repairer;
 use crate::runtime::ClientRuntime;
 use crate::{Budgets, Config, Deadlines, Error, LedgerReader, LedgerWriter, Log, Remains, recover};
 
@@ -329,12 +328,6 @@ impl Client {
         self.bookies.connections().endpoint().name().clone()
     }
 
-    /// Returns a repairer, with which bookies re-replicate the ledgers of lost bookies.
-    #[doc(hidden)]
-    pub fn repairer(&self) -> Repairer {
-        Repairer::new(self.bookies.clone(), self.catalog.clone())
-    }
-
     /// Returns the catalog: typed access to the metadata in the metastore.
     #[doc(hidden)]
     pub const fn catalog(&self) -> &Catalog {
@@ -357,11 +350,13 @@ impl Client {
         &self.campaign_turns
     }
 
-    pub(crate) const fn bookies(&self) -> &Bookies {
+    #[doc(hidden)]
+    pub const fn bookies(&self) -> &Bookies {
         &self.bookies
     }
 
-    pub(crate) fn reader(&self, metadata: VersionedLedger) -> LedgerReader {
+    #[doc(hidden)]
+    pub fn reader(&self, metadata: VersionedLedger) -> LedgerReader {
         LedgerReader::new(self.bookies.connections().clone(), self.catalog.clone(), metadata)
     }
 

@@ -386,7 +386,8 @@ impl Error {
     }
 
     /// Returns whether metadata has changed since it was read.
-    pub(crate) const fn is_conflict(&self) -> bool {
+    #[doc(hidden)]
+    pub const fn is_conflict(&self) -> bool {
         matches!(self, Self::Metastore(MetastoreError(inkfast_metastore::Error::Conflict { .. })))
     }
 

@@ -100,8 +100,8 @@
 //! # Code layout
 //! The protocol is implemented by the state machines of [`inkfast_protocol`], which do no I/O. This crate
 //! drives them: `log` chains ledgers, `write` appends (its module documentation traces one append through the
-//! code), `read` reads ranges and tails, `recover` recovers ledgers, and `repair` moves replicas to other
-//! bookies. All of them use the streams in `bookies`. `placement` chooses bookies. The crate
+//! code), `read` reads ranges and tails, and `recover` recovers ledgers.
+//! All of them use the streams in `bookies`. `placement` chooses bookies. The crate
 //! [`inkfast_catalog`] stores the metadata of logs, ledgers and bookies in the metastore.
 //!
 //! # Features
@@ -118,8 +118,6 @@ pub use inkfast_protocol::log::Outcome;
 pub use inkfast_protocol::{Group, PAYLOAD_BYTES_MAX, Replication};
 pub use inkfast_wire::{Identity, IdentityError, Role};
 pub use items::Items;
-#[doc(hidden)]
-pub use log::Enforcer;
 pub use log::{
     Append, BatchWriter, Campaign, CommandAppend, CommandPosition, Consumer, Cursor, CursorVersion,
     Leader, Log, LogInfo, LogOptions, LogReader, LogWriter, Properties, Record, Records, Reserved,
@@ -155,6 +153,16 @@ pub mod admin {
     pub use crate::recover::forced_end::Remains;
 }
 
+/// What the crate `inkfast-control` needs besides the hidden methods of [`Client`] and [`Log`]. It is not a stable API.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::bookies::{
+        AddEvent, Bookies, Connections, Registry, SendQueue, refusal, unreachable,
+    };
+    pub use crate::clock::unix_time_ms;
+    pub use crate::log::{LedgerSummary, Segments};
+}
+
 // Earlier releases exported these names at the crate root.
 #[doc(hidden)]
 pub use admin::{ForcedEnd, Impact, Remains};
@@ -175,10 +183,8 @@ pub type State = LedgerState;
 #[doc(hidden)]
 pub type Lost = UnreadableEntry;
 
-mod audit;
 #[cfg(feature = "blocking")]
 pub mod blocking;
-mod bookie_clocks;
 mod bookies;
 mod client;
 mod clock;
@@ -186,8 +192,6 @@ mod clock;
 pub mod config;
 mod directives;
 mod error;
-#[doc(hidden)]
-pub mod health;
 mod items;
 mod leases;
 mod log;
@@ -199,11 +203,7 @@ pub mod placement;
 mod proto;
 mod read;
 mod recover;
-#[doc(hidden)]
-pub mod repair;
 pub mod replicated_service;
-#[doc(hidden)]
-pub mod restore;
 mod runtime;
 #[cfg(test)]
 mod test_ledger;

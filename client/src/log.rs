@@ -2,7 +2,7 @@
 //!
 //! A log is a chain of ledgers, its segments. [`inkfast_protocol::log`] defines the operations on a log, and
 //! [`operations`] executes them. A [`writer`] appends to the last ledger, and its [`task`] adds the next one.
-//! [`records`] reads across ledgers. The [`enforcer`] applies [`retention`] policies in a bookie.
+//! [`records`] reads across ledgers.
 
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
@@ -26,15 +26,14 @@ pub use batches::{BatchWriter, CommandAppend, CommandPosition};
 pub use campaign::Campaign;
 pub use consumer::{Consumer, Start};
 pub use cursor::{Cursor, CursorVersion};
-pub use enforcer::Enforcer;
-pub use info::{LogInfo, SegmentInfo};
+pub use info::{LedgerSummary, LogInfo, SegmentInfo};
 pub use leader::Leader;
 pub use options::LogOptions;
 pub use properties::Properties;
 pub use reader::LogReader;
 pub use records::{Record, Records};
 pub use reserved::Reserved;
-pub use retention::{Retention, RetentionStatus};
+pub use retention::{Retention, RetentionStatus, Segments};
 pub use take_over::TakeOver;
 pub use writer::{Append, LogWriter};
 
@@ -44,10 +43,8 @@ mod campaign;
 mod chain;
 mod consumer;
 mod cursor;
-mod enforcer;
 mod info;
 mod leader;
-mod listing;
 mod operations;
 mod options;
 mod properties;

@@ -1,24 +1,21 @@
 //! Placement: which bookies store a ledger. All decisions are pure functions, apart from their randomness.
 //!
 //! One function, `Rule::cost`, judges an ensemble. Creation, ensemble changes, recovery and repair
-//! choose the bookies that keep the cost lowest. The [`Topology`] finds ledgers whose cost can be lowered, and
-//! a [`balance`] plan moves replicas only where that does not raise it.
+//! choose the bookies that keep the cost lowest. The control plane finds ledgers whose cost can be lowered, and
+//! rebalances replicas only where that does not raise it.
 
 use inkfast_catalog::Registration;
-use inkfast_protocol::{Group, LedgerMetadata, Placement, Replication};
+use inkfast_protocol::{Group, LedgerMetadata, Placement, Places, Replication};
 
 use crate::Error;
 
-pub(crate) use choose::{Candidate, Purpose, Vacancies, ensemble, improvement, replacements};
-pub(crate) use degraded::degraded_ensemble;
-pub use topology::{Misplacement, Topology};
+pub use choose::{Candidate, Purpose, Vacancies, ensemble, improvement, replacements};
+pub use degraded::degraded_ensemble;
 
-pub mod balance;
 mod choose;
 mod degraded;
 #[cfg(test)]
 mod tests;
-mod topology;
 
 /// The labels of a bookie.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -31,22 +28,38 @@ pub struct Site {
 
 /// What the ensembles of a ledger must satisfy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Rule {
-    pub(crate) replication: Replication,
-    pub(crate) placement: Placement,
+pub struct Rule {
+    pub replication: Replication,
+    pub placement: Placement,
 }
 
 /// How far an ensemble is from the ideal. Earlier fields weigh more than all later ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Cost {
+pub struct Cost {
     /// The violations of the rule: bookies of other groups, and what its strict options forbid.
-    pub(crate) violations: usize,
+    pub violations: usize,
     /// The write sets that are in a single rack.
     in_one_rack: usize,
     /// The replicas that would have to leave their rack, so that no rack has an ack quorum.
     in_quorums: usize,
     /// The pairs of replicas that share a rack.
     pairs: usize,
+}
+
+/// Returns the minimum number of writable bookies with which a ledger can start.
+fn live_min(replication: Replication) -> usize {
+    let size = replication.ensemble();
+    let is_enough = |live: &usize| {
+        let missing: Places = places_of_missing(size, size - live, 0).into_iter().collect();
+        replication.may_begin_on(missing.complement(), missing.complement())
+    };
+    (1..size).find(is_enough).unwrap_or(size)
+}
+
+/// Returns places for unwritable bookies. Write sets are contiguous, so they miss the fewest bookies if
+/// these places are far apart.
+fn places_of_missing(size: usize, missing: usize, first: usize) -> Vec<usize> {
+    (0..missing).map(|at| (first + at * size / missing) % size).collect()
 }
 
 impl Site {
@@ -57,12 +70,12 @@ impl Site {
 }
 
 impl Rule {
-    pub(crate) fn of(metadata: &LedgerMetadata) -> Self {
+    pub fn of(metadata: &LedgerMetadata) -> Self {
         Self { replication: metadata.replication, placement: metadata.placement() }
     }
 
     /// Fails if no cluster could satisfy the rule.
-    pub(crate) fn check(&self) -> Result<(), Error> {
+    pub fn check(&self) -> Result<(), Error> {
         match self.placement.survive_rack_loss && self.replication.ack_quorum() == 1 {
             true => Err(Error::Invalid(
                 "an ack quorum of 1 cannot survive the loss of a rack: choose at least 2"
@@ -73,17 +86,17 @@ impl Rule {
     }
 
     /// Returns whether a bookie belongs to the ledger's group, or both have none.
-    pub(crate) fn admits(&self, site: &Site) -> bool {
+    pub fn admits(&self, site: &Site) -> bool {
         site.group.as_deref() == self.placement.group.as_ref().map(Group::as_str)
     }
 
     /// Judges an ensemble by the sites of its places. Places without a site have no bookie yet.
-    pub(crate) fn cost(&self, sites: &[Option<&Site>]) -> Cost {
+    pub fn cost(&self, sites: &[Option<&Site>]) -> Cost {
         self.cost_of(sites, 0..sites.len())
     }
 
     /// Returns the cost of an ensemble after one place has moved to another site.
-    fn cost_with<'a>(&self, sites: &[Option<&'a Site>], place: usize, site: &'a Site) -> Cost {
+    pub fn cost_with<'a>(&self, sites: &[Option<&'a Site>], place: usize, site: &'a Site) -> Cost {
         let mut sites = sites.to_vec();
         sites[place] = Some(site);
         self.cost(&sites)
@@ -122,7 +135,7 @@ impl Rule {
 
     /// Returns the cost after a move, if that is worth copying a replica. Bookies without a rack label are not
     /// spread at best effort: while a cluster gets its labels, all ledgers would move to the first labelled bookie.
-    fn improved(&self, sites: &[Option<&Site>], place: usize, site: &Site) -> Option<Cost> {
+    pub fn improved(&self, sites: &[Option<&Site>], place: usize, site: &Site) -> Option<Cost> {
         let (before, after) = (self.cost(sites), self.cost_with(sites, place, site));
         let is_labelled = sites.iter().flatten().chain([&site]).all(|site| site.rack.is_some());
         let is_better = after.violations < before.violations || is_labelled && after < before;

@@ -10,6 +10,5 @@ mod delivery;
 mod metadata_watch;
 mod range;
 mod reader;
-pub(crate) mod sizes;
 mod stripe;
 mod tail;

@@ -45,7 +45,7 @@ async fn a_scan_of_all_logs_agrees_with_each_log() {
     // An open log is summarized once its bookies know that its last record is confirmed.
     let summarized = async {
         loop {
-            let logs = client.scan_logs(true).await.unwrap();
+            let logs = inkfast_control::listing::scan_logs(&client, true).await.unwrap();
             if logs.values().all(Option::is_some) {
                 return logs;
             }

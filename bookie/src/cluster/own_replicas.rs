@@ -8,10 +8,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use inkfast::repair::Repairer;
 use inkfast::{Client, Error};
 use inkfast_catalog::CatalogError;
 use inkfast_catalog::incomplete::{MissingEntries, ReplicaRecord};
+use inkfast_control::mover::Mover;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::READ_ENTRIES_MAX;
 use inkfast_protocol::replica::{Span, is_verified};
@@ -40,7 +40,7 @@ const CORRUPTION_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub(crate) struct OwnReplicas {
     pub(crate) client: Client,
-    pub(crate) repairer: Repairer,
+    pub(crate) mover: Mover,
     pub(crate) bookie: BookieId,
     /// The id of this process. Only the registered process of a bookie may record replicas as complete.
     pub(crate) process: Uuid,
@@ -281,7 +281,7 @@ impl OwnReplicas {
         first: EntryId,
         last: EntryId,
     ) -> Result<(), Error> {
-        self.repairer.fetch(known, place, self.bookie, first..=last).await?;
+        self.mover.fetch(known, place, self.bookie, first..=last).await?;
         tracing::info!(ledger = %known.value.ledger, %first, %last, "missing entries re-replicated");
         Ok(())
     }

@@ -31,7 +31,7 @@ const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(1);
 const WRITER_GRACE: Duration = Duration::from_secs(3);
 /// The longest time between two checks of an open ledger whose writer is not connected.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(60);
-/// How many ledgers are checked together, and how many of them at once: more than the repairer lets pass.
+/// How many ledgers are checked together, and how many of them at once: more than the mover lets pass.
 const BATCH_LEDGERS: usize = 1024;
 const LEDGERS_IN_FLIGHT: usize = 64;
 /// The time between two scans of all ledgers, and how many ledgers a scan adds to each round.
@@ -242,7 +242,7 @@ async fn check(
     };
     let found = read.iter().filter_map(|(_, known)| known.as_ref().ok()?.as_ref());
     let unbounded: Vec<_> = found.filter(is_unbounded).map(|known| known.value.clone()).collect();
-    let ends = &replicas.client.confirmed_ends(&unbounded).await;
+    let ends = &inkfast_control::audit::confirmed_ends(&replicas.client, &unbounded).await;
     let complete = |(ledger, known): (LedgerId, Result<Option<VersionedLedger>, Error>)| async move {
         let end = ends.get(&ledger).copied().unwrap_or(EntryId::FIRST);
         let completion = match known {

@@ -16,7 +16,7 @@ pub type Registrations = Arc<[(BookieId, Registration)]>;
 
 impl Cookie {
     /// The name of a bookie that a restore of the metastore has found only in ensembles.
-    pub(crate) const UNKNOWN_NAME: &str = "lost";
+    pub const UNKNOWN_NAME: &str = "lost";
 
     /// Returns whether the name is that of the bookie's certificate. Otherwise the bookie sets it when it returns.
     pub fn has_name(&self) -> bool {

@@ -223,6 +223,11 @@ impl Key {
         }
     }
 
+    /// Returns the key that lists a ledger in its namespace.
+    pub fn namespace_of(metadata: &LedgerMetadata) -> Self {
+        Self::Namespace(metadata.namespace.clone(), metadata.ledger)
+    }
+
     /// Parses the key of an entry of the metastore.
     pub(crate) fn of(found: &KeyValue) -> Result<Self, CatalogError> {
         Self::parse(&found.key).ok_or_else(|| CatalogError::corrupt(&found.key, "unknown key"))
@@ -254,7 +259,7 @@ impl Key {
     }
 
     /// Returns the bookie that the key belongs to.
-    pub(crate) const fn bookie(&self) -> Option<BookieId> {
+    pub const fn bookie(&self) -> Option<BookieId> {
         match self {
             Self::Replica(bookie, _)
             | Self::Cookie(bookie)

@@ -214,7 +214,7 @@ pub(crate) fn with_new_ledger(
     let id = metadata.ledger;
     let mut transaction = transaction
         .create(Key::Ledger(id), metadata.encode()?)
-        .put(namespace_key(metadata), Vec::new());
+        .put(Key::namespace_of(metadata), Vec::new());
     // A transaction that arrives late must not create a ledger again that was deleted meanwhile.
     transaction.conditions.push(at(Key::Deleted(id), None));
     for bookie in metadata.bookies() {
@@ -235,7 +235,7 @@ pub(crate) fn without_ledger(
     let id = metadata.ledger;
     let mut transaction = transaction
         .remove(Key::Ledger(id), store_version(version))
-        .delete(namespace_key(metadata))
+        .delete(Key::namespace_of(metadata))
         .put(Key::Deleted(id), metadata.encode()?);
     for bookie in metadata.bookies() {
         transaction = transaction.delete(Key::Replica(bookie, id));
@@ -244,8 +244,4 @@ pub(crate) fn without_ledger(
         transaction = transaction.delete(Key::Request(request));
     }
     Ok(transaction)
-}
-
-pub(crate) fn namespace_key(metadata: &LedgerMetadata) -> Key {
-    Key::Namespace(metadata.namespace.clone(), metadata.ledger)
 }

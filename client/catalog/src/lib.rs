@@ -60,7 +60,6 @@ mod proto;
 pub mod rebalances;
 pub mod repair;
 pub mod replication_status;
-pub mod restore;
 pub mod restored;
 pub mod retention;
 pub mod rolls;

@@ -8,12 +8,14 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures::stream::{StreamExt, TryStreamExt};
 use inkfast_metastore::{KeyValue, Page, Version};
+use inkfast_protocol::{BookieId, LedgerId};
 use tokio::time::{Duration, timeout};
 
 pub use crate::proto::MirrorBatch;
 use crate::proto::MirrorRow;
 use crate::subscription::{Subscription, Update};
-use crate::{Catalog, CatalogError, Key, Kind, Listing};
+use crate::value::Value;
+use crate::{Catalog, CatalogError, Key, Kind, Listing, Registration};
 
 /// How long a scan waits for the changes that were made during it. Some revisions change no key, and so never
 /// arrive; the next scan then finds the metastore idle.
@@ -140,8 +142,30 @@ impl Snapshot {
         self.revision = newer.revision;
     }
 
+    /// Returns the last known addresses of each bookie.
+    pub fn addresses(&self) -> impl Iterator<Item = (BookieId, Vec<String>)> {
+        let decode = |value: &Bytes| Registration::decode_value(value).ok();
+        self.of_kind(Kind::LastRegistration)
+            .filter_map(move |(key, value)| Some((key.bookie()?, decode(value)?.addresses)))
+    }
+
+    /// Returns whether a bookie was decommissioned.
+    pub fn is_decommissioned(&self, bookie: BookieId) -> bool {
+        self.keys.contains_key(&Key::Decommissioned(bookie).to_string())
+    }
+
+    /// Returns the lowest ledger id since the last restore, if there was one.
+    pub fn first_ledger_since_restore(&self) -> Option<LedgerId> {
+        LedgerId::decode_value(self.keys.get(&Key::FirstLedger.to_string())?).ok()
+    }
+
+    /// Returns the last known address of a bookie.
+    pub fn address_of(&self, bookie: BookieId) -> Option<String> {
+        self.addresses().find(|(id, _)| *id == bookie)?.1.into_iter().next()
+    }
+
     /// Returns the keys of a kind.
-    pub(crate) fn of_kind(&self, kind: Kind) -> impl Iterator<Item = (Key, &Bytes)> {
+    pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = (Key, &Bytes)> {
         let from = self.keys.range(kind.prefix().to_owned()..);
         let found = from.take_while(move |(key, _)| key.starts_with(kind.prefix()));
         found.filter_map(|(key, value)| Some((Key::parse(key)?, value)))

@@ -20,6 +20,10 @@ use crate::store::{bookie_in, next_scan};
 use crate::value::{Value, encode_number};
 use crate::{Catalog, CatalogError, Key, Kind};
 
+pub use writing::write;
+
+mod writing;
+
 /// Fences the writers of all ledgers that exist or ever did, in a state that no metastore serves
 /// yet. The caller has moved its sequences past all ids that were given out.
 pub fn fence_writers(rows: &mut impl RowsMut) -> Result<(), StateError> {

@@ -8,14 +8,14 @@ use std::fmt::Display;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use inkfast::health::Readiness;
+use self::metrics::Metrics;
+use inkfast_control::health::Readiness;
 use inkfast_wire::Identity;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use crate::error::CommandError;
 
-use self::metrics::Metrics;
 use cluster::Cluster;
 pub(crate) use hosts::Hosts;
 pub(crate) use monitor::Sampling;

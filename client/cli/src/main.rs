@@ -47,7 +47,6 @@ mod error;
 mod http;
 mod input;
 mod output;
-mod survey;
 
 /// The default log levels of servers. `openraft::raft` also returns its errors to the metastore, which reports those
 /// that matter: the others are part of every election and of every shutdown.

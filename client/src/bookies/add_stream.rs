@@ -67,10 +67,13 @@ impl<'a> AddSession<'a> {
 /// [`Bookies`](super::Bookies), which own the stream.
 pub(crate) type OnAddEvent = Arc<dyn Fn(AddEvent) + Send + Sync>;
 
-pub(crate) enum AddEvent {
+/// What a bookie has reported in an add session.
+pub enum AddEvent {
     /// The bookie has these entries on disk, from the first to the last.
     Added {
+        /// The first of the entries.
         first: EntryId,
+        /// The last of the entries.
         last: EntryId,
         /// Whether a tail follows the ledger on this bookie.
         is_followed: bool,

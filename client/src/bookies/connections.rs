@@ -29,7 +29,7 @@ const PROBE_BACKOFF: Backoff = Backoff::from_millis(100, 100);
 
 /// Reaches bookies by their id, wherever they run. Clones share the connections.
 #[derive(Clone)]
-pub(crate) struct Connections(Arc<Shared>);
+pub struct Connections(Arc<Shared>);
 
 struct Shared {
     endpoint: Endpoint,
@@ -46,8 +46,8 @@ struct Shared {
 
 /// A bookie as it was registered.
 #[derive(Clone)]
-pub(super) struct RegisteredBookie {
-    pub(super) remote: Remote,
+struct RegisteredBookie {
+    remote: Remote,
     /// The name in its certificate. Bookies of earlier releases do not say it.
     certificate: Option<String>,
 }
@@ -65,11 +65,11 @@ pub(crate) enum Traffic {
 pub(crate) struct Lane(u64);
 
 /// The end of a ledger on one bookie.
-pub(crate) struct ReplicaEnd {
+pub struct ReplicaEnd {
     /// The highest last add confirmed that the bookie knows.
     pub(crate) confirmed: Option<EntryId>,
     /// The last entry that it has.
-    pub(crate) written: Option<EntryId>,
+    pub written: Option<EntryId>,
     /// Whether it may have lost later entries.
     pub(crate) is_in_limbo: bool,
 }
@@ -101,7 +101,8 @@ impl Connections {
         &self.0.endpoint
     }
 
-    pub(crate) fn deadlines(&self) -> &Deadlines {
+    /// Returns the client's timeouts.
+    pub fn deadlines(&self) -> &Deadlines {
         &self.0.deadlines
     }
 
@@ -126,7 +127,8 @@ impl Connections {
         &self.0.runtime
     }
 
-    pub(crate) fn registry(&self) -> &Registry {
+    /// Returns what the client knows about the running bookies.
+    pub fn registry(&self) -> &Registry {
         &self.0.registry
     }
 
@@ -140,7 +142,7 @@ impl Connections {
     }
 
     /// Returns the role in the client's certificate.
-    pub(super) fn role(&self) -> Role {
+    pub fn role(&self) -> Role {
         self.0.endpoint.name().role
     }
 
@@ -162,11 +164,7 @@ impl Connections {
     }
 
     /// Returns where a bookie's replica of a ledger ends.
-    pub(crate) async fn end_on(
-        &self,
-        bookie: BookieId,
-        ledger: LedgerId,
-    ) -> Result<ReplicaEnd, Refusal> {
+    pub async fn end_on(&self, bookie: BookieId, ledger: LedgerId) -> Result<ReplicaEnd, Refusal> {
         let status = self.status(bookie, ledger, false, self.0.deadlines.add).await?;
         Ok(ReplicaEnd {
             confirmed: last_add_confirmed(status)?,
@@ -177,7 +175,7 @@ impl Connections {
 
     /// Returns whether a writer of a ledger is connected to a bookie, or may be because the bookie does
     /// not say so.
-    pub(crate) async fn may_have_writer(
+    pub async fn may_have_writer(
         &self,
         bookie: BookieId,
         ledger: LedgerId,
@@ -197,7 +195,7 @@ impl Connections {
     }
 
     /// Returns the status of a ledger on a bookie, after fencing the ledger there if `fence` is set.
-    pub(crate) async fn status(
+    pub async fn status(
         &self,
         bookie: BookieId,
         ledger: LedgerId,
@@ -219,7 +217,7 @@ impl Connections {
     }
 
     /// Returns how far a bookie has some ledgers.
-    pub(crate) async fn ends(&self, bookie: BookieId, request: &GetEnds) -> Result<Ends, Refusal> {
+    pub async fn ends(&self, bookie: BookieId, request: &GetEnds) -> Result<Ends, Refusal> {
         let response = self
             .request(bookie, Frame::message(kind::GET_ENDS, request), self.0.deadlines.add)
             .await?;
@@ -230,7 +228,7 @@ impl Connections {
     }
 
     /// Returns what a bookie has done since its start.
-    pub(crate) async fn load(&self, bookie: BookieId) -> Result<Load, Refusal> {
+    pub async fn load(&self, bookie: BookieId) -> Result<Load, Refusal> {
         let request = Frame::message(kind::GET_LOAD, &GetLoad {});
         let response = self.request(bookie, request, self.0.deadlines.add).await?;
         match response.kind {
@@ -240,7 +238,7 @@ impl Connections {
     }
 
     /// Returns how much of some replicas a bookie has.
-    pub(crate) async fn check_replicas(
+    pub async fn check_replicas(
         &self,
         bookie: BookieId,
         request: &CheckReplicas,
@@ -362,7 +360,7 @@ impl Connections {
     }
 
     /// Returns the registration of a bookie.
-    pub(super) async fn registration(&self, bookie: BookieId) -> Result<Registration, Refusal> {
+    pub async fn registration(&self, bookie: BookieId) -> Result<Registration, Refusal> {
         if let Some(found) = self.registry().registration(bookie) {
             return Ok(found);
         }
@@ -377,7 +375,18 @@ impl Connections {
         }
     }
 
-    pub(super) fn remote(&self, bookie: BookieId, found: Registration) -> RegisteredBookie {
+    /// Makes a connection that no other request shares.
+    pub async fn connect_anew(
+        &self,
+        bookie: BookieId,
+        registration: &Registration,
+    ) -> Result<Connection, Refusal> {
+        let remote = self.remote(bookie, registration.clone());
+        remote.remote.await_lookups().await;
+        remote.connection().await
+    }
+
+    fn remote(&self, bookie: BookieId, found: Registration) -> RegisteredBookie {
         let Registration { addresses, certificate, .. } = found;
         let target = Target { role: Role::Bookie, instance: Some(bookie.0), addresses };
         RegisteredBookie { remote: Remote::new(&self.0.endpoint, target), certificate }
@@ -398,7 +407,7 @@ impl Connections {
 impl RegisteredBookie {
     /// Connects to the bookie. Any process with a bookie's certificate can answer with the id of another one, so
     /// the name of the certificate must be the registered one.
-    pub(super) async fn connection(&self) -> Result<Connection, Refusal> {
+    async fn connection(&self) -> Result<Connection, Refusal> {
         let connection = self.remote.connection().await.map_err(unreachable)?;
         let name = &connection.peer().name.name;
         match &self.certificate {
@@ -462,7 +471,7 @@ fn last_add_confirmed(status: FenceStatus) -> Result<Option<EntryId>, Refusal> {
 }
 
 /// Returns the refusal in a frame that is not the expected response.
-pub(crate) fn refusal(frame: &Frame) -> Refusal {
+pub fn refusal(frame: &Frame) -> Refusal {
     if frame.kind != kind::REFUSED {
         return Refusal::Unknown(format!("unexpected response frame of kind {}", frame.kind));
     }
@@ -470,7 +479,7 @@ pub(crate) fn refusal(frame: &Frame) -> Refusal {
 }
 
 /// Makes a refusal of a failure to reach a bookie. It decides nothing about a ledger.
-pub(super) fn unreachable(error: inkfast_wire::Error) -> Refusal {
+pub fn unreachable(error: inkfast_wire::Error) -> Refusal {
     match error.denial() {
         Some(why) => Refusal::BadRequest(denied(why)),
         None => Refusal::Unknown(error.to_string()),

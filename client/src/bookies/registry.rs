@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use crate::placement::{Candidate, Site, Topology};
+use crate::placement::{Candidate, Site};
 
 /// How long a bookie that has failed is chosen only if no other is left.
 const FAILED_LATELY: Duration = Duration::from_secs(60);
@@ -29,7 +29,7 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Clones are the same registry. It watches the metastore until the last one is dropped.
 #[derive(Clone)]
-pub(crate) struct Registry(Arc<Shared>);
+pub struct Registry(Arc<Shared>);
 
 struct Shared {
     state: Mutex<State>,
@@ -77,7 +77,7 @@ impl Registry {
     }
 
     /// Returns the registration of a bookie; none if it is not known to run.
-    pub(crate) fn registration(&self, bookie: BookieId) -> Option<Registration> {
+    pub fn registration(&self, bookie: BookieId) -> Option<Registration> {
         self.0.state.lock().running.get(&bookie).cloned()
     }
 
@@ -95,7 +95,7 @@ impl Registry {
     }
 
     /// Returns those of some bookies that are known to be down or unresponsive.
-    pub(crate) fn down(&self, bookies: &BTreeSet<BookieId>) -> Vec<BookieId> {
+    pub fn down(&self, bookies: &BTreeSet<BookieId>) -> Vec<BookieId> {
         let state = self.0.state.lock();
         // Nothing is known until the registrations have been read.
         let is_known = !state.running.is_empty();
@@ -104,7 +104,7 @@ impl Registry {
     }
 
     /// Waits until the registrations have been read, for a short time.
-    pub(crate) async fn until_loaded(&self) {
+    pub async fn until_loaded(&self) {
         let mut changes = self.changes();
         let loaded =
             async { while !self.0.state.lock().is_loaded && changes.changed().await.is_ok() {} };
@@ -112,7 +112,7 @@ impl Registry {
     }
 
     /// Returns the last known site of each of some bookies.
-    pub(crate) fn sites(&self, bookies: &[BookieId]) -> Vec<Option<Site>> {
+    pub fn sites(&self, bookies: &[BookieId]) -> Vec<Option<Site>> {
         let state = self.0.state.lock();
         bookies.iter().map(|bookie| state.sites.get(bookie).cloned()).collect()
     }
@@ -122,12 +122,13 @@ impl Registry {
         self.0.state.lock().sites.entry(bookie).or_insert_with(|| site.clone());
     }
 
-    /// Returns the topology of the running bookies.
-    pub(crate) fn topology(&self) -> Topology {
+    /// Returns the running bookies, each with its site and whether it is responsive and writable.
+    pub fn running(&self) -> Vec<(BookieId, Site, bool)> {
         let state = self.0.state.lock();
-        Topology::new(state.running.iter().map(|(bookie, found)| {
+        let running = state.running.iter().map(|(bookie, found)| {
             (*bookie, Site::of(found), found.read_only.is_none() && state.is_responsive(*bookie))
-        }))
+        });
+        running.collect()
     }
 
     /// Sets the rack of this client, once.
@@ -164,7 +165,7 @@ impl Registry {
     ///
     /// A bookie that has started with new directories may only have the place of its predecessor.
     /// Otherwise two replicas of an entry would depend on the same machine.
-    pub(crate) fn candidates(&self, ensemble: &[BookieId]) -> Vec<Candidate> {
+    pub fn candidates(&self, ensemble: &[BookieId]) -> Vec<Candidate> {
         let state = self.0.state.lock();
         let eligible = state.running.iter().filter(|(bookie, _)| {
             state.is_responsive(**bookie) && !state.replaced.contains(bookie)
@@ -234,7 +235,7 @@ impl Registry {
     }
 
     /// Returns a receiver that is notified when there may be other candidates.
-    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+    pub fn changes(&self) -> watch::Receiver<()> {
         self.0.changes.subscribe()
     }
 }

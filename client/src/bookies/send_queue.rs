@@ -21,7 +21,7 @@ const BATCH_BYTES: usize = 256 << 10;
 const COPIED_BYTES_MAX: usize = 16 << 10;
 
 /// The writer's end of the queue. Dropping it [closes](Self::close) the queue.
-pub(crate) struct SendQueue(Arc<Mutex<Shared>>);
+pub struct SendQueue(Arc<Mutex<Shared>>);
 
 /// The end of one replica's add session. Once it is dropped nothing is kept for the replica.
 pub(super) struct ReplicaQueue {
@@ -81,7 +81,7 @@ impl SendQueue {
     }
 
     /// Adds an entry that was read from a bookie to a queue with a single place.
-    pub(crate) fn push_copy(&self, entry: Entry) {
+    pub fn push_copy(&self, entry: Entry) {
         let Shared { copies, replicas, .. } = &mut *self.0.lock();
         if let Some(replica) = &mut replicas[0] {
             copies.push_entry(entry, |run| replica.runs.push_back(run));

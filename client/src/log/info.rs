@@ -13,7 +13,6 @@ use super::operations::existing;
 use super::{Log, records};
 use crate::Error;
 use crate::clock::system_time;
-use crate::read::sizes::Size;
 
 /// How many ledgers are read at once.
 const READS_MAX: usize = 16;
@@ -68,17 +67,17 @@ pub struct SegmentInfo {
 }
 
 /// What a [`LogInfo`] needs to know about a ledger.
-pub(super) struct LedgerSummary {
+pub struct LedgerSummary {
     owner: String,
     state: LedgerState,
     /// The number of confirmed entries.
-    pub(super) count: u64,
+    pub count: u64,
     bytes: u64,
 }
 
 impl LedgerSummary {
-    /// Returns `None` if the ledger is not closed, and its size is not given.
-    pub(super) fn new(ledger: &LedgerMetadata, open_size: Option<Size>) -> Option<Self> {
+    /// Returns `None` if the ledger is not closed, and its number of confirmed entries and their bytes are not given.
+    pub fn new(ledger: &LedgerMetadata, open_size: Option<(u64, u64)>) -> Option<Self> {
         let (count, bytes) = match ledger.state {
             LedgerState::Closed { length, .. } => (ledger.entry_count()?, length),
             LedgerState::Open | LedgerState::InRecovery => open_size?,
@@ -86,14 +85,16 @@ impl LedgerSummary {
         Some(Self { owner: ledger.owner.clone(), state: ledger.state, count, bytes })
     }
 
-    pub(super) const fn is_closed(&self) -> bool {
+    /// Returns whether the ledger is closed.
+    pub const fn is_closed(&self) -> bool {
         matches!(self.state, LedgerState::Closed { .. })
     }
 }
 
 impl LogInfo {
     /// Sums up a log. `ledgers` has those of its segments.
-    pub(super) fn new(
+    #[doc(hidden)]
+    pub fn new(
         log: &LogMetadata,
         ledgers: &[Option<&LedgerSummary>],
         announced: Option<&AnnouncedLeader>,

@@ -1,4 +1,4 @@
-//! Retention policies. The [enforcer](super::enforcer) applies them.
+//! Retention policies. A bookie enforces them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,13 +6,15 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast_catalog::CatalogError;
 use inkfast_catalog::access::Right;
+use inkfast_catalog::logs::ChangeDetails;
 use inkfast_catalog::retention::expiry::{Clocks, ClosedSegments, Expiry};
 use inkfast_catalog::retention::{CloseTime, LogRetention};
-use inkfast_metastore::Version;
-use inkfast_protocol::log::{VersionedLedger, VersionedLog};
+use inkfast_metastore::{Condition, Version};
+use inkfast_protocol::log::{Deletion, Trim, VersionedLedger, VersionedLog};
 use inkfast_protocol::{LedgerId, LedgerState};
 
 use super::Log;
+use super::operations::{run, run_with};
 use crate::Error;
 use crate::clock::unix_time_ms;
 
@@ -68,12 +70,15 @@ pub struct RetentionStatus {
 }
 
 /// The segments of a log, and what is known about their age.
-pub(super) struct Segments {
-    pub(super) log: VersionedLog,
+pub struct Segments {
+    /// The log.
+    pub log: VersionedLog,
     /// The ledger of the last segment, unless it was deleted.
-    pub(super) last: Option<VersionedLedger>,
-    pub(super) times: Vec<CloseTime>,
-    pub(super) times_version: Option<Version>,
+    pub last: Option<VersionedLedger>,
+    /// When the segments were closed.
+    pub times: Vec<CloseTime>,
+    /// The version of these times, unless none are stored.
+    pub times_version: Option<Version>,
 }
 
 impl Retention {
@@ -148,6 +153,25 @@ impl Log {
         self.client.runtime().run(self.estimate(retention)).await
     }
 
+    /// Trims the log with this id, provided that a condition holds. Returns the first position that is left, unless the
+    /// log was deleted.
+    #[doc(hidden)]
+    pub async fn trim_provided(
+        &self,
+        id: LedgerId,
+        before: u64,
+        premise: Condition,
+    ) -> Result<Option<u64>, Error> {
+        let mut details = ChangeDetails { premise: Some(premise), ..Default::default() };
+        Ok(run_with(self, Trim::of(id, before), &mut details).await?.ok())
+    }
+
+    /// Finishes the deletion of the log with this id, if one has begun.
+    #[doc(hidden)]
+    pub async fn finish_deletion(&self, id: LedgerId) -> Result<(), Error> {
+        run(self, Deletion::rest_of(id)).await.map(drop)
+    }
+
     async fn estimate(&self, retention: Retention) -> Result<RetentionStatus, Error> {
         let mut segments = Segments::read(self, self.metadata().await?).await?;
         let clocks = Clocks { earliest_ms: unix_time_ms(), latest_ms: unix_time_ms() };
@@ -177,24 +201,27 @@ impl Log {
 }
 
 impl Segments {
-    pub(super) async fn read(log: &Log, known: VersionedLog) -> Result<Self, Error> {
+    /// Reads the last ledger and the close times of a log.
+    pub async fn read(log: &Log, known: VersionedLog) -> Result<Self, Error> {
         let catalog = log.client.catalog();
         let last = catalog.existing_ledger(known.value.last().ledger).await?;
         let (times_version, times) = catalog.close_times(known.value.id).await?;
         Ok(Self { log: known, last, times, times_version })
     }
 
-    pub(super) fn closed(&self) -> ClosedSegments<'_> {
+    /// Returns the closed segments.
+    pub fn closed(&self) -> ClosedSegments<'_> {
         let last_count = self.last.as_ref().and_then(|last| last.value.entry_count());
         ClosedSegments { log: &self.log.value, last_count }
     }
 
-    pub(super) fn needs_times(&self) -> bool {
+    /// Returns whether a closed segment has no close time yet.
+    pub fn needs_times(&self) -> bool {
         self.closed().needs_times(&self.times)
     }
 
     /// Reads the sizes and the cursors that a policy depends on, and decides what it deletes.
-    pub(super) async fn expiry(
+    pub async fn expiry(
         &self,
         log: &Log,
         policy: &LogRetention,

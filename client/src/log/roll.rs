@@ -66,7 +66,8 @@ impl Log {
     }
 
     /// Appends an empty segment after a closed one with records. Does nothing if the log has changed.
-    pub(super) async fn end_closed_segment(
+    #[doc(hidden)]
+    pub async fn end_closed_segment(
         &self,
         log: &VersionedLog,
         last: &VersionedLedger,

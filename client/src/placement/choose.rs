@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use inkfast_protocol::{BookieId, Places};
 
-use super::{Cost, Rule, Site};
+use super::{Cost, Rule, Site, live_min};
 use crate::Error;
 
 /// How many times an ensemble is filled in a random order, unless its cost is zero.
@@ -20,30 +20,30 @@ const ATTEMPTS_MAX: usize = 16;
 
 /// A bookie that may be chosen.
 #[derive(Clone, Debug)]
-pub(crate) struct Candidate {
-    pub(crate) bookie: BookieId,
-    pub(crate) site: Site,
-    pub(crate) free_bytes: u64,
-    pub(crate) failed_lately: bool,
+pub struct Candidate {
+    pub bookie: BookieId,
+    pub site: Site,
+    pub free_bytes: u64,
+    pub failed_lately: bool,
     /// The bookie was too slow. Writers that have an ack quorum without it leave it alone for a
     /// while.
-    pub(crate) is_resting: bool,
+    pub is_resting: bool,
     /// The bookie of the ensemble whose address it has now. That one has lost its directories, and only
     /// its place is free for the candidate.
-    pub(crate) predecessor: Option<BookieId>,
+    pub predecessor: Option<BookieId>,
 }
 
 /// An ensemble in which some places need another bookie.
-pub(crate) struct Vacancies<'a> {
-    pub(crate) ensemble: &'a [BookieId],
+pub struct Vacancies<'a> {
+    pub ensemble: &'a [BookieId],
     /// The site of each bookie of the ensemble, if it is known.
-    pub(crate) sites: &'a [Option<Site>],
-    pub(crate) places: Places,
+    pub sites: &'a [Option<Site>],
+    pub places: Places,
 }
 
 /// What bookies are chosen for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub enum Purpose {
     /// New entries: a place stays empty rather than violate the rule, on which confirmations rely.
     Write,
     /// Missing replicas: a misplaced one is better than none.
@@ -51,7 +51,7 @@ pub(crate) enum Purpose {
 }
 
 impl Candidate {
-    pub(crate) const fn new(bookie: BookieId, site: Site, free_bytes: u64) -> Self {
+    pub const fn new(bookie: BookieId, site: Site, free_bytes: u64) -> Self {
         Self {
             bookie,
             site,
@@ -64,7 +64,7 @@ impl Candidate {
 }
 
 /// Chooses the ensemble of a new ledger. Fails with [`Error::NotEnoughBookies`] if none satisfies the rule.
-pub(crate) fn ensemble(candidates: &[Candidate], rule: Rule) -> Result<Vec<BookieId>, Error> {
+pub fn ensemble(candidates: &[Candidate], rule: Rule) -> Result<Vec<BookieId>, Error> {
     let size = rule.replication.ensemble();
     let chosen = Ensemble::empty(rule).fill((0..size).collect(), candidates, |_| None);
     match chosen.len() == size {
@@ -77,7 +77,7 @@ pub(crate) fn ensemble(candidates: &[Candidate], rule: Rule) -> Result<Vec<Booki
 ///
 /// A place that gets no other bookie keeps its own, so no other place may have that one. If a
 /// place's own bookie is among the candidates, it may be chosen for this place again.
-pub(crate) fn replacements(
+pub fn replacements(
     candidates: &[Candidate],
     rule: Rule,
     vacancies: &Vacancies<'_>,
@@ -93,7 +93,7 @@ pub(crate) fn replacements(
 }
 
 /// Chooses bookies that lower the cost of a complete ensemble; none if there are none. So repeated moves end.
-pub(crate) fn improvement(
+pub fn improvement(
     candidates: &[Candidate],
     rule: Rule,
     (members, sites): (&[BookieId], &[Option<Site>]),
@@ -271,7 +271,7 @@ fn shortage(candidates: &[Candidate], rule: Rule) -> String {
         );
     }
     if count < size {
-        let least = super::degraded::live_min(replication);
+        let least = live_min(replication);
         let enough = match least < size {
             true if placement.strict_racks || placement.survive_rack_loss => {
                 format!(

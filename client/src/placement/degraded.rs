@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 use inkfast_catalog::unwritable::UnwritableBookie;
-use inkfast_protocol::{BookieId, Places, Replication};
+use inkfast_protocol::{BookieId, Places};
 
 use super::choose::Ensemble;
-use super::{Candidate, Rule, Site};
+use super::{Candidate, Rule, Site, places_of_missing};
 
 /// Chooses the ensemble of a new ledger when the candidates are too few, or in too few racks. As few unwritable
 /// bookies as possible get the other places, the first ones before the others.
 ///
 /// Returns none if without them the ledger could not be written or not be recovered. The ensemble satisfies the
 /// rule, so it stays valid when they return. With strict racks, every write set spans two racks without them.
-pub(crate) fn degraded_ensemble(
+pub fn degraded_ensemble(
     candidates: &[Candidate],
     unwritable: &[(UnwritableBookie, Site)],
     rule: Rule,
@@ -43,22 +43,6 @@ pub(crate) fn degraded_ensemble(
     })
 }
 
-/// Returns the minimum number of writable bookies with which a ledger can start.
-pub(super) fn live_min(replication: Replication) -> usize {
-    let size = replication.ensemble();
-    let is_enough = |live: &usize| {
-        let missing: Places = places_of_missing(size, size - live, 0).into_iter().collect();
-        replication.may_begin_on(missing.complement(), missing.complement())
-    };
-    (1..size).find(is_enough).unwrap_or(size)
-}
-
-/// Returns places for unwritable bookies. Write sets are contiguous, so they miss the fewest bookies if
-/// these places are far apart.
-fn places_of_missing(size: usize, missing: usize, first: usize) -> Vec<usize> {
-    (0..missing).map(|at| (first + at * size / missing) % size).collect()
-}
-
 /// Returns whether the writable bookies alone satisfy strict racks, if the rule has them.
 fn is_spread(Rule { replication, placement }: Rule, sites: &[Option<&Site>]) -> bool {
     let spans_two = |entry| {
@@ -73,10 +57,11 @@ fn is_spread(Rule { replication, placement }: Rule, sites: &[Option<&Site>]) -> 
 #[cfg(test)]
 mod tests {
     use inkfast_metastore::Version;
-    use inkfast_protocol::Placement;
+    use inkfast_protocol::{Placement, Replication};
     use uuid::Uuid;
 
     use super::*;
+    use crate::placement::live_min;
     use crate::placement::tests::{in_racks, site};
 
     fn unwritable(racks: &str, is_running: &[bool]) -> Vec<(UnwritableBookie, Site)> {

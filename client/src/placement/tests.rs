@@ -5,8 +5,6 @@ use uuid::Uuid;
 
 use super::*;
 
-mod properties;
-
 fn bookie(number: usize) -> BookieId {
     BookieId(Uuid::from_u128(number as u128))
 }
@@ -224,4 +222,22 @@ fn errors_name_the_racks() {
         ensemble(&unlabelled, rule(replication(3, 1), true)).is_ok(),
         "there is nothing to spread"
     );
+}
+
+/// Run it with `cargo test --release -p inkfast --lib measure_placement -- --ignored --nocapture`.
+#[test]
+#[ignore = "a measurement"]
+#[expect(clippy::print_stdout, reason = "it prints figures")]
+fn measure_placement() {
+    for (racks, ensemble_size) in [(1, 3), (2, 3), (3, 3), (3, 5), (50, 3), (1000, 3)] {
+        let cluster: Vec<_> =
+            (0..1000).map(|it| candidate(it, Some(&format!("rack-{}", it % racks)))).collect();
+        let rule = rule(Replication::new(ensemble_size, 3, 2).unwrap(), false);
+        let began = std::time::Instant::now();
+        (0..1000).for_each(|_| drop(ensemble(&cluster, rule).unwrap()));
+        println!(
+            "1,000 bookies, {racks} racks, E={ensemble_size}: {:?} per ledger",
+            began.elapsed() / 1000
+        );
+    }
 }

@@ -75,17 +75,20 @@ impl LedgerReader {
     }
 
     /// Asks these bookies for an entry only if all others have refused.
-    pub(crate) fn asking_last(self, bookies: Arc<[BookieId]>) -> Self {
+    #[doc(hidden)]
+    pub fn asking_last(self, bookies: Arc<[BookieId]>) -> Self {
         Self { asked_last: bookies, ..self }
     }
 
     /// Limits the read-ahead. A range read holds up to four windows for a slow consumer.
-    pub(crate) fn with_window(self, bytes: usize) -> Self {
+    #[doc(hidden)]
+    pub fn with_window(self, bytes: usize) -> Self {
         Self { window_bytes: Some(bytes), ..self }
     }
 
     /// Lets reads fail as soon as an entry cannot be read. Their caller repeats them.
-    pub(crate) fn without_patience(self) -> Self {
+    #[doc(hidden)]
+    pub fn without_patience(self) -> Self {
         Self { patience: Duration::ZERO, ..self }
     }
 
@@ -136,7 +139,8 @@ impl LedgerReader {
     }
 
     /// Notes that an entry and every lower one are confirmed.
-    pub(crate) fn note_confirmed(&self, confirmed: Option<EntryId>) {
+    #[doc(hidden)]
+    pub fn note_confirmed(&self, confirmed: Option<EntryId>) {
         self.known(|known| known.confirmed = known.confirmed.max(confirmed));
     }
 

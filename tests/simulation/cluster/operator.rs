@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use inkfast_catalog::restore::Plan;
+use inkfast_control::restore::Plan;
 use inkfast_disk::MemoryDisk;
 use inkfast_metastore::RemoteMetastore;
 use inkfast_metastore_server::prepare_member;

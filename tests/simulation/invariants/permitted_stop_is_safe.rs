@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use inkfast::health::Health;
 use inkfast::{BookieId, EntryId, LedgerMetadata};
+use inkfast_control::health::Health;
 
 use super::healthy_means_replicated::{Disks, write_sets};
 

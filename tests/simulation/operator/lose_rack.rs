@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use inkfast::health::Health;
 use inkfast::{Error, LedgerState};
 use inkfast_catalog::Catalog;
 use inkfast_catalog::repair::RepairSettings;
+use inkfast_control::health::Health;
 use tokio::time::{sleep, timeout};
 
 use super::{Operator, retry};
@@ -83,11 +83,11 @@ impl Operator {
 
     /// Does what `inkfast bookie rebalance` does. Returns whether all moves have succeeded.
     async fn rebalance(&self) -> bool {
-        let (plan, _) = retry(|| self.session.client.plan_rebalance()).await;
-        let repairer = self.session.client.repairer();
-        repairer.set_rate(RATE);
+        let (plan, _) = retry(|| inkfast_control::rebalance::prepare(&self.session.client)).await;
+        let mover = inkfast_control::mover::Mover::new(&self.session.client);
+        mover.set_rate(RATE);
         let moved =
-            join_all(plan.moves.iter().map(|(ledger, it)| repairer.transfer(*ledger, &it.targets)))
+            join_all(plan.moves.iter().map(|(ledger, it)| mover.transfer(*ledger, &it.targets)))
                 .await;
         self.session.oracle.add("ledgers rebalanced", moved.iter().flatten().count());
         moved.iter().all(Result::is_ok)

@@ -3,8 +3,8 @@
 use std::time::{Duration, SystemTime};
 use std::{env, fs, process};
 
-use inkfast::restore::{Prepared, Request, prepare};
 use inkfast_catalog::mirror::Snapshot;
+use inkfast_control::restore::{Prepared, Request, prepare};
 use inkfast_disk::Disk;
 use inkfast_metastore_server::{first_number, read_backup};
 use inkfast_wire::Endpoint;

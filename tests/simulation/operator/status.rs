@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use inkfast::health::{Daemons, Health};
 use inkfast::{BookieId, EntryId, Error, LedgerId, LedgerMetadata};
+use inkfast_control::health::{Daemons, Health};
 use inkfast_metastore::{Metastore, Scan, Version};
 use tokio::time::sleep;
 

@@ -164,11 +164,11 @@ fn a_replica_that_moves_back_during_its_removal_is_complete() {
                 (scenario.client(machine), ledgers.clone(), [ids[&1], ids[&4]]);
             scenario.finish(scenario.begin(machine, async move {
                 let there_and_back = async |(step, ledger): (u64, _)| {
-                    let repairer = client.repairer();
-                    repairer.transfer(ledger, &[(first, spare)].into()).await.unwrap();
+                    let mover = inkfast_control::mover::Mover::new(&client);
+                    mover.transfer(ledger, &[(first, spare)].into()).await.unwrap();
                     sleep(Duration::from_millis(step * 150)).await;
-                    repairer.set_rate(20_000);
-                    while repairer.transfer(ledger, &[(spare, first)].into()).await.is_err() {
+                    mover.set_rate(20_000);
+                    while mover.transfer(ledger, &[(spare, first)].into()).await.is_err() {
                         sleep(Duration::from_millis(100)).await;
                     }
                 };
@@ -216,11 +216,13 @@ fn a_move_does_not_skip_the_entries_of_a_bookie_that_restarts() {
                 let remains = client.examine_remains(ledger).await.unwrap();
                 client.force_end(&remains, "a test".to_owned()).await.unwrap();
             }));
-            let (repairer, targets) =
-                (admin.repairer(), [(ids[&source], ids[&(3 - source)])].into());
-            repairer.set_rate(100_000);
+            let (mover, targets) = (
+                inkfast_control::mover::Mover::new(&admin),
+                [(ids[&source], ids[&(3 - source)])].into(),
+            );
+            mover.set_rate(100_000);
             let moving =
-                scenario.begin(machine, async move { repairer.transfer(ledger, &targets).await });
+                scenario.begin(machine, async move { mover.transfer(ledger, &targets).await });
             scenario.run_for(1);
             scenario.cluster.stop(source);
             assert!(scenario.finish(moving).is_err(), "the move has ended without its source");

@@ -4,10 +4,10 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use inkfast::restore::{Request, prepare};
 use inkfast::{Error, LedgerMetadata, Log};
 use inkfast_catalog::CatalogError;
-use inkfast_catalog::restore::Plan;
+use inkfast_control::restore::Plan;
+use inkfast_control::restore::{Request, prepare};
 use inkfast_metastore_server::first_number;
 use inkfast_wire::Endpoint;
 use uuid::Uuid;

@@ -10,7 +10,6 @@ use super::logs::LogChange;
 use super::{Change, Objection, not_allowed, value};
 use crate::Key;
 use crate::access::{Right, Subject};
-use crate::ledgers::namespace_key;
 
 /// The keys that the changes of ledgers write.
 #[derive(Default)]
@@ -78,7 +77,7 @@ impl LedgerChanges {
             self.0.insert(Key::Replica(*bookie, id), change);
         }
         if before.is_none() || is_deleted {
-            self.0.insert(namespace_key(metadata), change);
+            self.0.insert(Key::namespace_of(metadata), change);
             self.0.extend(metadata.request.map(|request| (Key::Request(request), change)));
         }
         if is_deleted {

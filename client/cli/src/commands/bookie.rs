@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use inkfast::BookieId;
 use inkfast::config::parse_duration;
-use inkfast::health::Bookies;
 use inkfast_catalog::{Catalog, Registration};
+use inkfast_control::health::Bookies;
 use uuid::Uuid;
 
 use crate::config::{self, User};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use inkfast::Client;
-use inkfast::health::{Bookie, Daemons, Health, Member};
+use inkfast_control::health::{Bookie, Daemons, Health, Member};
 use serde::Serialize;
 use tokio::net::lookup_host;
 use tokio::time::timeout;

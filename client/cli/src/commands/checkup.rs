@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use inkfast::Client;
-use inkfast::health::{Health, Members, Severity};
+use inkfast_control::health::{Health, Members, Severity};
 use inkfast_metastore::RemoteMetastore;
 use inkfast_wire::Backoff;
 use tokio::time::Instant;

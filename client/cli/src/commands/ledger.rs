@@ -6,9 +6,9 @@ use std::pin::pin;
 
 use futures::future::ready;
 use futures::{Stream, StreamExt, TryStreamExt};
-use inkfast::health::topology;
 use inkfast::{Client, EntryId, Error, LedgerId, LedgerMetadata, LedgerState, Remains};
 use inkfast_catalog::CatalogError;
+use inkfast_control::health::topology;
 
 use crate::config::User;
 use crate::error::{CommandError, ignore_closed_output};
@@ -287,7 +287,7 @@ impl ListArgs {
     async fn run(self, client: &Client) -> Result<(), CommandError> {
         let under_replicated = match self.state {
             Some(StateFilter::UnderReplicated) => {
-                client.replication_status().await?.under_replicated()
+                inkfast_control::audit::replication_status(&client).await?.under_replicated()
             }
             _ => BTreeMap::new(),
         };

@@ -18,6 +18,7 @@ use view::{ListedLog, LogOrder, LogView, all_logs, log_table};
 
 pub(crate) mod cursors;
 pub(crate) mod options;
+pub(crate) mod order;
 mod policy;
 pub(crate) mod print;
 mod retain;

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use inkfast::health::Members;
 use inkfast_catalog::Catalog;
+use inkfast_control::health::Members;
 use inkfast_metastore::validation::check_address;
 use inkfast_metastore::{Error, RemoteMetastore};
 use uuid::Uuid;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use inkfast::config::parse_duration;
-use inkfast::health::Severity;
+use inkfast_control::health::Severity;
 use tokio::time::{Instant, sleep};
 
 use super::checkup::{Checkup, Wait, fail_with};

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use inkfast::health::{Health, Readiness};
 use inkfast::{Budgets, Client, Deadlines};
 use inkfast_catalog::Catalog;
+use inkfast_control::health::{Health, Readiness};
 use inkfast_metastore::{DEFAULT_TIMEOUT, RemoteMetastore};
 use inkfast_wire::{Backoff, Endpoint, Identity, Net};
 use tokio::sync::{Mutex, Semaphore, watch};

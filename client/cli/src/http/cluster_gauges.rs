@@ -1,6 +1,6 @@
 //! The metrics of the whole cluster.
 
-use inkfast::health::{Health, Severity};
+use inkfast_control::health::{Health, Severity};
 use metrics::gauge;
 
 /// Sets the gauges. Without a health, the evaluation has failed.

@@ -7,10 +7,10 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use inkfast::{Client, Error, ErrorKind};
+use inkfast_control::survey::Survey;
 use serde::Serialize;
 
 use super::monitor::Monitor;
-use crate::survey::Survey;
 
 pub(super) use files::{SECURITY_POLICY, file};
 

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use inkfast::Client;
-use inkfast::health::Members;
+use inkfast_control::health::Members;
+use inkfast_control::survey::{Census, Survey};
 use inkfast_metastore::RemoteMetastore;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
@@ -15,7 +16,6 @@ use tokio::time::timeout;
 use super::cluster_gauges;
 use super::deadline::{HEALTH_TIMEOUT, within};
 use crate::output::to_unix_ms;
-use crate::survey::{Census, Survey};
 
 use events::Events;
 use history::History;

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use inkfast::health::megabytes;
 use inkfast::{BookieId, Error};
 use inkfast_catalog::Catalog;
+use inkfast_control::health::megabytes;
 use serde::Serialize;
 
 use crate::output::counted;

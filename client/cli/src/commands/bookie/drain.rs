@@ -6,11 +6,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::StreamExt;
-use inkfast::health::{Bookies, topology};
-use inkfast::placement::Misplacement;
-use inkfast::repair::Repaired;
 use inkfast::{BookieId, LedgerId, Replication};
 use inkfast_catalog::{Catalog, CatalogError, Registration};
+use inkfast_control::health::{Bookies, topology};
+use inkfast_control::mover::Repaired;
+use inkfast_control::topology::Misplacement;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::config::{self, User};
@@ -227,7 +227,7 @@ async fn watch_drain(bookie: BookieId, config: Option<&Path>) -> Result<(), Comm
     let mut moved = BTreeSet::new();
     let mut reported = String::new();
     loop {
-        let status = client.replication_status().await?;
+        let status = inkfast_control::audit::replication_status(&client).await?;
         let ledgers = status.bookies.get(&bookie).map(|replicas| &replicas.ledgers[..]);
         let ledgers = ledgers.unwrap_or_default();
         moved.extend(ledgers);
@@ -254,7 +254,10 @@ async fn watch_drain(bookie: BookieId, config: Option<&Path>) -> Result<(), Comm
         }
         if before.replace(count) == Some(count) {
             let drained = BTreeSet::from([bookie]);
-            let obstacle = match client.repairer().repair(first, &BTreeSet::new(), &drained).await {
+            let obstacle = match inkfast_control::mover::Mover::new(&client)
+                .repair(first, &BTreeSet::new(), &drained)
+                .await
+            {
                 Ok(Repaired::Complete) => continue,
                 Ok(Repaired::AwaitsRecovery) => format!(
                     "ledger {first} is open: waiting for its writer to replace the bookie, or for \

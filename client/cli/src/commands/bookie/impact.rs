@@ -38,7 +38,8 @@ impl ImpactView {
     /// Determines the impact of losing these bookies, in addition to those that are already down.
     /// An incomplete replica counts as missing.
     pub(super) async fn read(client: &Client, bookies: &BTreeSet<BookieId>) -> Result<Self, Error> {
-        let (catalog, status) = (client.catalog(), client.replication_status().await?);
+        let (catalog, status) =
+            (client.catalog(), inkfast_control::audit::replication_status(&client).await?);
         let mut under_replicated = status.under_replicated();
         let named = bookies.iter().filter_map(|bookie| status.bookies.get(bookie));
         let ledgers: BTreeSet<_> = named.flat_map(|replicas| replicas.ledgers.clone()).collect();

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use inkfast::Client;
-use inkfast::health::{Bookies, counted, megabytes};
-use inkfast::placement::balance::Plan;
 use inkfast_catalog::rebalances::{RebalanceProgress, RebalanceReporter};
+use inkfast_control::health::{Bookies, counted, megabytes};
+use inkfast_control::rebalance::Plan;
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -56,7 +56,7 @@ struct UsageView {
 
 impl RebalanceArgs {
     pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let (plan, bookies) = client.plan_rebalance().await?;
+        let (plan, bookies) = inkfast_control::rebalance::prepare(&client).await?;
         if let Some(down) = bookies.describe_down() {
             note(format_args!("warning: {down}: under-replicated ledgers are not moved"));
         }
@@ -81,10 +81,10 @@ impl RebalanceArgs {
         plan: &Plan,
         finished_bytes: &AtomicU64,
     ) -> Result<(), CommandError> {
-        let (repairer, ledgers) = (client.repairer(), plan.moves.len());
-        repairer.set_rate(client.catalog().repair_settings().await?.rate());
+        let (mover, ledgers) = (inkfast_control::mover::Mover::new(&client), plan.moves.len());
+        mover.set_rate(client.catalog().repair_settings().await?.rate());
         let transfers = stream::iter(&plan.moves).map(async |(ledger, planned)| {
-            let moved = repairer.transfer(*ledger, &planned.targets).await;
+            let moved = mover.transfer(*ledger, &planned.targets).await;
             finished_bytes.fetch_add(planned.bytes, Relaxed);
             moved.map(|()| planned.bytes)
         });

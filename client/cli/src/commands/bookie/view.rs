@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use inkfast::health::{Bookie, Bookies, counted, up_to};
+use inkfast_control::health::{Bookie, Bookies, counted, up_to};
 use serde::Serialize;
 
 /// All bookies that are running or have ledgers.

@@ -5,9 +5,9 @@ use std::fmt::Arguments;
 use std::time::Duration;
 
 use futures::future::join_all;
-use inkfast::health::Readiness;
 use inkfast::{BookieId, Client};
 use inkfast_catalog::Catalog;
+use inkfast_control::health::Readiness;
 use inkfast_testing::{Cluster, Options};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};

@@ -8,13 +8,14 @@ use std::time::Duration;
 use inkfast::config::parse_duration;
 use inkfast::{Client, Role};
 use inkfast_catalog::access::{Right, Subject};
+use inkfast_control::survey::{Census, LogStats};
 use serde::Serialize;
 use tokio::time::sleep_until;
 
+use super::order::StatsOrder;
 use crate::config::{self, User};
 use crate::error::CommandError;
 use crate::output::{Output, counted, note, table};
-use crate::survey::{Census, LogStats, StatsOrder};
 
 #[derive(clap::Args)]
 pub(crate) struct StatsArgs {

@@ -67,7 +67,9 @@ pub(crate) enum LogOrder {
 /// Reads all logs, as far as a format shows them: a table has no announcements.
 pub(super) async fn all_logs(client: &Client, format: Format) -> Result<Vec<ListedLog>, Error> {
     let (mut logs, mut others) = (Vec::new(), Vec::new());
-    for (name, info) in client.scan_logs(matches!(format, Format::Json)).await? {
+    for (name, info) in
+        inkfast_control::listing::scan_logs(&client, matches!(format, Format::Json)).await?
+    {
         match info {
             Some(info) => logs.push(ListedLog::Read(Box::new(LogView::new(&name, &info, None)))),
             None => others.push(name),

@@ -4,10 +4,10 @@ use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use inkfast::restore::{Prepared, Request, prepare};
 use inkfast_catalog::mirror::Snapshot;
-use inkfast_catalog::restore::InForce;
 use inkfast_catalog::restored::fence_writers;
+use inkfast_control::restore::InForce;
+use inkfast_control::restore::{Prepared, Request, prepare};
 use inkfast_disk::Disks;
 use inkfast_metastore_server::{
     RestoreSummary, first_number, prepare_member, read_backup, restore,

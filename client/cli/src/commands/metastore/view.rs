@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use inkfast::health::{Member, Members};
+use inkfast_control::health::{Member, Members};
 use serde::{Serialize, Serializer};
 use uuid::Uuid;
 

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use inkfast::config::{parse_duration, read_duration, relative_to};
-use inkfast::health::Readiness;
 use inkfast_bookie::{Bookie, Config, MinFree, Options};
+use inkfast_control::health::Readiness;
 use inkfast_disk::{Disks, parse_bytes};
 use inkfast_metastore::limits::LEASE_TTL_MAX;
 use inkfast_wire::{Net, Role};

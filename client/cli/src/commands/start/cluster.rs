@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use inkfast::health::Readiness;
+use inkfast_control::health::Readiness;
 use inkfast_testing::{Cluster, Options};
 
 use super::{StopSignals, print_ready};

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use inkfast::config::{parse_duration, read_duration, relative_to};
-use inkfast::health::Readiness;
 use inkfast_catalog::CatalogGuard;
+use inkfast_control::health::Readiness;
 use inkfast_disk::{Disks, MinFree};
 use inkfast_metastore::{DEFAULT_TIMEOUT, RemoteMetastore};
 use inkfast_metastore_server::{Config, LogLimits, MetastoreServer, Options};

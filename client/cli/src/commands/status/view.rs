@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use inkfast::health::{Health, Severity, counted, up_to};
+use inkfast_control::health::{Health, Severity, counted, up_to};
 use serde::Serialize;
 
 use crate::commands::bookie::view::BookiesView;

@@ -4,6 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use clap::ValueEnum;
 use inkfast::{Client, Error, SegmentInfo};
+use inkfast_control::survey::{LogStats, Survey};
 use serde::Serialize;
 use tokio::task::spawn_blocking;
 
@@ -11,12 +12,12 @@ use super::{Json, PAGE, Parameters, QueryError, invalid, json, survey};
 use crate::commands::ledger::view::LedgerView;
 use crate::commands::log::cursors::CursorsView;
 use crate::commands::log::options::OptionsView;
+use crate::commands::log::order::StatsOrder;
 use crate::commands::log::print::RecordView;
 use crate::commands::log::takeovers::TakeoversView;
 use crate::commands::log::view::{LogView, read_logs};
 use crate::http::monitor::Monitor;
 use crate::output::to_unix_ms;
-use crate::survey::{LogStats, StatsOrder, Survey};
 
 /// How many segments of a log are shown, the newest ones.
 const SEGMENTS_MAX: usize = 100;

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
-use inkfast::health::{Bookie, Finding, Severity};
 use inkfast::{BookieId, LedgerId};
+use inkfast_control::health::{Bookie, Finding, Severity};
+use inkfast_control::survey::{Survey, Totals};
 use serde::Serialize;
 
 use super::{Json, Parameters, json};
@@ -15,7 +16,6 @@ use crate::http::monitor::events::Events;
 use crate::http::monitor::loads::Rates;
 use crate::http::monitor::tasks::TaskView;
 use crate::output::to_unix_ms;
-use crate::survey::{Survey, Totals};
 
 #[derive(Serialize)]
 struct Overview<'a> {

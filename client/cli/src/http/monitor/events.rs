@@ -2,11 +2,11 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use inkfast::health::{Bookie, Member};
+use inkfast_control::health::{Bookie, Member};
+use inkfast_control::survey::Survey;
 use serde::Serialize;
 
 use crate::commands::bookie::view::BookieView;
-use crate::survey::Survey;
 
 /// How many events are kept.
 const EVENTS_MAX: usize = 50;

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use inkfast::BookieId;
+use inkfast_control::survey::Survey;
 use serde::Serialize;
 
 use super::loads::{Loads, Rates};
-use crate::survey::Survey;
 
 /// How long points are kept. Together with the shortest interval, it bounds their number.
 const AGE_MAX_MS: u64 = 3_600_000;

@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use inkfast::{BookieId, Client};
+use inkfast_control::survey::Survey;
 use inkfast_protocol::messages::{BUCKETS_PER_DOUBLING, DirectoryLoad, Load};
 use serde::Serialize;
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
-
-use crate::survey::Survey;
 
 /// How long a bookie may take to report its load, and the metastore to list the bookies.
 const DEADLINE: Duration = Duration::from_secs(1);

@@ -7,10 +7,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use inkfast::{BookieId, LedgerId};
+use inkfast_control::survey::Survey;
 use serde::Serialize;
 use tokio::time::Instant;
-
-use crate::survey::Survey;
 
 /// The work for a ledger besides its entries, in bytes. So empty ledgers also make progress.
 const LEDGER_BYTES: u64 = 4096;

@@ -3,9 +3,9 @@
 use std::fmt::Display;
 use std::path::Path;
 
-use inkfast::restore::Prepared;
 use inkfast_catalog::guard::{describe_acl, describe_limits};
-use inkfast_catalog::restore::{InForce, LOST_AND_FOUND, Report};
+use inkfast_control::restore::Prepared;
+use inkfast_control::restore::{InForce, LOST_AND_FOUND, Report};
 
 use crate::error::CommandError;
 use crate::output::{note, print_line};

@@ -1,0 +1,173 @@
+//! The health of the metastore's members.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use inkfast::Error;
+use inkfast::internal::unix_time_ms;
+use inkfast_metastore::{MemberInfo, MemberReport, Metastore, RemoteMetastore, Version};
+use inkfast_wire::Backoff;
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use super::finding::Finding;
+
+/// How long members may take to catch up, for example after an election.
+const LAG_MAX: Duration = Duration::from_millis(1500);
+
+/// The members, according to the leader or else the most recent member that has responded.
+#[derive(Debug)]
+pub struct Members {
+    /// The id of the cluster.
+    pub cluster: Uuid,
+    /// None if no reachable member leads.
+    pub leader: Option<Uuid>,
+    /// The highest Raft term.
+    pub term: u64,
+    /// The leader's revision, or the highest of the reachable members.
+    pub revision: Option<Version>,
+    /// All members, sorted by address.
+    pub all: Vec<Member>,
+    /// The problems that members report, such as a nearly full disk.
+    pub problems: BTreeSet<String>,
+}
+
+/// A member, and its response.
+#[derive(Debug)]
+pub struct Member {
+    /// The member's id.
+    pub id: Uuid,
+    /// The advertised address.
+    pub address: String,
+    /// Whether the member counts towards a majority.
+    pub is_voter: bool,
+    /// The response, or why there is none.
+    pub report: Result<MemberReport, String>,
+}
+
+impl Members {
+    /// The finding if there is no [`leader`](Self::leader).
+    pub const NO_LEADER: &str = "no metastore leader is reachable: a majority of the voters must be running and \
+                                 able to reach each other";
+
+    /// Asks all members. Fails if none responds.
+    pub async fn read(store: &RemoteMetastore) -> Result<Self, Error> {
+        let (began, mut backoff) = (Instant::now(), Backoff::from_millis(50, 400));
+        loop {
+            let responses = store.reports().await.into_iter();
+            let responses = responses.map(|(at, it)| (at, it.map_err(|error| error.to_string())));
+            let responses: Vec<_> = responses.collect();
+            if responses.iter().all(|(_, response)| response.is_err()) {
+                let errors = responses.into_iter();
+                let errors = errors.filter_map(|(at, it)| Some(format!("{at}: {}", it.err()?)));
+                let errors = errors.collect::<Vec<_>>().join("; ");
+                return Err(inkfast_metastore::Error::unavailable(errors).into());
+            }
+            let members = Self::new(store.cluster().await?, &responses);
+            let is_lagging = members.all.iter().any(|it| it.report.is_ok() && !it.is_ready());
+            if !is_lagging || began.elapsed() >= LAG_MAX {
+                return Ok(members);
+            }
+            backoff.wait().await;
+        }
+    }
+
+    /// Merges the responses from some addresses.
+    fn new(cluster: Uuid, responses: &[(String, Result<MemberReport, String>)]) -> Self {
+        let reports = || responses.iter().filter_map(|(_, response)| response.as_ref().ok());
+        let statuses = || reports().map(|report| &report.status);
+        // After an election, the old leader may still claim to lead, in an older term.
+        let term = statuses().map(|status| status.term).max().unwrap_or_default();
+        let leader = statuses().find(|it| it.term == term && it.leader == Some(it.id));
+        let latest = statuses().max_by_key(|it| (it.term, it.leader.is_some(), it.applied));
+        let listed = leader.or(latest).into_iter().flat_map(|status| &status.members);
+        let member = |MemberInfo { id, address, voter }: &MemberInfo| {
+            let why = || match responses.iter().find(|(asked, _)| asked == address) {
+                Some((_, Ok(other))) => format!("member {} has its address", other.status.id),
+                Some((_, Err(error))) => error.clone(),
+                None => "no response".to_owned(),
+            };
+            let report = reports().find(|report| report.status.id == *id).ok_or_else(why);
+            let report = report.cloned().and_then(|report| {
+                let own = &report.status.address;
+                match own != address && statuses().any(|it| it.id != *id && it.address == *own) {
+                    true => Err(format!("it advertises {own}, the address of another member")),
+                    false => Ok(report),
+                }
+            });
+            Member {
+                id: *id,
+                // A member that has moved knows its new address before the others do.
+                address: report.as_ref().map_or(address, |it| &it.status.address).clone(),
+                is_voter: *voter,
+                report,
+            }
+        };
+        let mut all: Vec<_> = listed.map(member).collect();
+        all.sort_by(|one, other| one.address.cmp(&other.address));
+        let revision = leader.map(|it| it.revision);
+        Self {
+            cluster,
+            leader: leader.map(|leader| leader.id),
+            term,
+            revision: revision.or_else(|| statuses().map(|it| it.revision).max()),
+            all,
+            problems: statuses().flat_map(|status| status.warnings.clone()).collect(),
+        }
+    }
+
+    /// Returns what is wrong with the members.
+    pub fn findings(&self) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        if self.leader.is_none() {
+            findings.push(Finding::unhealthy(Self::NO_LEADER.to_owned()));
+        }
+        for member in &self.all {
+            let name = format!("metastore member {}", member.address);
+            let fault = match &member.report {
+                // Removing a member needs a majority.
+                Err(why) if self.leader.is_none() => Some(format!(
+                    "{name} is unreachable: {why}; start it, or see \"Disaster recovery\" in the manual if a \
+                     majority will not return"
+                )),
+                Err(why) => Some(format!(
+                    "{name} is unreachable: {why}; start it, or run `inkfast metastore remove-member {}` \
+                     if it will not return",
+                    member.id
+                )),
+                Ok(report) => not_ready(report).map(|why| {
+                    format!("{name} is not ready: {why}; see `inkfast metastore status`")
+                }),
+            };
+            findings.extend(fault.map(Finding::unhealthy));
+            if let Ok(MemberReport { certificate: Some(state), .. }) = &member.report {
+                findings.extend(Finding::of_certificate(&name, state, unix_time_ms()));
+            }
+        }
+        findings.extend(self.problems.iter().cloned().map(Finding::unhealthy));
+        if self.all.iter().filter(|member| member.is_voter).count() == 2 {
+            let text = "the metastore has two voters, and fails with either: start a third with \
+                        `inkfast start metastore --join`";
+            findings.push(Finding::warning(text.to_owned()));
+        }
+        findings
+    }
+}
+
+impl Member {
+    /// Returns whether the member is a voter that is in contact with a leader, and has caught up.
+    pub fn is_ready(&self) -> bool {
+        self.is_voter && self.report.as_ref().is_ok_and(|report| not_ready(report).is_none())
+    }
+}
+
+/// Returns why a member is not ready. Earlier releases report only whether they know a leader.
+pub(super) fn not_ready(report: &MemberReport) -> Option<&str> {
+    report
+        .not_ready
+        .as_deref()
+        .or_else(|| report.status.leader.is_none().then_some("no leader is known"))
+}
+
+#[cfg(test)]
+pub(super) mod tests;

@@ -1,0 +1,82 @@
+//! Whether one daemon can serve. A rolling update that waits for this after each restart keeps all records
+//! available.
+
+use inkfast::Client;
+use inkfast_metastore::RemoteMetastore;
+use inkfast_protocol::BookieId;
+
+use super::members;
+use super::text::counted;
+
+/// The readiness check of a daemon that has started.
+#[derive(Clone, Debug)]
+pub struct Readiness(Daemon);
+
+#[derive(Clone, Debug)]
+enum Daemon {
+    Member { address: String },
+    Bookie { id: BookieId, has_caught_up: bool },
+}
+
+impl Readiness {
+    /// A member is ready while it is a voter, is in contact with a leader that has a majority, and has caught up.
+    pub const fn of_member(address: String) -> Self {
+        Self(Daemon::Member { address })
+    }
+
+    /// A bookie is ready once it has the entries that it missed before its start, and while it passes the probe at
+    /// its advertised address. After that it needs no metastore.
+    pub const fn of_bookie(id: BookieId) -> Self {
+        Self(Daemon::Bookie { id, has_caught_up: false })
+    }
+
+    /// Sends the daemon a request, and returns why it is not ready.
+    pub async fn check(&mut self, client: &Client, store: &RemoteMetastore) -> Result<(), String> {
+        match &mut self.0 {
+            Daemon::Member { address } => {
+                let report = store.report(address).await.map_err(|error| error.to_string())?;
+                members::not_ready(&report).map_or(Ok(()), |why| Err(why.to_owned()))
+            }
+            Daemon::Bookie { id, has_caught_up } => {
+                let probed = crate::probe::registered(client.bookies().connections(), *id).await;
+                let faults =
+                    probed.map_err(|why| format!("the health probe failed: {why}"))?.faults;
+                if !faults.is_empty() {
+                    return Err(faults.join("; "));
+                }
+                if !*has_caught_up {
+                    check_replicas(client, *id).await?;
+                    *has_caught_up = true;
+                }
+                Ok(())
+            }
+        }
+    }
+}
+
+async fn check_replicas(client: &Client, bookie: BookieId) -> Result<(), String> {
+    let mut status =
+        crate::audit::replication_status(client).await.map_err(|error| error.to_string())?;
+    let under_replicated = status.under_replicated().len();
+    let replicas = status.bookies.remove(&bookie).unwrap_or_default();
+    match replicas.incomplete.len() {
+        _ if !replicas.is_available() => {
+            Err("the bookie's replicas could not be checked".to_owned())
+        }
+        0 if replicas.is_refilling => Err("refilling a data directory".to_owned()),
+        // It may stand in for a bookie that was lost, whose replicas it has yet to get.
+        0 if under_replicated > 0 && is_new(client, bookie).await? => Err(format!(
+            "the bookie is new, and the cluster has {}",
+            counted(under_replicated, "under-replicated ledger")
+        )),
+        0 => Ok(()),
+        count => Err(format!("fetching the missing entries of {}", counted(count, "ledger"))),
+    }
+}
+
+/// Returns whether this is the bookie's first start.
+async fn is_new(client: &Client, bookie: BookieId) -> Result<bool, String> {
+    let directories = client.catalog().directories_of(bookie).await;
+    let directories = directories.map_err(|error| error.to_string())?;
+    Ok(directories.iter().all(|(_, _, state)| state.incarnation <= 1))
+}

@@ -1,0 +1,90 @@
+//! Summarizes all logs at once.
+
+use std::collections::BTreeMap;
+
+use futures::future::try_join;
+use futures::stream::TryStreamExt;
+use inkfast::internal::LedgerSummary;
+use inkfast::{Client, Error, LogInfo};
+use inkfast_catalog::access::{Right, Subject};
+use inkfast_protocol::log::LogMetadata;
+use inkfast_protocol::{LedgerId, LedgerMetadata};
+use inkfast_wire::Role;
+
+use crate::ends::IdleSizes;
+
+/// How many pages of ledgers the bookies are asked about at once.
+const PAGES_MAX: usize = 4;
+
+/// The ledgers whose size is known, in the order of their ids.
+type Summaries = Vec<(LedgerId, LedgerSummary)>;
+
+/// Returns all logs by name, with a few requests. A log has no summary if it needs requests of its own, for
+/// example because it has a retention policy.
+pub async fn scan_logs(
+    client: &Client,
+    with_announcements: bool,
+) -> Result<BTreeMap<String, Option<LogInfo>>, Error> {
+    let rules = client.catalog().access_rules().await?;
+    let caller = client.certificate_name();
+    let may_read = |name: &String| {
+        caller.role != Role::Client
+            || rules.check(&caller.name, Right::Read, &Subject::Log(name.clone())).is_ok()
+    };
+    let (scan, ledgers) = try_join(
+        async { Ok(client.catalog().scan_logs(with_announcements).await?) },
+        summarize(client, &may_read),
+    )
+    .await?;
+    let has_policy = |name: &String, log: &LogMetadata| {
+        !scan.with_policy.is_empty() && scan.with_policy.contains(&(name.clone(), log.id))
+    };
+    let summarize = |(name, log): &(String, Option<LogMetadata>)| {
+        let log = log.as_ref().filter(|log| may_read(name) && !has_policy(name, log));
+        let info = log.and_then(|log| {
+            let ledgers = segments(log, &ledgers)?;
+            let end = log.last().first + ledgers.last().copied().flatten()?.count;
+            Some(LogInfo::new(log, &ledgers, scan.announcements.get(name), end))
+        });
+        (name.clone(), info)
+    };
+    let logs = scan.logs.iter().filter(|(_, log)| log.as_ref().is_none_or(|it| !it.deleting));
+    let logs = logs.map(summarize).collect();
+    // Freeing the scan takes as long as the summaries did.
+    tokio::spawn(async move { drop((scan, ledgers)) });
+    Ok(logs)
+}
+
+/// Summarizes the ledgers of logs while they are scanned.
+async fn summarize(
+    client: &Client,
+    may_read: &impl Fn(&String) -> bool,
+) -> Result<Summaries, Error> {
+    let idle = &IdleSizes::new(client.bookies().connections());
+    let summarize = |mut page: Vec<LedgerMetadata>| async move {
+        page.retain(|ledger| ledger.log.as_ref().is_some_and(may_read));
+        let sizes = idle.of(&page).await;
+        let summary = |(ledger, size)| {
+            let ledger: &LedgerMetadata = ledger;
+            Some((ledger.ledger, LedgerSummary::new(ledger, size)?))
+        };
+        Ok(page.iter().zip(sizes).filter_map(summary).collect::<Summaries>())
+    };
+    Ok(client
+        .catalog()
+        .scan_segments()
+        .map_ok(summarize)
+        .try_buffered(PAGES_MAX)
+        .try_concat()
+        .await?)
+}
+
+/// Returns the ledger of each segment, unless one is unknown, or the log was rolled or sealed between the scans.
+fn segments<'a>(log: &LogMetadata, all: &'a Summaries) -> Option<Vec<Option<&'a LedgerSummary>>> {
+    let ledgers = log.segments.iter().map(|segment| {
+        let (_, ledger) = &all[all.binary_search_by_key(&segment.ledger, |it| it.0).ok()?];
+        let may_be_open = !log.sealed && segment.ledger == log.last().ledger;
+        (ledger.is_closed() || may_be_open).then_some(Some(ledger))
+    });
+    ledgers.collect()
+}

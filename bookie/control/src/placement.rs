@@ -1,0 +1,179 @@
+//! Moves the replicas of misplaced ledgers to better racks, or to their group.
+//!
+//! As with [repairs](super::repair), each bookie handles the ledgers that it owns. It scans the metadata of all
+//! ledgers when a rack or group becomes writable, and otherwise rarely. The fragment that is being written cannot be
+//! moved, so the log is asked to roll.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::stream::{self, StreamExt};
+use inkfast_catalog::logs::WARNING_SEGMENTS;
+use inkfast_catalog::{Catalog, CatalogError};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
+use inkfast_wire::Backoff;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::repair::{INTERVAL, LEDGERS_MAX, ROUND_LEDGERS_MAX, owner};
+use crate::mover::Mover;
+use crate::topology::{Misplacement, Topology};
+
+/// The shortest time between two scans, unless the sites change or ledgers were moved.
+const SCAN_INTERVAL_MIN: Duration = Duration::from_secs(10);
+/// What each ledger adds to that time, for each bookie that scans. This bounds the load on the metastore.
+const SCAN_INTERVAL_PER_LEDGER: Duration = Duration::from_millis(2);
+/// The backoff between requests to roll one log. Its writer may be unable to reach the better bookies.
+const ROLL_BACKOFF: Backoff = Backoff::from_millis(20_000, 3_600_000);
+/// How long a writer gets to roll its log. It is shorter than the time after which a bookie would fence the writer.
+const ROLL_TIMEOUT: Duration = Duration::from_secs(3);
+
+struct Corrections {
+    catalog: Catalog,
+    mover: Mover,
+    bookie: BookieId,
+    /// For each log that was asked to roll and is still misplaced, when to ask again.
+    rolls: BTreeMap<String, (Instant, Backoff)>,
+}
+
+/// The outcome of a scan.
+#[derive(Default)]
+struct Due {
+    ledger_count: u32,
+    moves: Vec<LedgerId>,
+    /// The last segment of each log that should roll.
+    rolls: BTreeMap<String, (LedgerId, Misplacement)>,
+}
+
+/// Corrects placement for as long as the bookie runs.
+pub async fn run(catalog: Catalog, mover: Mover, bookie: BookieId) {
+    let mut corrections = Corrections { catalog, mover, bookie, rolls: BTreeMap::new() };
+    let (mut sites, mut next_at) = (Vec::new(), Instant::now());
+    loop {
+        sleep(INTERVAL).await;
+        let topology = corrections.mover.topology();
+        let before = std::mem::replace(&mut sites, topology.useful_sites());
+        let has_new_site = sites.iter().any(|site| !before.contains(site));
+        if has_new_site || !sites.is_empty() && Instant::now() >= next_at {
+            let delay = corrections.round(&topology).await.unwrap_or_else(|error| {
+                tracing::debug!(%error, "cannot determine the misplaced ledgers, retrying");
+                SCAN_INTERVAL_MIN
+            });
+            next_at = Instant::now() + delay;
+        }
+    }
+}
+
+impl Corrections {
+    /// Returns the time until the next round.
+    async fn round(&mut self, topology: &Topology) -> Result<Duration, CatalogError> {
+        let running = self.catalog.registrations().await?.into_iter().map(|(id, _)| id).collect();
+        let Due { ledger_count, moves, rolls } = self.scan(topology, &running).await?;
+        let rolled = self.roll_all(rolls).await;
+        let mover = &self.mover;
+        let moving = stream::iter(moves).map(|ledger| async move {
+            let moved = mover.correct_placement(ledger).await;
+            moved.inspect_err(
+                |error| tracing::warn!(%ledger, %error, "cannot move a misplaced ledger, retrying"),
+            )
+        });
+        let outcomes: Vec<_> = moving.buffer_unordered(LEDGERS_MAX).collect().await;
+        let moved = outcomes.iter().filter(|it| matches!(it, Ok(true))).count();
+        if moved + rolled > 0 {
+            tracing::info!(moved, rolled, "corrected the placement of ledgers");
+            return Ok(Duration::ZERO);
+        }
+        let scans = ledger_count.saturating_mul(u32::try_from(running.len()).unwrap_or(u32::MAX));
+        Ok(SCAN_INTERVAL_MIN.max(SCAN_INTERVAL_PER_LEDGER * scans))
+    }
+
+    async fn scan(
+        &self,
+        topology: &Topology,
+        running: &BTreeSet<BookieId>,
+    ) -> Result<Due, CatalogError> {
+        let (mut due, mut ledgers) = (Due::default(), self.catalog.ledgers(None));
+        let is_own = |ledger| owner(ledger, running) == Some(self.bookie);
+        while let Some(ledger) = ledgers.next().await {
+            let ledger: LedgerMetadata = match ledger {
+                Err(CatalogError::Corrupt { .. }) => continue,
+                ledger => ledger?,
+            };
+            due.ledger_count = due.ledger_count.saturating_add(1);
+            let Some(misplacement) = topology.misplacement(&ledger) else { continue };
+            let can_move =
+                ledger.fixed_fragments().any(|(it, _)| topology.can_improve(&ledger, it));
+            if can_move && due.moves.len() < ROUND_LEDGERS_MAX && is_own(ledger.ledger) {
+                due.moves.push(ledger.ledger);
+            }
+            if let Some(log) = ledger.log.as_ref().filter(|_| ledger.entry_count().is_none())
+                && topology.can_improve(&ledger, ledger.last_fragment())
+                && is_own(key_of(log))
+                && topology.can_follow(&ledger)
+            {
+                due.rolls.insert(log.clone(), (ledger.ledger, misplacement));
+            }
+        }
+        Ok(due)
+    }
+
+    /// Asks the logs to roll whose backoff has elapsed. Returns how many have rolled.
+    async fn roll_all(&mut self, mut due: BTreeMap<String, (LedgerId, Misplacement)>) -> usize {
+        let now = Instant::now();
+        self.rolls.retain(|log, _| due.contains_key(log));
+        due.retain(|log, _| self.rolls.get(log).is_none_or(|(next_at, _)| *next_at <= now));
+        let due: Vec<_> = due.into_iter().take(ROUND_LEDGERS_MAX).collect();
+        for (log, _) in &due {
+            let (next_at, backoff) = self.rolls.entry(log.clone()).or_insert((now, ROLL_BACKOFF));
+            *next_at = now + backoff.next_delay();
+        }
+        let catalog = &self.catalog;
+        let rolling = stream::iter(due).map(|(log, (ledger, misplacement))| async move {
+            let rolled = roll(catalog, &log, ledger, misplacement).await;
+            rolled.inspect_err(|error| tracing::debug!(log, %error, "cannot roll a misplaced log"))
+        });
+        let outcomes: Vec<_> = rolling.buffer_unordered(LEDGERS_MAX).collect().await;
+        outcomes.iter().filter(|it| matches!(it, Ok(true))).count()
+    }
+}
+
+/// Asks a log to end a segment, and returns whether it has.
+///
+/// Bookies recover a segment whose request is pending and whose writer is not connected. That would also fence a
+/// live writer of an earlier release, so the request remains only if a rule is violated.
+async fn roll(
+    catalog: &Catalog,
+    name: &str,
+    ledger: LedgerId,
+    misplacement: Misplacement,
+) -> Result<bool, CatalogError> {
+    let Some(log) = catalog.log(name).await?.filter(|log| {
+        let log = &log.value;
+        log.last().ledger == ledger
+            && !log.restored
+            && !log.deleting
+            && log.segments.len() < WARNING_SEGMENTS
+    }) else {
+        return Ok(false);
+    };
+    let pending = catalog.roll_request(log.value.id).await?;
+    if pending.is_some_and(|(_, request)| request.ledger == ledger.get()) {
+        return Ok(false);
+    }
+    let version = catalog.request_roll(name, &log).await?;
+    let mut is_pending = catalog.subscribe_to_roll(name, &log);
+    let has_rolled = timeout(ROLL_TIMEOUT, async { while is_pending.next().await != Ok(false) {} })
+        .await
+        .is_ok();
+    if !has_rolled && misplacement == Misplacement::Improvable {
+        catalog.remove_roll_request(log.value.id, version).await?;
+    }
+    Ok(has_rolled)
+}
+
+/// Returns an id that selects the owner of a log. Unlike that of its last ledger, it survives a roll.
+fn key_of(log: &str) -> LedgerId {
+    LedgerId::new(crc32c::crc32c(log.as_bytes()).into()).expect("a ledger id has more than 32 bits")
+}
+
+#[cfg(test)]
+mod tests;

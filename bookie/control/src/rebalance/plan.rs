@@ -1,0 +1,174 @@
+//! Plans a rebalance: moves of closed ledgers from the fullest bookies to the emptiest.
+//!
+//! Usage is computed from the metadata, relative to each bookie's capacity. Unlike free space, it does not depend on
+//! other files, or on compaction that has yet to run. Every replica is considered once, so planning ends.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use inkfast::placement::{Rule, Site};
+use inkfast_protocol::{BookieId, ENTRY_HEADER_BYTES, Fragment, LedgerId, LedgerMetadata};
+
+/// The difference in usage that is left alone, as a share of the mean usage.
+const TOLERANCE: f64 = 0.02;
+
+/// A running bookie.
+#[derive(Clone, Debug)]
+pub(crate) struct Disk {
+    /// The bookie's labels.
+    pub(crate) site: Site,
+    /// The size of its disks. It is not zero.
+    pub(crate) capacity_bytes: u64,
+    /// Whether it may receive replicas.
+    pub(crate) is_target: bool,
+}
+
+/// The moves of a rebalance, and their effect.
+#[derive(Clone, Debug, Default)]
+pub struct Plan {
+    /// The ledgers to move.
+    pub moves: BTreeMap<LedgerId, Move>,
+    /// The bytes on each bookie now, without the fragments that are being written.
+    pub before: BTreeMap<BookieId, u64>,
+    /// The same after the moves.
+    pub after: BTreeMap<BookieId, u64>,
+}
+
+/// The moves of one ledger.
+#[derive(Clone, Debug, Default)]
+pub struct Move {
+    /// The new bookie of each replica that moves, by its old one.
+    pub targets: BTreeMap<BookieId, BookieId>,
+    /// The bytes to copy.
+    pub bytes: u64,
+}
+
+/// Plans a rebalance. Ledgers that are `pinned` or not closed count, but stay where they are.
+pub(crate) fn plan(
+    ledgers: &[LedgerMetadata],
+    pinned: &BTreeSet<LedgerId>,
+    disks: &BTreeMap<BookieId, Disk>,
+) -> Plan {
+    let mut before: BTreeMap<_, _> = disks.keys().map(|bookie| (*bookie, 0)).collect();
+    let mut replicas = BTreeMap::<BookieId, Vec<(u64, &LedgerMetadata)>>::new();
+    for ledger in ledgers {
+        let is_movable = ledger.entry_count().is_some() && !pinned.contains(&ledger.ledger);
+        for (bookie, bytes) in replica_bytes(ledger) {
+            let Some(total) = before.get_mut(&bookie) else { continue };
+            *total += bytes;
+            if is_movable && bytes > 0 {
+                replicas.entry(bookie).or_default().push((bytes, ledger));
+            }
+        }
+    }
+    // The largest ones move first, and small ones even out the rest.
+    replicas.values_mut().for_each(|replicas| replicas.sort_by_key(|(bytes, _)| *bytes));
+    let mut plan = Plan { moves: BTreeMap::new(), after: before.clone(), before };
+    let tolerances = plan.tolerances(disks);
+    while let Some(source) = replicas
+        .keys()
+        .copied()
+        .max_by(|a, b| plan.usage(disks, a).total_cmp(&plan.usage(disks, b)))
+    {
+        let Some((bytes, ledger)) = replicas.get_mut(&source).and_then(Vec::pop) else {
+            replicas.remove(&source);
+            continue;
+        };
+        let tolerance = tolerances[&disks[&source].site.group];
+        if let Some(target) = plan.target(disks, ledger, (source, bytes), tolerance) {
+            let planned = plan.moves.entry(ledger.ledger).or_default();
+            planned.targets.insert(source, target);
+            planned.bytes += bytes;
+            plan.after.entry(source).and_modify(|total| *total -= bytes);
+            plan.after.entry(target).and_modify(|total| *total += bytes);
+        }
+    }
+    plan
+}
+
+/// Returns whether moving the replicas on the keys of `targets` keeps a fragment at least as well placed.
+pub(crate) fn is_harmless<'a>(
+    rule: Rule,
+    Fragment { ensemble, .. }: &Fragment,
+    targets: &BTreeMap<BookieId, BookieId>,
+    site_of: impl Fn(&BookieId) -> Option<&'a Site>,
+) -> bool {
+    let is_suitable =
+        |target| !ensemble.contains(target) && site_of(target).is_some_and(|it| rule.admits(it));
+    let before: Vec<_> = ensemble.iter().map(&site_of).collect();
+    let after: Vec<_> = ensemble.iter().map(|it| site_of(targets.get(it).unwrap_or(it))).collect();
+    ensemble.iter().filter_map(|it| targets.get(it)).all(is_suitable)
+        && before.iter().all(Option::is_some)
+        && rule.cost(&after) <= rule.cost(&before)
+}
+
+impl Plan {
+    fn usage(&self, disks: &BTreeMap<BookieId, Disk>, bookie: &BookieId) -> f64 {
+        self.after[bookie] as f64 / disks[bookie].capacity_bytes as f64
+    }
+
+    /// Returns the difference in usage that each group tolerates.
+    fn tolerances<'a>(
+        &self,
+        disks: &'a BTreeMap<BookieId, Disk>,
+    ) -> BTreeMap<&'a Option<String>, f64> {
+        let mut sums = BTreeMap::<_, (f64, f64)>::new();
+        for (bookie, disk) in disks {
+            let (bytes, capacity) = sums.entry(&disk.site.group).or_default();
+            *bytes += self.before[bookie] as f64;
+            *capacity += disk.capacity_bytes as f64;
+        }
+        sums.into_iter()
+            .map(|(group, (bytes, capacity))| (group, TOLERANCE * bytes / capacity))
+            .collect()
+    }
+
+    /// Returns the emptiest bookie that may take a replica, if the move narrows their difference.
+    fn target(
+        &self,
+        disks: &BTreeMap<BookieId, Disk>,
+        ledger: &LedgerMetadata,
+        (source, bytes): (BookieId, u64),
+        tolerance: f64,
+    ) -> Option<BookieId> {
+        let planned =
+            self.moves.get(&ledger.ledger).map(|it| it.targets.clone()).unwrap_or_default();
+        let (full, share) =
+            (self.usage(disks, &source), |disk: &Disk| bytes as f64 / disk.capacity_bytes as f64);
+        let (rule, mut best) = (Rule::of(ledger), None);
+        let taken: BTreeSet<_> =
+            ledger.bookies().into_iter().chain(planned.values().copied()).collect();
+        for ((bookie, disk), used) in
+            disks.iter().zip(self.after.values()).filter(|((_, it), _)| it.is_target)
+        {
+            let gap = full - *used as f64 / disk.capacity_bytes as f64;
+            // A replica that would only reverse the difference stays.
+            let narrows = gap > tolerance && share(&disks[&source]) + share(disk) <= 1.5 * gap;
+            if narrows && best.is_none_or(|(widest, _)| gap > widest) && !taken.contains(bookie) {
+                let targets = planned.clone().into_iter().chain([(source, *bookie)]).collect();
+                let site_of = |bookie: &BookieId| Some(&disks.get(bookie)?.site);
+                if ledger.fragments.iter().all(|it| is_harmless(rule, it, &targets, site_of)) {
+                    best = Some((gap, *bookie));
+                }
+            }
+        }
+        best.map(|(_, bookie)| bookie)
+    }
+}
+
+/// Returns about how many bytes of a ledger each of its bookies stores.
+fn replica_bytes(ledger: &LedgerMetadata) -> BTreeMap<BookieId, u64> {
+    let [ensemble, write_quorum] =
+        [ledger.replication.ensemble(), ledger.replication.write_quorum()];
+    let mut bytes = BTreeMap::<_, u64>::new();
+    for (fragment, last) in ledger.fixed_fragments() {
+        let entries = last.map_or(0, |last| last.get() - fragment.first.get() + 1);
+        let all = ledger
+            .payload_bytes(fragment)
+            .saturating_add(entries.saturating_mul(ENTRY_HEADER_BYTES as u64));
+        for bookie in &fragment.ensemble {
+            *bytes.entry(*bookie).or_default() +=
+                all.min(1 << 50) * write_quorum as u64 / ensemble as u64;
+        }
+    }
+    bytes
+}

@@ -1,0 +1,376 @@
+//! Plans the catalog of a restored metastore: the newest [`Snapshot`], rolled forward by what the bookies store.
+//!
+//! A restore destroys nothing. It completes only deletions that a tombstone or a later segment proves, and it does
+//! not revise what an earlier restore has decided.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use inkfast_catalog::mirror::Snapshot;
+use inkfast_catalog::{CatalogError, Cookie, Key, Kind, restored};
+use inkfast_metastore::state::{RowsMut, StateError};
+use inkfast_protocol::log::{Link, LogMetadata, Relinked, relink};
+use inkfast_protocol::messages::Holding;
+use inkfast_protocol::rebuild::{
+    Closing, End, follow_moves, follow_moves_from, label, rebuild, roll_forward,
+};
+use inkfast_protocol::{BookieId, EntryId, ForcedEnd, LedgerId, LedgerMetadata, LedgerState};
+use prost::Message;
+
+use super::report::{InForce, Report};
+
+#[cfg(test)]
+mod tests;
+
+/// The namespace of the segments that belong to no log any more.
+pub const LOST_AND_FOUND: &str = "lost+found";
+
+/// What each bookie stores of a ledger.
+pub(super) type Holdings = BTreeMap<BookieId, Holding>;
+
+/// What the bookies have reported.
+#[derive(Debug, Default)]
+pub(super) struct Inventory {
+    /// The bookies that have responded.
+    pub(super) bookies: BTreeMap<BookieId, Witness>,
+    /// How many of the given addresses have not responded.
+    pub(super) silent_addresses: usize,
+    /// Whether the snapshot is a mirror, which knows where the replicas are.
+    pub(super) has_mirror: bool,
+    /// Whether the bookies have fenced all writers, and list their entries. Otherwise the ledgers are left to
+    /// recoveries, and every log gets a gap.
+    pub(super) can_close: bool,
+    /// The ledgers.
+    pub(super) ledgers: BTreeMap<LedgerId, Holdings>,
+}
+
+/// A bookie that has responded.
+#[derive(Clone, Debug)]
+pub(super) struct Witness {
+    /// The name in its certificate.
+    pub(super) name: String,
+    /// Whether it has every entry that it has acknowledged.
+    pub(super) is_complete: bool,
+}
+
+/// The catalog of the new metastore.
+pub struct Plan {
+    /// Its keys, without those of `ledgers`.
+    snapshot: Snapshot,
+    /// All ledgers that this release can modify.
+    ledgers: BTreeMap<LedgerId, LedgerMetadata>,
+    /// For the ledgers that are not closed, the first entry of the last fragment that the snapshot has.
+    unclosed: BTreeMap<LedgerId, EntryId>,
+    /// Where those of them end that have a successor.
+    ends: BTreeMap<LedgerId, End>,
+    /// The lowest ledger id since the previous restore, if there was one.
+    first_since_restore: Option<LedgerId>,
+    inventory: Inventory,
+    report: Report,
+}
+
+/// The links that the bookies have for ledgers that the snapshot lacks, by the name of their log.
+type Links = BTreeMap<String, Vec<Link>>;
+
+impl Plan {
+    /// Rolls a snapshot forward. Afterwards, each of the [`closings`](Self::closings) is to be carried out.
+    pub(super) fn new(snapshot: Snapshot, inventory: Inventory) -> Result<Self, CatalogError> {
+        let (ledgers, unclosed, ends, report) = Default::default();
+        let first_since_restore = snapshot.first_ledger_since_restore();
+        let mut plan =
+            Self { snapshot, ledgers, unclosed, ends, first_since_restore, inventory, report };
+        plan.take_known_ledgers();
+        let (links, unlabelled) = plan.add_new_ledgers();
+        let logs = plan.relink_logs(links)?;
+        plan.count_unsure_bookies();
+        plan.put_logs(logs, unlabelled)?;
+        Ok(plan)
+    }
+
+    /// Returns the ledgers that the bookies' entries have to close. The others are recovered later.
+    pub(super) fn closings(&self) -> impl Iterator<Item = (LedgerId, Closing)> {
+        let open = self.inventory.can_close.then_some(End::Open);
+        self.unclosed.iter().filter_map(move |(id, known_from)| {
+            let end = self.ends.get(id).copied().or(open)?;
+            let metadata = self.ledgers.get(id)?.clone();
+            Some((*id, Closing::new(metadata, *known_from, end, self.holdings(*id))))
+        })
+    }
+
+    /// Returns what the bookies store of a ledger.
+    pub(super) fn holdings(&self, ledger: LedgerId) -> &Holdings {
+        static NONE: Holdings = BTreeMap::new();
+        self.inventory.ledgers.get(&ledger).unwrap_or(&NONE)
+    }
+
+    /// Records the outcome of a closing.
+    pub(super) fn set_closed(&mut self, mut closed: LedgerMetadata) {
+        if self.report.uncertain_ledgers.contains(&closed.ledger) {
+            let doubt = "too few bookies responded to a restore of the metastore".to_owned();
+            closed.forced_end =
+                Some(Box::new(ForcedEnd { by: "restore".to_owned(), at_ms: 0, doubt }));
+        }
+        self.ledgers.insert(closed.ledger, closed);
+    }
+
+    /// Returns what the restore has found.
+    pub fn report(&self) -> Report {
+        let in_force = InForce::of(&self.snapshot);
+        Report { ledgers: self.ledgers.len(), in_force, ..self.report.clone() }
+    }
+
+    /// Writes the catalog to the empty state of a new metastore, and fences all earlier writers.
+    pub fn write(self, rows: &mut impl RowsMut) -> Result<(), StateError> {
+        let mut snapshot = self.snapshot;
+        let named = self.ledgers.values().flat_map(LedgerMetadata::bookies);
+        // A bookie that is lost must be known, so that its ledgers are repaired.
+        let mut names: BTreeMap<_, _> =
+            named.map(|bookie| (bookie, Cookie::UNKNOWN_NAME.to_owned())).collect();
+        names.extend(self.inventory.bookies.into_iter().map(|(id, witness)| (id, witness.name)));
+        drop(self.inventory.ledgers);
+        for (bookie, name) in names {
+            let cookie = || Cookie { name, formatted_at_ms: 0 }.encode_to_vec().into();
+            snapshot.keys.entry(Key::Cookie(bookie).into()).or_insert_with(cookie);
+        }
+        restored::write(snapshot, self.ledgers.into_values(), rows)
+    }
+
+    /// Moves the snapshot's ledgers out of its keys, without those that were deleted since.
+    fn take_known_ledgers(&mut self) {
+        let known = self.snapshot.of_kind(Kind::Ledger);
+        let known = known.filter_map(|(_, value)| LedgerMetadata::decode(value).ok());
+        let known: Vec<_> = known.filter(|metadata| metadata.encode().is_ok()).collect();
+        let is_everyone_here =
+            self.absent_bookies([]).is_empty() && self.incomplete_bookies().count() == 0;
+        for mut metadata in known {
+            let (id, holdings) = (metadata.ledger, self.holdings(metadata.ledger));
+            let known_from = metadata.last_fragment().first;
+            roll_forward(&mut metadata, holdings);
+            if !self.inventory.has_mirror {
+                follow_moves(&mut metadata, holdings);
+            } else if metadata.entry_count() > Some(0) {
+                // The mirror may be stale. Only a complete bookie proves that its replica is gone.
+                follow_moves_from(&mut metadata, holdings, |bookie| self.is_complete(bookie));
+            }
+            // The tombstones may have been lost with replaced disks.
+            let is_gone = !self.inventory.has_mirror
+                && is_everyone_here
+                && holdings.is_empty()
+                && metadata.entry_count() > Some(0);
+            // A mirror has each deletion before its tombstones, unless an earlier restore has undone it.
+            let is_revived = self.inventory.has_mirror
+                && self.precedes_restore(id)
+                && self.may_have_replica(&metadata);
+            let is_deleted = !is_revived && self.has_tombstone(id);
+            self.snapshot.keys.remove(&Key::Ledger(id).to_string());
+            self.add(metadata, known_from);
+            if is_deleted || is_gone {
+                self.remove(id, is_deleted);
+            }
+        }
+    }
+
+    /// Adds the ledgers that only the bookies know. Also returns the highest id of those without a label: a writer
+    /// of an earlier release may have appended any of them to any log.
+    fn add_new_ledgers(&mut self) -> (Links, Option<LedgerId>) {
+        let (mut links, mut unlabelled, mut new) = (Links::new(), None, Vec::new());
+        for (id, holdings) in &self.inventory.ledgers {
+            let is_known = self.ledgers.contains_key(id) || self.has(Key::Ledger(*id));
+            if is_known || self.is_deleted(*id) || holdings.values().all(|it| it.last.is_none()) {
+                continue;
+            }
+            // An earlier restore has left it out, and its log has continued without it.
+            let is_abandoned = self.precedes_restore(*id);
+            let label = label(holdings);
+            match label.map(|label| label.link(*id)) {
+                _ if is_abandoned => {}
+                Some(Some((name, link))) => links.entry(name.to_owned()).or_default().push(link),
+                Some(None) => {}
+                None => unlabelled = Some(*id),
+            }
+            match rebuild(*id, holdings) {
+                // It may be a segment, which the ACL of the default namespace must not expose.
+                Some(metadata) if is_abandoned || label.is_none() && self.snapshot.revision > 0 => {
+                    self.report.orphans.push(*id);
+                    let namespace = LOST_AND_FOUND.to_owned();
+                    new.push(LedgerMetadata { namespace, log: None, ..metadata });
+                }
+                Some(metadata) => new.push(metadata),
+                None => self.report.unknown_ledgers.push(*id),
+            }
+        }
+        new.into_iter().for_each(|metadata| self.add(metadata, EntryId::FIRST));
+        (links, unlabelled)
+    }
+
+    /// Returns all logs, each with its name.
+    fn relink_logs(
+        &mut self,
+        mut links: Links,
+    ) -> Result<Vec<(String, LogMetadata)>, CatalogError> {
+        let (mut known, mut logs) = (BTreeMap::new(), Vec::new());
+        for (key, value) in self.snapshot.of_kind(Kind::Log) {
+            if let Key::Log(name) = key {
+                let log = LogMetadata::decode(value)?;
+                links.entry(name.clone()).or_default();
+                known.insert(name, log);
+            }
+        }
+        for (name, links) in links {
+            let known = known.remove(&name);
+            let before = known.as_ref().map(|log| (log.id, log.last().ledger));
+            let is_deleted = |id| self.is_deleted(id) || self.report.vanished_ledgers.contains(&id);
+            let Some(Relinked { log, ends, replaced, has_holes }) =
+                relink(known, links, is_deleted)
+            else {
+                continue;
+            };
+            match before.filter(|(id, _)| *id == log.id) {
+                None => self.report.new_logs.push(name.clone()),
+                Some((_, last)) if last != log.last().ledger => {
+                    self.report.rolled_forward.push(name.clone())
+                }
+                Some(_) => {}
+            }
+            if has_holes {
+                self.report.gaps.insert(name.clone());
+            }
+            replaced.into_iter().for_each(|ledger| self.remove(ledger, true));
+            self.ends.extend(ends);
+            logs.push((name, log));
+        }
+        self.keep_orphans(&logs);
+        Ok(logs)
+    }
+
+    /// Turns the segments that are in no log into plain ledgers, which an operator can read and delete.
+    fn keep_orphans(&mut self, logs: &[(String, LogMetadata)]) {
+        let linked = logs.iter().flat_map(|(_, log)| &log.segments).map(|segment| segment.ledger);
+        let linked: BTreeSet<_> = linked.collect();
+        for orphan in
+            self.ledgers.values_mut().filter(|it| it.log.is_some() && !linked.contains(&it.ledger))
+        {
+            self.snapshot.keys.remove(&Key::namespace_of(orphan).to_string());
+            (orphan.log, orphan.namespace) = (None, LOST_AND_FOUND.to_owned());
+            self.report.orphans.push(orphan.ledger);
+        }
+    }
+
+    /// Counts the bookies that may have acknowledged entries which they have not reported.
+    fn count_unsure_bookies(&mut self) {
+        let open = self.unclosed.keys().filter(|id| !self.ends.contains_key(id));
+        let open: Vec<_> = open.filter_map(|id| self.ledgers.get(id)).collect();
+        let absent =
+            self.absent_bookies(open.iter().flat_map(|it| it.last_fragment().ensemble.clone()));
+        // The snapshot may not know the newest bookies.
+        let silent = absent.len().max(self.inventory.silent_addresses);
+        let count = silent + self.incomplete_bookies().count();
+        self.report.needs_all_bookies = !self.inventory.can_close && silent > 0;
+        let is_uncertain = |it: &&&LedgerMetadata| {
+            self.inventory.can_close && it.replication.ack_quorum() <= count
+        };
+        let uncertain = open.iter().filter(is_uncertain).map(|it| it.ledger).collect();
+        let unsure = absent.into_iter().chain(self.incomplete_bookies());
+        self.report.unsure_bookies = unsure.map(|id| (id, self.snapshot.address_of(id))).collect();
+        (self.report.unsure_count, self.report.uncertain_ledgers) = (count, uncertain);
+    }
+
+    /// Stores the logs. A log whose last records may be missing gets a gap at its next takeover.
+    fn put_logs(
+        &mut self,
+        logs: Vec<(String, LogMetadata)>,
+        unlabelled: Option<LedgerId>,
+    ) -> Result<(), CatalogError> {
+        self.report.logs = logs.len();
+        for (name, mut log) in logs {
+            let last = self.ledgers.get(&log.last().ledger);
+            // Even after a closed segment, there may be another one that only the unsure bookies know.
+            let may_miss_entries = !log.sealed
+                && last.is_some_and(|it| it.replication.ack_quorum() <= self.report.unsure_count);
+            if may_miss_entries && self.inventory.can_close && !log.deleting {
+                self.report.uncertain_logs.push(name.clone());
+            }
+            let is_uncertain = may_miss_entries
+                || !self.inventory.can_close
+                || unlabelled > Some(log.last().ledger);
+            log.restored |= is_uncertain && !log.sealed;
+            if (log.restored || last.is_none()) && !log.deleting {
+                self.report.gaps.insert(name.clone());
+            }
+            self.snapshot.keys.insert(Key::Log(name).into(), log.encode()?.into());
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, mut metadata: LedgerMetadata, known_from: EntryId) {
+        if metadata.entry_count().is_none() {
+            metadata.state = LedgerState::InRecovery;
+            self.unclosed.insert(metadata.ledger, known_from);
+        }
+        self.ledgers.insert(metadata.ledger, metadata);
+    }
+
+    /// Removes a ledger. Only if it `is_deleted` do the bookies delete what they still have of it.
+    fn remove(&mut self, id: LedgerId, is_deleted: bool) {
+        let Some(metadata) = self.ledgers.remove(&id) else { return };
+        self.unclosed.remove(&id);
+        for key in [Some(Key::namespace_of(&metadata)), metadata.request.map(Key::Request)]
+            .iter()
+            .flatten()
+        {
+            self.snapshot.keys.remove(&key.to_string());
+        }
+        match metadata.encode() {
+            Ok(value) if is_deleted => {
+                self.snapshot.keys.insert(Key::Deleted(id).into(), value);
+                self.report.deleted_ledgers.push(id);
+            }
+            _ => drop(self.report.vanished_ledgers.insert(id)),
+        }
+    }
+
+    fn has(&self, key: Key) -> bool {
+        self.snapshot.keys.contains_key(&key.to_string())
+    }
+
+    fn is_deleted(&self, ledger: LedgerId) -> bool {
+        let has_tombstone = !self.ledgers.contains_key(&ledger) && self.has_tombstone(ledger);
+        has_tombstone || self.has(Key::Deleted(ledger))
+    }
+
+    fn has_tombstone(&self, ledger: LedgerId) -> bool {
+        self.holdings(ledger).values().any(|holding| holding.deleted)
+    }
+
+    fn precedes_restore(&self, ledger: LedgerId) -> bool {
+        Some(ledger) < self.first_since_restore
+    }
+
+    /// Returns whether a bookie has responded, and has every entry that it has acknowledged.
+    fn is_complete(&self, bookie: BookieId) -> bool {
+        self.inventory.bookies.get(&bookie).is_some_and(|it| it.is_complete)
+    }
+
+    /// Returns whether a bookie has entries of a ledger, or may have some that it has not reported.
+    fn may_have_replica(&self, metadata: &LedgerMetadata) -> bool {
+        let holdings = self.holdings(metadata.ledger);
+        let is_unsure = |bookie: BookieId| {
+            let has_tombstone = holdings.get(&bookie).is_some_and(|it| it.deleted);
+            !has_tombstone && !self.is_complete(bookie) && !self.snapshot.is_decommissioned(bookie)
+        };
+        holdings.values().any(|it| !it.deleted && it.last.is_some())
+            || metadata.bookies().into_iter().any(is_unsure)
+    }
+
+    /// Returns the bookies that have not responded, among those of the snapshot and some others.
+    fn absent_bookies(&self, others: impl IntoIterator<Item = BookieId>) -> BTreeSet<BookieId> {
+        let known = self.snapshot.of_kind(Kind::Cookie).filter_map(|(key, _)| key.bookie());
+        let is_absent = |it: &BookieId| {
+            !self.inventory.bookies.contains_key(it) && !self.snapshot.is_decommissioned(*it)
+        };
+        known.chain(others).filter(is_absent).collect()
+    }
+
+    fn incomplete_bookies(&self) -> impl Iterator<Item = BookieId> {
+        self.inventory.bookies.iter().filter(|(_, witness)| !witness.is_complete).map(|(id, _)| *id)
+    }
+}

@@ -1,0 +1,140 @@
+use inkfast_protocol::messages::{FragmentDescriptor, LedgerLabel};
+use inkfast_protocol::{Fragment, Replication};
+use uuid::Uuid;
+
+use super::*;
+use crate::test_support::open_ledger;
+
+/// The bookie of all test ledgers, and another one.
+const NAMED: BookieId = BookieId(Uuid::from_u128(1));
+const OTHER: BookieId = BookieId(Uuid::from_u128(2));
+/// The lowest ledger id since an earlier restore.
+const FIRST: u64 = 100;
+
+/// Returns the only segment of a log, with one record.
+fn segment(id: u64) -> LedgerMetadata {
+    LedgerMetadata {
+        log: Some("orders".to_owned()),
+        state: LedgerState::Closed { last: Some(EntryId::FIRST), length: 1 },
+        ..open_ledger(LedgerId::new(id).unwrap())
+    }
+}
+
+/// Returns a mirror from after an earlier restore, with a log of this segment.
+fn mirror(segment: Option<&LedgerMetadata>) -> Snapshot {
+    let mut keys = BTreeMap::from([(Key::FirstLedger.into(), FIRST.to_le_bytes().to_vec().into())]);
+    if let Some(it) = segment {
+        keys.insert(Key::Ledger(it.ledger).into(), it.encode().unwrap());
+        keys.insert(
+            Key::Log("orders".into()).into(),
+            LogMetadata::new(it).encode().unwrap().into(),
+        );
+    }
+    Snapshot { revision: FIRST, keys }
+}
+
+/// Returns the replica that a segment's writer has sent.
+fn replica(segment: &LedgerMetadata) -> Holding {
+    let label = Some(LedgerLabel::new(segment, Some(LogMetadata::new(segment).link())));
+    let fragment = FragmentDescriptor::new(segment.replication, segment.last_fragment());
+    Holding {
+        ledger: segment.ledger.get(),
+        writer: Some(segment.writer.0.as_bytes().to_vec()),
+        fragment: Some(FragmentDescriptor { label, ..fragment }),
+        last: Some(0),
+        sample: vec![0],
+        ..Holding::default()
+    }
+}
+
+fn plan(mirror: Snapshot, holdings: Vec<(BookieId, Holding)>) -> Plan {
+    let witness = |bookie| (bookie, Witness { name: String::new(), is_complete: true });
+    let bookies = [NAMED, OTHER].map(witness).into();
+    let mut inventory =
+        Inventory { bookies, has_mirror: true, can_close: true, ..Inventory::default() };
+    for (bookie, holding) in holdings {
+        let ledger = LedgerId::new(holding.ledger).unwrap();
+        inventory.ledgers.entry(ledger).or_default().insert(bookie, holding);
+    }
+    Plan::new(mirror, inventory).unwrap()
+}
+
+fn log_id(plan: &Plan) -> Option<LedgerId> {
+    Some(LogMetadata::decode(plan.snapshot.keys.get("logs/orders:")?).unwrap().id)
+}
+
+#[test]
+fn a_segment_that_an_earlier_restore_left_out_joins_no_log() {
+    let (kept, abandoned) = (segment(5), segment(7));
+    for known in [Some(&kept), None] {
+        let holdings = known.into_iter().chain([&abandoned]).map(|it| (NAMED, replica(it)));
+        let plan = plan(mirror(known), holdings.collect());
+        assert_eq!(log_id(&plan), known.map(|it| it.ledger));
+        assert_eq!(plan.report.orphans, [abandoned.ledger]);
+        assert_eq!(plan.ledgers[&abandoned.ledger].namespace, LOST_AND_FOUND);
+    }
+    let new = segment(FIRST);
+    assert_eq!(log_id(&plan(mirror(None), vec![(NAMED, replica(&new))])), Some(new.ledger));
+}
+
+#[test]
+fn a_tombstone_from_before_an_earlier_restore_deletes_nothing() {
+    for (known, is_deleted) in [(segment(5), false), (segment(FIRST), true)] {
+        let tombstone = Holding { ledger: known.ledger.get(), deleted: true, ..Holding::default() };
+        let plan = plan(mirror(Some(&known)), vec![(NAMED, replica(&known)), (OTHER, tombstone)]);
+        assert_eq!(plan.is_deleted(known.ledger), is_deleted);
+        assert_eq!(plan.ledgers.contains_key(&known.ledger), !is_deleted);
+    }
+}
+
+#[test]
+fn a_ledger_with_only_tombstones_stays_deleted() {
+    let known = segment(5);
+    let tombstone = Holding { ledger: 5, deleted: true, ..Holding::default() };
+    assert!(plan(mirror(Some(&known)), vec![(NAMED, tombstone)]).is_deleted(known.ledger));
+}
+
+#[test]
+fn a_move_that_the_mirror_lacks_is_followed() {
+    let known = segment(FIRST);
+    let copy = || (OTHER, Holding { writer: None, fragment: None, ..replica(&known) });
+    let bookies = |holdings| plan(mirror(Some(&known)), holdings).ledgers[&known.ledger].bookies();
+    assert_eq!(bookies(vec![copy()]), [OTHER].into());
+    assert_eq!(bookies(vec![(NAMED, replica(&known)), copy()]), [NAMED].into());
+}
+
+#[test]
+fn a_bookie_that_is_down_keeps_its_place() {
+    let down = BookieId(Uuid::from_u128(3));
+    let mut known = segment(FIRST);
+    known.replication = Replication::new(2, 2, 2).unwrap();
+    known.fragments[0].ensemble = vec![down, NAMED];
+    let copy = Holding { writer: None, fragment: None, ..replica(&known) };
+    let plan = plan(mirror(Some(&known)), vec![(OTHER, copy)]);
+    assert_eq!(plan.ledgers[&known.ledger].fragments[0].ensemble, [down, OTHER]);
+}
+
+#[test]
+fn a_bookie_that_is_down_takes_no_other_place() {
+    let down = BookieId(Uuid::nil());
+    let mut known = segment(FIRST);
+    known.state = LedgerState::Closed { last: Some(EntryId::new(1)), length: 2 };
+    known.fragments.push(Fragment {
+        first: EntryId::new(1),
+        length_before: 1,
+        ensemble: vec![down],
+    });
+    let copy = Holding { writer: None, fragment: None, ..replica(&known) };
+    let plan = plan(mirror(Some(&known)), vec![(OTHER, copy)]);
+    let fragments = &plan.ledgers[&known.ledger].fragments;
+    assert_eq!([&fragments[0].ensemble, &fragments[1].ensemble], [&[OTHER], &[down]]);
+}
+
+#[test]
+fn an_old_tombstone_deletes_nothing_while_a_replica_is_down() {
+    let mut known = segment(5);
+    known.replication = Replication::new(2, 2, 2).unwrap();
+    known.fragments[0].ensemble = vec![BookieId(Uuid::from_u128(3)), NAMED];
+    let tombstone = Holding { ledger: 5, deleted: true, ..Holding::default() };
+    assert!(!plan(mirror(Some(&known)), vec![(NAMED, tombstone)]).is_deleted(known.ledger));
+}

@@ -1,0 +1,172 @@
+//! The requests of a restore to one bookie.
+
+use std::time::Duration;
+
+use inkfast::Error;
+use inkfast::internal::refusal;
+use inkfast_catalog::mirror::Snapshot;
+use inkfast_protocol::messages::{
+    Holding, Holdings, Inspect, Inspection, ListHoldings, ReadMirror, Survey, SurveyResult, kind,
+};
+use inkfast_protocol::{BookieId, EntryId, LedgerId, Refusal};
+use inkfast_wire::{Endpoint, Frame, Remote, Role, Target};
+use prost::Message;
+use tokio::time::{Instant, timeout};
+
+/// How long a bookie may take to respond: it reads its mirror, or up to 256 ledgers from its index.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a bookie that has just started, and finds no metastore, may take to accept connections.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A bookie that has responded.
+pub(super) struct Source {
+    pub(super) id: BookieId,
+    pub(super) address: String,
+    /// The name in its certificate.
+    pub(super) name: String,
+    remote: Remote,
+    /// None if the bookie is of an earlier release, or this process is no admin.
+    state: Option<SurveyResult>,
+}
+
+impl Source {
+    pub(super) async fn connect(
+        endpoint: &Endpoint,
+        id: Option<BookieId>,
+        addresses: Vec<String>,
+    ) -> Result<Self, Error> {
+        let (address, began) = (addresses.join(", "), Instant::now());
+        let remote = Remote::new(
+            endpoint,
+            Target { role: Role::Bookie, instance: id.map(|it| it.0), addresses },
+        );
+        let connection = loop {
+            match remote.connection().await {
+                Err(inkfast_wire::Error::TimedOut { .. }) if began.elapsed() < CONNECT_TIMEOUT => {}
+                connected => break connected?,
+            }
+        };
+        let (id, name) =
+            (BookieId(connection.peer().instance), connection.peer().name.name.clone());
+        let mut source = Self { id, address, name, remote, state: None };
+        source.query(None).await?;
+        Ok(source)
+    }
+
+    pub(super) const fn can_close(&self) -> bool {
+        self.state.is_some()
+    }
+
+    pub(super) fn has_metastore(&self) -> bool {
+        self.state.is_some_and(|it| it.has_metastore)
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.state.is_none_or(|it| it.is_complete)
+    }
+
+    pub(super) fn mirror_revision(&self) -> u64 {
+        self.state.map_or(0, |it| it.mirror_revision)
+    }
+
+    pub(super) async fn query(&mut self, fence_below: Option<u64>) -> Result<(), Error> {
+        let request = Frame::message(kind::SURVEY, &Survey { fence_below });
+        let response = self.remote.request(request, RESPONSE_TIMEOUT).await?;
+        self.state = match response.kind == kind::REFUSED
+            && matches!(refusal(&response), Refusal::BadRequest(_))
+        {
+            true => None,
+            false => Some(self.decode(&response, kind::SURVEY_RESULT)?),
+        };
+        Ok(())
+    }
+
+    pub(super) async fn read_mirror(&self) -> Result<Snapshot, Error> {
+        let mut stream = self.remote.connection().await?.open_stream().await?;
+        stream.sender.send(&Frame::message(kind::READ_MIRROR, &ReadMirror {})).await?;
+        let mut snapshot = Snapshot::default();
+        let late = |_| self.error("its mirror did not arrive in time");
+        while let Some(frame) =
+            timeout(RESPONSE_TIMEOUT, stream.receiver.next()).await.map_err(late)??
+        {
+            snapshot.apply(self.decode(&frame, kind::MIRROR_BATCH)?);
+        }
+        match snapshot.revision >= self.mirror_revision() {
+            true => Ok(snapshot),
+            false => Err(self.error("its mirror is incomplete")),
+        }
+    }
+
+    /// Lists the bookie's ledgers. The samples of their entries take much memory, so they are kept only if
+    /// needed, or for replicas that may have been moved here.
+    pub(super) async fn holdings(
+        &self,
+        needs_samples: bool,
+    ) -> Result<Vec<(LedgerId, Holding)>, Error> {
+        let (mut holdings, mut after) = (Vec::new(), None);
+        loop {
+            let request = Frame::message(kind::LIST_HOLDINGS, &ListHoldings { after });
+            let Holdings { ledgers } = self.request(request, kind::HOLDINGS).await?;
+            let Some(last) = ledgers.last() else { return Ok(holdings) };
+            after = Some(last.ledger);
+            for mut holding in ledgers {
+                if !needs_samples && holding.fragment.is_some() {
+                    holding.sample = holding.sample.first().copied().into_iter().collect();
+                }
+                holdings.extend(LedgerId::new(holding.ledger).map(|id| (id, holding)));
+            }
+        }
+    }
+
+    /// Returns the entries of a ledger that the bookie stores, from one on.
+    pub(super) async fn entries(
+        &self,
+        ledger: LedgerId,
+        mut from: EntryId,
+    ) -> Result<Vec<EntryId>, Error> {
+        let mut entries = Vec::new();
+        loop {
+            let page = self
+                .inspect(Inspect { ledger: ledger.get(), from: Some(from.get()), measure: None })
+                .await?;
+            let Some(last) = page.entries.last() else { return Ok(entries) };
+            from = EntryId::new(*last).next();
+            entries.extend(page.entries.into_iter().map(EntryId::new));
+        }
+    }
+
+    /// Returns the length of a ledger up to an entry, or `None` if the bookie cannot read that entry.
+    pub(super) async fn length(
+        &self,
+        ledger: LedgerId,
+        entry: EntryId,
+    ) -> Result<Option<u64>, Error> {
+        Ok(self
+            .inspect(Inspect { ledger: ledger.get(), from: None, measure: Some(entry.get()) })
+            .await?
+            .length)
+    }
+
+    async fn inspect(&self, request: Inspect) -> Result<Inspection, Error> {
+        self.request(Frame::message(kind::INSPECT, &request), kind::INSPECTION).await
+    }
+
+    async fn request<M: Message + Default>(
+        &self,
+        request: Frame,
+        expected: u8,
+    ) -> Result<M, Error> {
+        self.decode(&self.remote.request(request, RESPONSE_TIMEOUT).await?, expected)
+    }
+
+    fn decode<M: Message + Default>(&self, response: &Frame, expected: u8) -> Result<M, Error> {
+        match response.kind == expected {
+            true => Ok(response.decode()?),
+            false => Err(self.error(&refusal(response).to_string())),
+        }
+    }
+
+    fn error(&self, why: &str) -> Error {
+        Error::NotEnoughBookies(format!("bookie {} at {}: {why}; try again", self.id, self.address))
+    }
+}

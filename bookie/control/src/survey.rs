@@ -1,0 +1,102 @@
+//! A survey of a whole cluster: its health, and the size, write rate and lag of every log. The console and
+//! `inkfast log stats` both report from it.
+//!
+//! A survey adds little to the health evaluation, which reads all ledgers anyway. Rates are the growth of the ledgers
+//! since the previous survey, so a record counts once, however many replicas it has.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::stream::TryStreamExt;
+use inkfast::internal::unix_time_ms;
+use inkfast::{Client, Error, LedgerMetadata};
+use inkfast_catalog::rebalances::RebalanceProgress;
+use inkfast_metastore::RemoteMetastore;
+use inkfast_protocol::log::LogMetadata;
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+
+use crate::health::Health;
+
+pub use ledgers::{Ledger, Ledgers, Rate, Size};
+pub use logs::LogStats;
+pub use totals::Totals;
+
+mod ledgers;
+mod logs;
+mod sizes;
+mod totals;
+
+/// The first stage of a survey: the health, and the metadata.
+pub struct Census {
+    /// The health.
+    pub health: Health,
+    ledgers: Ledgers,
+    logs: Vec<(String, LogMetadata)>,
+}
+
+/// The state of a cluster.
+pub struct Survey {
+    /// The health.
+    pub health: Health,
+    /// When the sizes were read.
+    pub taken_at: Instant,
+    /// The same as Unix time.
+    pub time_ms: u64,
+    /// All ledgers.
+    pub ledgers: Ledgers,
+    /// Sorted by name.
+    pub logs: Vec<LogStats>,
+    /// The sums over all ledgers and logs.
+    pub totals: Totals,
+    /// The rebalances that are running.
+    pub rebalances: Vec<RebalanceProgress>,
+}
+
+impl Census {
+    /// Evaluates the health, and keeps the metadata that it reads.
+    pub async fn read(client: &Client, store: &RemoteMetastore) -> Result<Self, Error> {
+        // The logs first, so that each of their ledgers is found unless it was deleted.
+        let logs = client.catalog().live_logs().try_collect().await?;
+        let mut ledgers = BTreeMap::new();
+        let mut observe = |it: &LedgerMetadata| drop(ledgers.insert(it.ledger, Ledger::new(it)));
+        let health = Health::read_observing(client, store, &mut observe).await?;
+        Ok(Self { health, ledgers, logs })
+    }
+
+    /// Adds the sizes of open ledgers, the cursors, and the rates since a previous survey.
+    pub async fn complete(
+        self,
+        client: &Client,
+        previous: Option<Arc<Survey>>,
+    ) -> Result<Survey, Error> {
+        let Self { health, mut ledgers, logs } = self;
+        let (taken_at, time_ms, catalog) = (Instant::now(), unix_time_ms(), client.catalog());
+        let before = previous.as_ref().map(|previous| &previous.ledgers);
+        let ((), cursors, rebalances) = tokio::join!(
+            sizes::read(client, &health, &mut ledgers, before),
+            catalog.slowest_cursors(),
+            catalog.rebalances(),
+        );
+        let (cursors, rebalances) = (cursors?, rebalances?);
+        // A daemon may have a single worker thread, which must not pause for 100,000 logs.
+        let summarize = move || {
+            let rate = previous.and_then(|previous| {
+                let elapsed = taken_at - previous.taken_at;
+                ledgers::set_rates(&mut ledgers, &previous.ledgers, elapsed, &health)
+            });
+            let logs = logs::summarize(logs, &ledgers, &cursors, &health);
+            let totals = Totals::new(&health, &ledgers, &logs, rate);
+            Survey { health, taken_at, time_ms, ledgers, logs, totals, rebalances }
+        };
+        let ended = |error| Error::Invalid(format!("the survey was interrupted: {error}"));
+        spawn_blocking(summarize).await.map_err(ended)
+    }
+}
+
+impl Survey {
+    /// Returns the figures of a log.
+    pub fn log(&self, name: &str) -> Option<&LogStats> {
+        self.logs.binary_search_by(|log| log.log.as_str().cmp(name)).ok().map(|at| &self.logs[at])
+    }
+}

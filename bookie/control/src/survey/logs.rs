@@ -1,0 +1,99 @@
+//! The figures of each log.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use inkfast::{LedgerId, LedgerState};
+use inkfast_protocol::log::LogMetadata;
+use serde::Serialize;
+
+use super::ledgers::{Ledger, Ledgers, Rate};
+use crate::health::Health;
+
+/// A log's figures. The field names are part of the JSON output. Null means unknown.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct LogStats {
+    /// The log's name.
+    pub log: String,
+    /// The first position that is left.
+    pub first: u64,
+    /// The position after the last record that is known to be confirmed.
+    pub next: Option<u64>,
+    /// The payload bytes of all segments.
+    pub bytes: Option<u64>,
+    /// The number of segments.
+    pub segments: usize,
+    /// The records written per second since the previous survey.
+    pub records_per_second: Option<f64>,
+    /// The payload bytes written per second.
+    pub bytes_per_second: Option<f64>,
+    /// The position of the slowest cursor. Null if the log has none.
+    pub slowest_cursor: Option<u64>,
+    /// The number of positions from that cursor to the end.
+    pub lag: Option<u64>,
+    /// The epoch of the last writer.
+    pub epoch: u64,
+    /// The name in the last writer's certificate.
+    pub writer: Option<String>,
+    /// Whether the writer has neither closed the log nor lost it.
+    pub open: bool,
+    /// Whether the log is sealed.
+    pub sealed: bool,
+    /// The segments whose bookies are all down.
+    pub unavailable_segments: usize,
+    /// The segments with a replica that is unavailable or incomplete.
+    pub under_replicated_segments: usize,
+    /// The segments in the wrong racks or group.
+    pub misplaced_segments: usize,
+}
+
+/// Returns the figures of all logs, sorted by name.
+pub(super) fn summarize(
+    logs: Vec<(String, LogMetadata)>,
+    ledgers: &Ledgers,
+    cursors: &BTreeMap<LedgerId, u64>,
+    health: &Health,
+) -> Vec<LogStats> {
+    // By the ledgers, which include a segment that began after its log was read.
+    let mut rates = HashMap::new();
+    for (log, rate) in ledgers.values().filter_map(|it| Some((it.log.as_deref()?, it.rate))) {
+        let sum = rates.entry(log).or_insert_with(|| Some(Rate::default()));
+        *sum = Rate::sum([*sum, rate].into_iter());
+    }
+    let down: HashSet<_> =
+        health.bookies.0.iter().filter(|it| it.is_down()).map(|it| it.id).collect();
+    let is_unavailable = |ledger: &&Ledger| ledger.bookies().all(|bookie| down.contains(&bookie));
+    let stats = |(name, log): (String, LogMetadata)| {
+        let ids = || log.segments.iter().map(|segment| segment.ledger);
+        let add = |sum: u64, ledger: &Ledger| Some(sum.saturating_add(ledger.size?.bytes));
+        let last = ledgers.get(&log.last().ledger);
+        let next = last.and_then(|it| Some(log.last().first.saturating_add(it.size?.confirmed)));
+        let (rate, cursor) = (rates.get(name.as_str()).copied().flatten(), cursors.get(&log.id));
+        LogStats {
+            first: log.first(),
+            next,
+            bytes: ids().filter_map(|id| ledgers.get(&id)).try_fold(0, add),
+            segments: log.segments.len(),
+            records_per_second: rate.map(|rate| rate.records),
+            bytes_per_second: rate.map(|rate| rate.bytes),
+            slowest_cursor: cursor.copied(),
+            lag: next.zip(cursor).map(|(next, cursor)| next.saturating_sub(*cursor)),
+            epoch: log.epoch.get(),
+            writer: last.map(|last| last.owner.to_string()),
+            open: last.is_some_and(|last| last.state == LedgerState::Open),
+            sealed: log.sealed,
+            unavailable_segments: ids()
+                .filter(|id| health.under_replicated.contains_key(id))
+                .filter_map(|id| ledgers.get(&id))
+                .filter(is_unavailable)
+                .count(),
+            under_replicated_segments: ids()
+                .filter(|id| health.under_replicated.contains_key(id))
+                .count(),
+            misplaced_segments: ids().filter(|id| health.misplaced.contains_key(id)).count(),
+            log: name,
+        }
+    };
+    let mut logs: Vec<_> = logs.into_iter().map(stats).collect();
+    logs.sort_by(|one, other| one.log.cmp(&other.log));
+    logs
+}

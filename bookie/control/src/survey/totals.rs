@@ -1,0 +1,72 @@
+//! Sums over all ledgers and logs. They are computed once for each survey, so that no request has to.
+
+use std::collections::HashMap;
+
+use inkfast::BookieId;
+use serde::Serialize;
+
+use super::ledgers::{Ledgers, Rate};
+use super::logs::LogStats;
+use crate::health::Health;
+
+/// How many of the busiest logs are listed.
+const BUSIEST_MAX: usize = 5;
+
+/// The sums of a survey. The field names are part of the JSON output.
+#[derive(Serialize)]
+pub struct Totals {
+    logs: usize,
+    ledgers: usize,
+    /// The writes to all ledgers. Null in the first survey, and if a bookie's release cannot tell.
+    pub records_per_second: Option<f64>,
+    /// The payload bytes of these writes.
+    pub bytes_per_second: Option<f64>,
+    /// About how many payload bytes the missing replicas have. Null if only ledgers of unknown size have any.
+    pub under_replicated_bytes: Option<u64>,
+    under_replicated_logs: usize,
+    misplaced_logs: usize,
+    busiest_logs: Vec<LogStats>,
+    #[serde(skip)]
+    stored_bytes: HashMap<BookieId, u64>,
+}
+
+impl Totals {
+    pub(super) fn new(
+        health: &Health,
+        ledgers: &Ledgers,
+        logs: &[LogStats],
+        rate: Option<Rate>,
+    ) -> Self {
+        let (mut stored_bytes, mut missing_bytes, mut is_partial) = (HashMap::new(), 0, false);
+        for (id, ledger) in ledgers {
+            ledger
+                .bookies()
+                .for_each(|it| *stored_bytes.entry(it).or_default() += ledger.bytes_on(it));
+            for bookie in health.under_replicated.get(id).into_iter().flatten() {
+                missing_bytes += ledger.bytes_on(*bookie);
+                is_partial |= ledger.size.is_none();
+            }
+        }
+        let count = |of: fn(&LogStats) -> usize| logs.iter().filter(|it| of(it) > 0).count();
+        let speed = |log: &LogStats| log.records_per_second.unwrap_or(-1.0);
+        let mut busiest = Vec::from_iter(logs);
+        busiest.sort_by(|one, other| speed(other).total_cmp(&speed(one)));
+        busiest.truncate(BUSIEST_MAX);
+        Self {
+            logs: logs.len(),
+            ledgers: ledgers.len(),
+            records_per_second: rate.map(|rate| rate.records),
+            bytes_per_second: rate.map(|rate| rate.bytes),
+            under_replicated_bytes: Some(missing_bytes).filter(|bytes| *bytes > 0 || !is_partial),
+            under_replicated_logs: count(|log| log.under_replicated_segments),
+            misplaced_logs: count(|log| log.misplaced_segments),
+            busiest_logs: busiest.into_iter().cloned().collect(),
+            stored_bytes,
+        }
+    }
+
+    /// Returns about how many payload bytes the replicas on a bookie have.
+    pub fn stored_bytes(&self, bookie: BookieId) -> u64 {
+        self.stored_bytes.get(&bookie).copied().unwrap_or_default()
+    }
+}

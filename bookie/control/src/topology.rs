@@ -1,0 +1,119 @@
+//! Finds misplaced ledgers.
+
+use std::collections::BTreeMap;
+
+use inkfast::placement::{Candidate, Cost, Rule, Site, ensemble};
+use inkfast_protocol::{BookieId, Fragment, LedgerMetadata, Placement};
+
+/// The sites of a cluster's bookies.
+#[derive(Clone, Debug, Default)]
+pub struct Topology {
+    sites: BTreeMap<BookieId, Site>,
+    /// The bookies that may receive replicas.
+    targets: BTreeMap<Site, Vec<BookieId>>,
+}
+
+/// What is wrong with the placement of a ledger, the worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Misplacement {
+    /// It violates a rule that was requested for it.
+    Violation,
+    /// It has the default rule, or satisfies its own, but other bookies would be better.
+    Improvable,
+}
+
+impl Topology {
+    /// Creates the topology of some bookies, each with whether it may receive replicas.
+    pub fn new(bookies: impl IntoIterator<Item = (BookieId, Site, bool)>) -> Self {
+        let mut topology = Self::default();
+        for (bookie, site, is_target) in bookies {
+            if is_target {
+                topology.targets.entry(site.clone()).or_default().push(bookie);
+            }
+            topology.sites.insert(bookie, site);
+        }
+        topology
+    }
+
+    /// Lets only some of the targets receive replicas.
+    pub fn retain_targets(&mut self, is_kept: impl Fn(&BookieId) -> bool) {
+        self.targets.values_mut().for_each(|bookies| bookies.retain(&is_kept));
+    }
+
+    /// Returns the sites that may receive replicas; none if all bookies have the same site, so that no move helps.
+    pub fn useful_sites(&self) -> Vec<Site> {
+        let is_useful = |target: &&Site| self.sites.values().any(|site| site != *target);
+        self.targets.keys().filter(is_useful).cloned().collect()
+    }
+
+    /// Returns what is wrong with the placement of a ledger.
+    pub fn misplacement(&self, metadata: &LedgerMetadata) -> Option<Misplacement> {
+        let rule = Rule::of(metadata);
+        metadata.fragments.iter().filter_map(|fragment| self.judge(rule, fragment)).min()
+    }
+
+    /// Returns whether the bookies of a fragment are known, and moving replicas would improve it.
+    pub fn can_improve(&self, metadata: &LedgerMetadata, fragment: &Fragment) -> bool {
+        let (rule, sites) = (Rule::of(metadata), self.sites_of(fragment));
+        let is_striped = rule.replication.ensemble() > rule.replication.write_quorum();
+        sites.iter().all(Option::is_some)
+            && (self.has_move(rule, fragment)
+                || is_striped && rule.cost(&sites).violations > 0 && self.can_follow(metadata))
+    }
+
+    /// Returns whether a new ledger with the same rule could be created.
+    pub fn can_follow(&self, metadata: &LedgerMetadata) -> bool {
+        let rule = Rule::of(metadata);
+        let targets = self.targets.iter().flat_map(|(site, all)| {
+            all.iter()
+                .take(rule.replication.ensemble())
+                .map(|it| Candidate::new(*it, site.clone(), 1))
+        });
+        ensemble(&targets.collect::<Vec<_>>(), rule).is_ok()
+    }
+
+    /// Returns what moving a ledger's replicas off a bookie would do to its placement, unless that stays as good.
+    pub fn without(&self, metadata: &LedgerMetadata, bookie: BookieId) -> Option<Misplacement> {
+        let rule = Rule::of(metadata);
+        let harm = |fragment: &Fragment| {
+            let place = fragment.ensemble.iter().position(|it| *it == bookie)?;
+            let sites = self.sites_of(fragment);
+            let spares = self.spares(fragment).filter(|site| rule.admits(site));
+            let before = rule.cost(&sites);
+            match spares.map(|site| rule.cost_with(&sites, place, site)).min() {
+                None => rule.placement.group.map(|_| Misplacement::Violation),
+                Some(after) if after.violations > before.violations => {
+                    Some(Misplacement::Violation)
+                }
+                Some(after) => (after > before).then_some(Misplacement::Improvable),
+            }
+        };
+        metadata.fragments.iter().filter_map(harm).min()
+    }
+
+    fn judge(&self, rule: Rule, fragment: &Fragment) -> Option<Misplacement> {
+        match rule.cost(&self.sites_of(fragment)).violations {
+            0 => self.has_move(rule, fragment).then_some(Misplacement::Improvable),
+            _ if rule.placement == Placement::default() => Some(Misplacement::Improvable),
+            _ => Some(Misplacement::Violation),
+        }
+    }
+
+    fn has_move(&self, rule: Rule, fragment: &Fragment) -> bool {
+        let sites = self.sites_of(fragment);
+        let improves =
+            |site| (0..sites.len()).any(|place| rule.improved(&sites, place, site).is_some());
+        rule.cost(&sites) != Cost::default() && self.spares(fragment).any(improves)
+    }
+
+    fn sites_of(&self, fragment: &Fragment) -> Vec<Option<&Site>> {
+        fragment.ensemble.iter().map(|bookie| self.sites.get(bookie)).collect()
+    }
+
+    /// Returns the sites that have a target outside a fragment's ensemble.
+    fn spares(&self, fragment: &Fragment) -> impl Iterator<Item = &Site> {
+        let has_spare =
+            |bookies: &[BookieId]| bookies.iter().any(|it| !fragment.ensemble.contains(it));
+        self.targets.iter().filter(move |(_, bookies)| has_spare(bookies)).map(|(site, _)| site)
+    }
+}

@@ -1,0 +1,61 @@
+//! Writes a planned catalog to the state of a new metastore.
+
+use std::mem;
+
+use bytes::Bytes;
+use inkfast_metastore::Transaction;
+use inkfast_metastore::limits::{
+    OPERATION_BYTES, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
+};
+use inkfast_metastore::state::{Operation, RowsMut, StateError};
+use inkfast_protocol::LedgerMetadata;
+
+use super::{apply, begin_generation, state_error};
+use crate::Key;
+use crate::mirror::Snapshot;
+
+/// Puts keys, as many in each transaction as fit.
+struct Batches<'a, R> {
+    rows: &'a mut R,
+    transaction: Transaction,
+    bytes: usize,
+}
+
+/// Writes the keys of a snapshot and some ledgers, and fences all earlier writers.
+pub fn write(
+    snapshot: Snapshot,
+    ledgers: impl Iterator<Item = LedgerMetadata>,
+    rows: &mut impl RowsMut,
+) -> Result<(), StateError> {
+    let mut batches = Batches { rows, transaction: Transaction::new(), bytes: 0 };
+    snapshot.keys.into_iter().try_for_each(|(key, value)| batches.put(key, value))?;
+    for metadata in ledgers {
+        // Before the ledger: a newer record would count as evidence that the replica is complete.
+        for bookie in metadata.bookies() {
+            batches.put(Key::Replica(bookie, metadata.ledger).into(), Bytes::new())?;
+        }
+        batches.put(Key::namespace_of(&metadata).into(), Bytes::new())?;
+        batches
+            .put(Key::Ledger(metadata.ledger).into(), metadata.encode().map_err(state_error)?)?;
+    }
+    batches.flush()?;
+    begin_generation(rows)
+}
+
+impl<R: RowsMut> Batches<'_, R> {
+    fn put(&mut self, key: String, value: Bytes) -> Result<(), StateError> {
+        let bytes = key.len() + value.len() + OPERATION_BYTES;
+        let is_full = self.transaction.writes.len() == TRANSACTION_OPERATIONS_MAX;
+        if is_full || self.bytes + bytes > TRANSACTION_BYTES_MAX {
+            self.flush()?;
+        }
+        self.transaction = mem::take(&mut self.transaction).put(key, value);
+        self.bytes += bytes;
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<(), StateError> {
+        self.bytes = 0;
+        apply(self.rows, Operation::Commit(mem::take(&mut self.transaction))).map(drop)
+    }
+}
