@@ -27,7 +27,8 @@ pub struct Command {
 }
 
 /// The newest version of the operations that this program can apply. A new operation, or a new meaning of
-/// an existing one, raises it.
+/// an existing one, raises it. A member stops at an unknown operation, so a leader must not propose a new one before
+/// every member's status reports its version.
 pub const OPERATIONS_VERSION: u32 = 2;
 
 /// A change of the state.

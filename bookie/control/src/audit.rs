@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use futures::stream::{self, StreamExt};
 use inkfast::internal::Connections;
 use inkfast::{Client, Error};
 use inkfast_catalog::replication_status::{BookieReplicas, ReplicationStatus};
@@ -15,8 +14,6 @@ use tokio::time::{Duration, Instant};
 
 /// The most spans in one request, unless a single ledger has more.
 const REQUEST_SPANS_MAX: usize = 256;
-/// How many requests are in flight to a bookie of an earlier release, which takes one for each ledger.
-const OLDER_REQUESTS_MAX: usize = 64;
 /// How long a replica may lag. Entries that are in flight, and small gaps, arrive within this time.
 const LAG_MAX: Duration = Duration::from_millis(1500);
 /// How long bookies may take to compare large replicas.
@@ -42,11 +39,7 @@ struct AuditedLedger<'a> {
 }
 
 enum Response {
-    Checked {
-        is_refilling: bool,
-    },
-    /// The bookie is of an earlier release. Only its marks tell what it is missing.
-    Unsupported,
+    Checked { is_refilling: bool },
     Failed(Refusal),
 }
 
@@ -90,7 +83,6 @@ pub(crate) async fn run(
         let replicas = status.bookies.entry(bookie).or_default();
         match response {
             Response::Checked { is_refilling } => replicas.is_refilling = is_refilling,
-            Response::Unsupported => {}
             Response::Failed(refusal) => replicas.unresponsive = Some(refusal),
         }
     }
@@ -149,15 +141,12 @@ impl<'a> Audit<'a> {
             }
             self.bookies.insert(*bookie, response);
         }
-        let is_supported =
-            |bookie: &BookieId| !matches!(self.bookies.get(bookie), Some(Response::Unsupported));
         for AuditedLedger { metadata, end, progress, pending } in self.ledgers.values_mut() {
             // Later responses include later entries, so the end only falls. But the first response of a bookie
             // may have entries that no other has reported.
             let newest = metadata.confirmed_end_max(progress);
             *end = if joined.contains(&metadata.ledger) { newest } else { newest.min(*end) };
             pending.extend(progress.keys());
-            pending.retain(is_supported);
             pending.retain(|it| progress.get(it).is_none_or(|it| it.complete_below < *end));
         }
     }
@@ -181,35 +170,9 @@ impl<'a> Audit<'a> {
                         return (Response::Checked { is_refilling }, progress);
                     }
                 }
-                Err(Refusal::BadRequest(_)) => {
-                    return (Response::Unsupported, self.ask_older(bookie).await);
-                }
-                Err(refusal) => {
-                    let registration = self.connections.registry().registration(bookie);
-                    return match registration
-                        .is_some_and(|it| crate::probe::is_refused_by(self.connections, &it))
-                    {
-                        true => (Response::Unsupported, progress),
-                        false => (Response::Failed(refusal), progress),
-                    };
-                }
+                Err(refusal) => return (Response::Failed(refusal), progress),
             }
         }
-    }
-
-    /// Asks a bookie of an earlier release for its last entry of each ledger that is not closed. The other bookies
-    /// need these entries too.
-    async fn ask_older(&self, bookie: BookieId) -> Vec<ReplicaProgress> {
-        let ledgers = self.ledgers.values().filter(|it| it.pending.contains(&bookie));
-        let open = ledgers.filter(|it| it.metadata.entry_count().is_none());
-        let open: Vec<_> = open.map(|audited| audited.metadata.ledger).collect();
-        let ask = |ledger| async move {
-            let last = self.connections.end_on(bookie, ledger).await.ok()?.written;
-            let progress = Progress { complete_below: EntryId::FIRST, is_missing: false, last };
-            Some(ReplicaProgress::new(ledger, progress))
-        };
-        let responses = stream::iter(open).map(ask).buffer_unordered(OLDER_REQUESTS_MAX);
-        responses.collect::<Vec<_>>().await.into_iter().flatten().collect()
     }
 
     /// Returns the bookies that have failed or have pending replicas.

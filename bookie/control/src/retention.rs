@@ -17,7 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Makes sure that the age of new segments counts by the bookies' clocks. Call it before the bookie accepts a record.
 pub async fn begin(catalog: &Catalog) {
-    // A metastore of an earlier release refuses. The enforcer then tries again.
+    // After an error, the enforcer tries again.
     if let Err(error) = catalog.begin_close_times().await {
         tracing::warn!(%error, "cannot begin to record the close times of segments, retrying later");
     }

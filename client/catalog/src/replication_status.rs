@@ -124,13 +124,9 @@ impl ReplicationStatus {
 
     /// Returns the ledgers whose replicas are missing entries, also on bookies that are down, each with how many
     /// payload bytes are missing at most.
-    ///
-    /// Leaves out the replicas on running bookies that are of the first release. These get their entries only
-    /// after an upgrade, so waiting for them before is useless.
     pub fn incomplete(&self) -> BTreeMap<LedgerId, u64> {
         let mut bytes = BTreeMap::<_, u64>::new();
-        let completed = self.bookies.values().filter(|replicas| replicas.completes_itself());
-        for (ledger, missing) in completed.flat_map(|replicas| &replicas.incomplete) {
+        for (ledger, missing) in self.bookies.values().flat_map(|replicas| &replicas.incomplete) {
             *bytes.entry(*ledger).or_default() += missing.bytes_max;
         }
         bytes
@@ -151,12 +147,6 @@ impl BookieReplicas {
     /// Returns how many payload bytes are missing at most.
     pub fn missing_bytes(&self) -> u64 {
         self.incomplete.values().map(|missing| missing.bytes_max).sum()
-    }
-
-    /// Returns false if the bookie runs and does not know that it is missing entries. The registrations of such
-    /// bookies do not name their process.
-    fn completes_itself(&self) -> bool {
-        self.registration.as_ref().is_none_or(|registration| !registration.process.is_empty())
     }
 }
 
@@ -221,18 +211,6 @@ mod tests {
         assert_eq!(under_replicated(&catalog).await, [ledger]);
         assert!(clear(PROCESS, newer).await);
         assert_eq!(under_replicated(&catalog).await, []);
-    }
-
-    /// An upgrade that waited for them would never end: only the new release completes them.
-    #[tokio::test]
-    async fn copies_that_a_bookie_does_not_complete_are_not_waited_for() {
-        let (catalog, bookie, closed) = catalog_with_mark().await;
-        let lease = catalog.store.grant_lease(Duration::from_secs(60)).await.unwrap();
-        catalog.register(bookie, &Registration::default(), lease).await.unwrap();
-        let status = catalog.replication_status().await.unwrap();
-        assert_eq!(status.incomplete(), BTreeMap::new());
-        assert_eq!(status.bookies[&bookie].missing_bytes(), 500);
-        assert_eq!(under_replicated(&catalog).await, [closed.ledger]);
     }
 
     #[tokio::test]

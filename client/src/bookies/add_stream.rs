@@ -32,13 +32,6 @@ use sessions::{ActiveSession, Sessions};
 mod sessions;
 mod unacknowledged;
 
-/// Bookies that speak this version of the protocol accept entries of any size.
-const ANY_SIZE_VERSION: u32 = 2;
-/// Bookies that speak this version accept runs.
-const RUNS_VERSION: u32 = 3;
-/// More than the bytes of an entry that every bookie takes.
-const SMALL_ENTRY_BYTES_MAX: usize = (1 << 20) + (64 << 10);
-
 /// A stream of adds to one bookie. Once it is dropped, the entries that wait are still sent.
 pub(super) struct AddStream(Arc<Shared>);
 
@@ -100,9 +93,6 @@ struct State {
     sessions: Sessions,
     /// Why the stream has ended.
     ended: Option<Refusal>,
-    /// The protocol version of the connection, once it is open.
-    version: Option<u32>,
-    has_sent_large: bool,
     /// The stream was dropped, so there will be no other session.
     is_dropped: bool,
 }
@@ -184,7 +174,7 @@ impl Drop for Shared {
 async fn run(shared: Arc<Shared>) {
     let mut given_up = shared.given_up.subscribe();
     let (refusal, is_lost) = tokio::select! {
-        refusal = shared.open_and_serve() => (shared.explain(refusal), true),
+        refusal = shared.open_and_serve() => (refusal, true),
         // The sender is there as long as this task is.
         _ = given_up.wait_for(|given_up| *given_up) => {
             let why = "too far behind the other bookies";
@@ -207,7 +197,6 @@ impl Shared {
         let opening = async {
             let connection =
                 self.connections.connection(self.bookie, Traffic::Adds(self.lane)).await?;
-            self.state.lock().version = Some(connection.peer().version);
             connection.open_stream().await.map_err(unreachable)
         };
         let ended = match self.connections.within(self.deadline(), opening).await {
@@ -236,13 +225,9 @@ impl Shared {
     }
 
     async fn send(&self, sender: &mut FrameSender) -> Result<(), Refusal> {
-        let accepts_runs = self.state.lock().version >= Some(RUNS_VERSION);
         loop {
-            let mut frames = self.state.lock().sessions.next_frames(&self.ready, accepts_runs);
+            let mut frames = self.state.lock().sessions.next_frames(&self.ready);
             if !frames.is_empty() {
-                if frames.iter().any(|chunk| chunk.len() > SMALL_ENTRY_BYTES_MAX) {
-                    self.state.lock().has_sent_large = true;
-                }
                 let sending = sender.send_encoded(&mut frames);
                 let sent = self.connections.clock().timeout(self.deadline(), sending).await;
                 sent.ok_or_else(|| late(self.deadline()))?.map_err(unreachable)?;
@@ -312,7 +297,7 @@ impl Shared {
             }
             kind::SESSION_REFUSED => {
                 let SessionRefused { session, refused } = frame.decode().map_err(unreachable)?;
-                self.end_session(session, &self.explain(Refusal::from_message(refused)));
+                self.end_session(session, &Refusal::from_message(refused));
             }
             // The bookie refuses the stream, which decides nothing about any ledger.
             _ => {
@@ -321,25 +306,6 @@ impl Shared {
             }
         }
         Ok(())
-    }
-
-    /// Adds to a refusal that the cause may be a large entry, which the first release does not take.
-    fn explain(&self, refusal: Refusal) -> Refusal {
-        let is_probable = {
-            let state = self.state.lock();
-            state.version.is_some_and(|it| it < ANY_SIZE_VERSION) && state.has_sent_large
-        };
-        let explained = |why| {
-            format!(
-                "{why}; the bookie runs an earlier release, which may not accept records above 1 MiB: \
-                 upgrade it"
-            )
-        };
-        match refusal {
-            Refusal::Unknown(why) if is_probable => Refusal::Unknown(explained(why)),
-            Refusal::Corrupt(why) if is_probable => Refusal::Corrupt(explained(why)),
-            refusal => refusal,
-        }
     }
 
     /// Ends the sessions whose entries were not acknowledged in time. Returns when to check again.

@@ -48,7 +48,7 @@ struct Shared {
 #[derive(Clone)]
 struct RegisteredBookie {
     remote: Remote,
-    /// The name in its certificate. Bookies of earlier releases do not say it.
+    /// The name in its certificate, if it has registered that.
     certificate: Option<String>,
 }
 
@@ -139,11 +139,6 @@ impl Connections {
     /// Returns the name in the client's certificate.
     pub(super) fn name(&self) -> &str {
         &self.0.endpoint.name().name
-    }
-
-    /// Returns the role in the client's certificate.
-    pub fn role(&self) -> Role {
-        self.0.endpoint.name().role
     }
 
     /// Returns the connection that a ledger uses.

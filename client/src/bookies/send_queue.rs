@@ -210,13 +210,10 @@ impl SendBatch {
         small.map(|bytes| FRAME_HEADER_BYTES + bytes).sum()
     }
 
-    /// Adds the batch to frames that are about to be sent. A bookie that does not accept runs gets single entries.
-    pub(super) fn write_to(&self, frames: &mut FrameBatch, accepts_runs: bool) {
+    /// Adds the batch to frames that are about to be sent.
+    pub(super) fn write_to(&self, frames: &mut FrameBatch) {
         for run in self.runs() {
-            match accepts_runs {
-                true => frames.push(kind::ENTRY, run.bytes()),
-                false => run.entries().for_each(|entry| frames.push(kind::ENTRY, entry.bytes())),
-            }
+            frames.push(kind::ENTRY, run.bytes());
         }
         if let Some(confirmed) = self.confirmed {
             frames.push_copy(kind::CONFIRMED, &encode_number(confirmed.get()));

@@ -7,8 +7,7 @@ use inkfast_catalog::{Catalog, Registration};
 use inkfast_metastore::{MemoryMetastore, Metastore as _};
 use inkfast_protocol::BookieId;
 use inkfast_wire::{
-    CertificateAuthority, Endpoint, Identity, Net, PROTOCOL_VERSIONS, Role, ServerConfig, Service,
-    serve,
+    CertificateAuthority, Endpoint, Identity, Net, Role, ServerConfig, Service, serve,
 };
 use tempfile::TempDir;
 use uuid::Uuid;
@@ -24,16 +23,6 @@ const LEASE: Duration = Duration::from_secs(60);
 
 /// Starts a service as the only bookie of a cluster. Returns the client's side.
 pub(crate) async fn start(
-    service: impl Service,
-    deadlines: Deadlines,
-    budgets: Budgets,
-) -> (Bookies, Catalog) {
-    start_version(*PROTOCOL_VERSIONS.end(), service, deadlines, budgets).await
-}
-
-/// Starts a service as [`start`] does, which speaks an earlier version of the protocol.
-pub(crate) async fn start_version(
-    version: u32,
     service: impl Service,
     deadlines: Deadlines,
     budgets: Budgets,
@@ -54,7 +43,6 @@ pub(crate) async fn start_version(
         roles: &[Role::Client],
     };
     let server = Endpoint::server(&Net::Os, &identity(Role::Bookie), server).await.unwrap();
-    server.limit_version(version);
     let addresses = vec![server.local_addr().to_string()];
     // It ends with the test's runtime.
     tokio::spawn(serve(server, service));

@@ -1,7 +1,7 @@
 use std::future::pending;
 use std::num::NonZeroU8;
 
-use inkfast_protocol::messages::{OpenSession, SessionRefused, kind};
+use inkfast_protocol::messages::{OpenSession, kind};
 use inkfast_protocol::{Entry, EntryHeader, EntryId, LedgerId, Refusal};
 use inkfast_wire::{Frame, Peer, Service, Stream};
 use tokio::sync::mpsc;
@@ -88,25 +88,6 @@ async fn a_bookie_is_given_up_when_it_acknowledges_nothing_in_time() {
 }
 
 #[tokio::test]
-async fn a_large_entry_that_an_older_bookie_refuses_tells_to_upgrade_it() {
-    let refused = Refusal::Corrupt("as it arrived".to_owned()).to_message();
-    let refused = SessionRefused { session: 0, refused };
-    for (version, payload_bytes, says_so) in
-        [(1, 2 << 20, true), (2, 2 << 20, false), (1, 9, false)]
-    {
-        let bookie =
-            StuckBookie { response: Some(Frame::message(kind::SESSION_REFUSED, &refused)) };
-        let (deadlines, budgets) = Default::default();
-        let (bookies, _) = test_bookie::start_version(version, bookie, deadlines, budgets).await;
-        let queue = SendQueue::new(1);
-        let events = open_session(&bookies, &queue);
-        queue.push_copy(entry(0, payload_bytes));
-        let refusal = end_of(events).await.to_string();
-        assert_eq!(refusal.contains("upgrade it"), says_so, "{refusal}");
-    }
-}
-
-#[tokio::test]
 async fn a_refused_stream_decides_nothing_about_its_ledgers() {
     let refused = Refusal::BadRequest("too many sessions".to_owned()).to_message();
     let response = Some(Frame::message(kind::REFUSED, &refused));
@@ -134,25 +115,18 @@ impl Service for Recorder {
 }
 
 #[tokio::test]
-async fn only_a_bookie_that_accepts_runs_gets_them() {
-    for (version, expected) in [(1, 1), (2, 1), (3, 5)] {
-        let ((deadlines, budgets), (sender, mut bodies)) =
-            (Default::default(), mpsc::unbounded_channel());
-        let (bookies, _) =
-            test_bookie::start_version(version, Recorder(sender), deadlines, budgets).await;
-        let queue = SendQueue::new(1);
-        let _events = open_session(&bookies, &queue);
-        for id in 0..5 {
-            let header = EntryHeader { last_add_confirmed: None, ..*entry(id, 0).header() };
-            queue.push_copy(Entry::encode(header, b""));
-        }
-        let body = timeout(PATIENCE, bodies.recv()).await.unwrap().unwrap();
-        assert_eq!(
-            inkfast_protocol::Run::decode(body).unwrap().count(),
-            expected,
-            "version {version}"
-        );
+async fn consecutive_entries_are_sent_as_one_run() {
+    let (sender, mut bodies) = mpsc::unbounded_channel();
+    let (bookies, _) =
+        test_bookie::start(Recorder(sender), Deadlines::default(), Budgets::default()).await;
+    let queue = SendQueue::new(1);
+    let _events = open_session(&bookies, &queue);
+    for id in 0..5 {
+        let header = EntryHeader { last_add_confirmed: None, ..*entry(id, 0).header() };
+        queue.push_copy(Entry::encode(header, b""));
     }
+    let body = timeout(PATIENCE, bodies.recv()).await.unwrap().unwrap();
+    assert_eq!(inkfast_protocol::Run::decode(body).unwrap().count(), 5);
 }
 
 /// A bookie that reports the peer of each stream. The streams of one connection have the same.

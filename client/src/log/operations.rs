@@ -2,9 +2,8 @@
 
 use futures::future::{FutureExt, join};
 use futures::stream::{self, StreamExt, TryStreamExt};
+use inkfast_catalog::METASTORE_BACKOFF;
 use inkfast_catalog::logs::ChangeDetails;
-use inkfast_catalog::{CatalogError, METASTORE_BACKOFF};
-use inkfast_metastore::Error as StoreError;
 use inkfast_protocol::log::{
     LogOperation, LogRequest, LogResponse, LogStep, LogTransaction, VersionedLedger, VersionedLog,
     check_name, check_new_name,
@@ -257,15 +256,7 @@ impl NewWriter {
         }
         let commit = |announcement| async move {
             details.announcement = announcement;
-            match catalog.commit_log(&log.name, change, details).await {
-                // A metastore of an earlier release refuses the key of the options.
-                Err(CatalogError::Metastore(StoreError::BadRequest { .. }))
-                    if details.options.take().is_some() =>
-                {
-                    catalog.commit_log(&log.name, change, details).await
-                }
-                outcome => outcome,
-            }
+            catalog.commit_log(&log.name, change, details).await
         };
         match &mut self.announcer {
             Some(announcer) => announcer.commit(|announcement| commit(Some(announcement))).await,

@@ -1,7 +1,6 @@
 //! Serves requests: reads from the state, changes through Raft, and lease keep-alives from memory.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use inkfast_metastore::guard::Guard;
@@ -22,7 +21,6 @@ mod disk_space;
 mod leases;
 mod senders;
 mod streams;
-mod versions;
 
 use authorization::Caller;
 use senders::UnknownSenders;
@@ -57,12 +55,6 @@ pub(crate) struct MetastoreService {
     /// The budget of [`CLIENT_KEEP_ALIVES_MAX`].
     client_keep_alives: Arc<Semaphore>,
     clock: Arc<Mutex<CommandClock>>,
-    /// The newest version of the operations that this member knows: [`OPERATIONS_VERSION`], except in tests.
-    version: u32,
-    /// The newest version of the operations that all members know, as far as it was needed.
-    known_by_all: Arc<AtomicU32>,
-    /// When a member did not know the newest version, or did not answer.
-    version_failed_at: Arc<tokio::sync::Mutex<Option<Instant>>>,
     unknown_senders: UnknownSenders,
     /// The outcome of the last test write, if it has failed or is overdue.
     disk_fault: Arc<Mutex<Option<String>>>,
@@ -116,9 +108,6 @@ impl MetastoreService {
             reads: Arc::new(Semaphore::new(READS_MAX)),
             client_keep_alives: Arc::new(Semaphore::new(CLIENT_KEEP_ALIVES_MAX)),
             clock: Arc::new(Mutex::new(clock)),
-            version: OPERATIONS_VERSION,
-            known_by_all: Arc::new(AtomicU32::new(1)),
-            version_failed_at: Arc::default(),
             unknown_senders: UnknownSenders::default(),
             disk_fault: Arc::default(),
             guard: None,
@@ -193,7 +182,6 @@ impl MetastoreService {
     /// Proposes a command. `request` identifies it, so that a retry gets the first answer.
     async fn change(&self, request: Uuid, operation: Operation) -> Outcome {
         let term = self.check_leading()?;
-        self.check_known_by_all(operation.version()).await?;
         self.check_space(&operation).await?;
         let time_ms = self.now_ms(term).await?;
         let command = Command { request, time_ms, operation };
@@ -230,7 +218,7 @@ impl MetastoreService {
             log: consensus.log,
             applied: consensus.applied,
             revision,
-            version: self.version,
+            version: OPERATIONS_VERSION,
             members: consensus.members,
             warnings: self.consensus.warnings(),
             certificate_ends_at_ms: self
@@ -268,7 +256,6 @@ impl MetastoreService {
             }
         });
         let found = found?;
-        self.check_can_join(found, address).await?;
         self.consensus.check_distance(found, address).await?;
         self.consensus.add_member(found, address).await
     }

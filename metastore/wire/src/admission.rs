@@ -17,6 +17,9 @@ pub const DEFAULT_MAX_CLIENTS: usize = 1024;
 /// The most connections of each other role. These processes are the cluster itself, and few.
 const OTHERS_MAX: usize = 1024;
 
+/// The connections of health checks that do not count as clients. Any client can claim to be one, so they are bounded.
+const HEALTH_CHECKS_MAX: usize = 64;
+
 /// The handshakes in progress with addresses that QUIC has not validated. Beyond it, the server validates an
 /// address first: that costs the client a round trip, and the server no memory.
 const UNVALIDATED_HANDSHAKES_MAX: usize = 32;
@@ -30,6 +33,7 @@ pub(crate) struct ConnectionLimits {
     max_clients: usize,
     /// The free slots, in the order of [`Role::ALL`].
     free: [Arc<Semaphore>; Role::ALL.len()],
+    health_checks: Arc<Semaphore>,
     /// The budgets of the certificates that are connected.
     frames: Mutex<BTreeMap<PeerName, Weak<FrameBudget>>>,
 }
@@ -37,9 +41,10 @@ pub(crate) struct ConnectionLimits {
 impl ConnectionLimits {
     pub(crate) fn new(max_clients: usize) -> Self {
         let max_clients = max_clients.min(Semaphore::MAX_PERMITS);
-        let places = |role| if role == Role::Client { max_clients } else { OTHERS_MAX };
-        let free = Role::ALL.map(|role| Arc::new(Semaphore::new(places(role))));
-        Self { max_clients, free, frames: Mutex::default() }
+        let slots = |role| if role == Role::Client { max_clients } else { OTHERS_MAX };
+        let free = Role::ALL.map(|role| Arc::new(Semaphore::new(slots(role))));
+        let health_checks = Arc::new(Semaphore::new(HEALTH_CHECKS_MAX));
+        Self { max_clients, free, health_checks, frames: Mutex::default() }
     }
 
     /// Returns the budget for incomplete frames that all connections with a certificate share.
@@ -55,7 +60,14 @@ impl ConnectionLimits {
 
     /// Takes a connection slot, which is released when the permit is dropped. The error is the
     /// reason for rejecting the peer.
-    pub(crate) fn take_place(&self, role: Role) -> Result<OwnedSemaphorePermit, String> {
+    pub(crate) fn take_slot(
+        &self,
+        role: Role,
+        is_health_check: bool,
+    ) -> Result<OwnedSemaphorePermit, String> {
+        if is_health_check && let Ok(slot) = Arc::clone(&self.health_checks).try_acquire_owned() {
+            return Ok(slot);
+        }
         let free = Arc::clone(&self.free[role as usize]);
         free.try_acquire_owned().map_err(|_| match role {
             Role::Client => {

@@ -46,6 +46,7 @@ pub struct Endpoint {
     inner: Arc<Inner>,
     /// Whether it takes the cluster id of the first server if it has none.
     adopts_cluster: bool,
+    is_health_check: bool,
 }
 
 struct Inner {
@@ -196,7 +197,7 @@ impl Endpoint {
             roles,
             newest_version: AtomicU32::new(*PROTOCOL_VERSIONS.end()),
         });
-        Ok(Self { inner, adopts_cluster: true })
+        Ok(Self { inner, adopts_cluster: true, is_health_check: false })
     }
 
     /// Returns the socket's address, with the port that was selected.
@@ -214,6 +215,17 @@ impl Endpoint {
     #[must_use]
     pub fn undecided(&self) -> Self {
         Self { adopts_cluster: false, ..self.clone() }
+    }
+
+    /// Returns an endpoint on the same socket whose connections do not count towards a server's limit of clients, as
+    /// long as the server has few such connections.
+    #[must_use]
+    pub fn for_health_checks(&self) -> Self {
+        Self { is_health_check: true, ..self.clone() }
+    }
+
+    pub(crate) const fn is_health_check(&self) -> bool {
+        self.is_health_check
     }
 
     /// Returns whether this is our cluster's id. An endpoint without a cluster id adopts it.

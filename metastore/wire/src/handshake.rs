@@ -16,8 +16,12 @@ use crate::{
 };
 
 /// The protocol versions that this release supports. A connection uses the highest version that
-/// both sides support: [`Peer::version`]. Released versions remain supported.
+/// both sides support: [`Peer::version`]. A server accepts clients of all released versions.
 pub const PROTOCOL_VERSIONS: RangeInclusive<u32> = 1..=3;
+
+/// The oldest version that a client offers, which is that of release 0.1.3. So older servers refuse the connection, and
+/// no request needs a fallback for them.
+const OFFERED_VERSION_MIN: u32 = 3;
 
 /// How long TLS and the handshake may take together, on either side.
 pub(crate) const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
@@ -60,11 +64,12 @@ async fn exchange_hello(
 ) -> Result<Welcome, Error> {
     let versions = endpoint.versions();
     let hello = Hello {
-        version_min: *versions.start(),
+        version_min: OFFERED_VERSION_MIN.min(*versions.end()),
         version_max: *versions.end(),
         cluster: endpoint.cluster().map(encode_uuid),
         instance: encode_uuid(endpoint.instance()),
         expected_instance: expected_instance.map(encode_uuid),
+        is_health_check: endpoint.is_health_check(),
     };
     let mut stream = Stream::new(quinn.open_bi().await.map_err(Error::connection_lost)?);
     stream.sender.send(&Frame::message(KIND_HELLO, &hello)).await?;
@@ -115,7 +120,7 @@ fn check_welcome(
 }
 
 /// Completes the handshake on a connection that this process has accepted. Closes the connection
-/// with a reason if it rejects the client. Returns the client, and its place among the connections.
+/// with a reason if it rejects the client. Returns the client, and its connection slot.
 pub(crate) async fn accept(
     endpoint: &Endpoint,
     quinn: &quinn::Connection,
@@ -129,11 +134,12 @@ pub(crate) async fn accept(
     let stream = quinn.accept_bi().await.map_err(Error::connection_lost)?;
     let mut stream = Stream::new(stream).with_budget(limits.frame_budget(&name));
     let checked = match receive::<Hello>(&mut stream, KIND_HELLO).await {
-        Ok(hello) => check_hello(endpoint, name, &hello),
+        Ok(hello) => check_hello(endpoint, name, &hello).map(|it| (it, hello.is_health_check)),
         Err(error) => Err(error.to_string()),
     };
-    let (peer, cluster) = checked.map_err(|why| refuse(CLOSE_REFUSED, why))?;
-    let place = limits.take_place(peer.name.role).map_err(|why| refuse(CLOSE_BUSY, why))?;
+    let ((peer, cluster), is_health_check) = checked.map_err(|why| refuse(CLOSE_REFUSED, why))?;
+    let slot =
+        limits.take_slot(peer.name.role, is_health_check).map_err(|why| refuse(CLOSE_BUSY, why))?;
     let welcome = Welcome {
         version: peer.version,
         cluster: encode_uuid(cluster),
@@ -144,7 +150,7 @@ pub(crate) async fn accept(
     };
     stream.sender.send(&Frame::message(KIND_WELCOME, &welcome)).await?;
     stream.sender.finish();
-    Ok((Arc::new(peer), place))
+    Ok((Arc::new(peer), slot))
 }
 
 /// Checks a client, and returns it with our cluster's id. The error is the reason for rejecting it.

@@ -92,6 +92,7 @@
 //! |---|---|
 //! | 1 | |
 //! | 2 | Bookies accept entries of up to 16 MiB. In version 1, some accept only 1 MiB. |
+//! | 3 | Bookies accept runs of entries. Clients of this release offer no older version. |
 //!
 //! # Closing
 //!

@@ -16,6 +16,9 @@ pub struct Hello {
     /// bookie is its instance id.
     #[prost(bytes = "vec", optional, tag = "5")]
     pub expected_instance: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+    /// Whether the client only checks the health of the cluster. The server has separate connection slots for these.
+    #[prost(bool, tag = "6")]
+    pub is_health_check: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Welcome {

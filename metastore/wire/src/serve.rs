@@ -66,7 +66,7 @@ pub trait Service: Clone + Send + Sync + 'static {
 ///
 /// A client that sends garbage or stalls loses its stream or connection, without affecting other
 /// clients. At most [`DEFAULT_MAX_CLIENTS`] client connections are served at a time; further ones
-/// are refused. Other roles do not count towards this limit. Concurrent handshakes are limited too,
+/// are refused. Other roles and health checks do not count towards this limit. Concurrent handshakes are limited too,
 /// in total and per address.
 ///
 /// Logs a daily warning while this process's certificate [needs attention](crate::CertificateState).
@@ -138,7 +138,7 @@ async fn serve_connection<S: Service>(
     refusals: Arc<RefusalLog>,
 ) {
     let address = incoming.remote_address();
-    let (quinn, peer, _place) = match accept(&endpoint, incoming, &limits).await {
+    let (quinn, peer, _slot) = match accept(&endpoint, incoming, &limits).await {
         Ok(accepted) => accepted,
         Err(Error::Refused { why, .. }) => return refusals.log(address, &why),
         // Clients begin several handshakes at a time, and continue with the first that succeeds.
@@ -206,7 +206,7 @@ async fn accept(
     // The round trip includes the time for which an overloaded machine leaves packets unread.
     let deadline = deadline.min(Instant::now() + HELLO_DEADLINE + 4 * quinn.rtt());
     match timeout_at(deadline, handshake::accept(endpoint, &quinn, limits)).await {
-        Ok(accepted) => accepted.map(|(peer, place)| (quinn, peer, place)),
+        Ok(accepted) => accepted.map(|(peer, slot)| (quinn, peer, slot)),
         Err(_) => {
             // Not a refusal: a client that all members refuse gives up.
             quinn.close(CLOSE_BUSY, timed_out().to_string().as_bytes());

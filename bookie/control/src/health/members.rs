@@ -135,7 +135,7 @@ impl Members {
                      if it will not return",
                     member.id
                 )),
-                Ok(report) => not_ready(report).map(|why| {
+                Ok(report) => report.not_ready.as_ref().map(|why| {
                     format!("{name} is not ready: {why}; see `inkfast metastore status`")
                 }),
             };
@@ -157,16 +157,8 @@ impl Members {
 impl Member {
     /// Returns whether the member is a voter that is in contact with a leader, and has caught up.
     pub fn is_ready(&self) -> bool {
-        self.is_voter && self.report.as_ref().is_ok_and(|report| not_ready(report).is_none())
+        self.is_voter && self.report.as_ref().is_ok_and(|report| report.not_ready.is_none())
     }
-}
-
-/// Returns why a member is not ready. Earlier releases report only whether they know a leader.
-pub(super) fn not_ready(report: &MemberReport) -> Option<&str> {
-    report
-        .not_ready
-        .as_deref()
-        .or_else(|| report.status.leader.is_none().then_some("no leader is known"))
 }
 
 #[cfg(test)]

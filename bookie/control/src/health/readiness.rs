@@ -5,7 +5,6 @@ use inkfast::Client;
 use inkfast_metastore::RemoteMetastore;
 use inkfast_protocol::BookieId;
 
-use super::members;
 use super::text::counted;
 
 /// The readiness check of a daemon that has started.
@@ -35,7 +34,7 @@ impl Readiness {
         match &mut self.0 {
             Daemon::Member { address } => {
                 let report = store.report(address).await.map_err(|error| error.to_string())?;
-                members::not_ready(&report).map_or(Ok(()), |why| Err(why.to_owned()))
+                report.not_ready.map_or(Ok(()), Err)
             }
             Daemon::Bookie { id, has_caught_up } => {
                 let probed = crate::probe::registered(client.bookies().connections(), *id).await;

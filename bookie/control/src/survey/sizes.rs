@@ -21,8 +21,7 @@ pub(super) async fn read(
     ledgers: &mut Ledgers,
     previous: Option<&Ledgers>,
 ) {
-    // Releases without a number do not report sizes.
-    let able = health.bookies.0.iter().filter(|it| !it.is_down() && it.place.release.is_some());
+    let able = health.bookies.0.iter().filter(|it| !it.is_down());
     let mut asked: BTreeMap<_, _> = able.map(|bookie| (bookie.id, Vec::new())).collect();
     for (id, end) in &health.open_ends {
         let Some(ledger) = ledgers.get_mut(id) else { continue };

@@ -7,7 +7,6 @@ use std::path::Path;
 use inkfast::Client;
 use inkfast_catalog::Catalog;
 use inkfast_catalog::access::{ALL_CLIENTS, AccessRules, ClientAccess, Grant, Right, Subject};
-use inkfast_metastore::RemoteMetastore;
 use inkfast_wire::{PeerName, Role, check_label};
 use serde::Serialize;
 
@@ -147,7 +146,6 @@ impl AccessCommand {
             }
             Self::Block(ClientArg { client }) => {
                 catalog.change_access(&client, |access| access.is_blocked = true).await?;
-                check_enforced(&config::metastore(User::Admin, config)?, catalog).await?;
                 Ok(print_line(format_args!("client {client} is blocked"))?)
             }
             Self::Unblock(ClientArg { client }) => {
@@ -254,37 +252,6 @@ async fn check_connected(client: &Client) -> Result<(), CommandError> {
     Err(CommandError::Failed(format!(
         "connected clients have no grants and would lose access: {names}; run `inkfast access \
          grant`, or pass --force (a client counts as connected for up to 10 s after its exit)"
-    )))
-}
-
-/// Fails if a server is older than 0.1.3, the first release that reliably enforces a block. Bookies that are down
-/// count with their last registration. Warns about members whose release cannot be determined.
-async fn check_enforced(store: &RemoteMetastore, catalog: &Catalog) -> Result<(), CommandError> {
-    let mut old = Vec::new();
-    for (address, status) in store.status().await {
-        if status.is_err() {
-            note(format_args!(
-                "warning: metastore {address} is unreachable: it enforces the block only if it runs \
-                 0.1.3 or later"
-            ));
-        } else if store.release(&address).await.is_none() {
-            old.push(format!("metastore {address}"));
-        }
-    }
-    for bookie in catalog.bookies().await? {
-        let running = catalog.registration(bookie).await?;
-        let last = running.or(catalog.last_registration(bookie).await?);
-        if last.is_none_or(|last| last.release.is_none()) {
-            old.push(format!("bookie {bookie}"));
-        }
-    }
-    if old.is_empty() {
-        return Ok(());
-    }
-    Err(CommandError::Failed(format!(
-        "the block is stored, but these servers are older than 0.1.3 and may not enforce it: {}; \
-         upgrade them",
-        old.join(", ")
     )))
 }
 

@@ -46,7 +46,7 @@ struct Verdict {
     members: Vec<String>,
     /// Why they must not be stopped.
     reasons: Vec<String>,
-    /// The other bookies that run a release before 0.1.3, and so cannot verify their replicas.
+    /// Always empty, because every supported release verifies its replicas.
     unverified_bookies: Vec<String>,
 }
 
@@ -81,12 +81,8 @@ impl CanStopArgs {
         let reasons = objections.unwrap_or_else(|error| vec![error.to_string()]);
         let bookies = health.bookies.0.iter().filter(|it| stopped.bookies.contains(&it.id));
         let members = health.members.all.iter().filter(|it| stopped.members.contains(&it.id));
-        let older =
-            health.bookies.0.iter().filter(|it| !it.is_down() && it.place.release.is_none());
-        let older =
-            older.filter(|it| !stopped.bookies.is_empty() && !stopped.bookies.contains(&it.id));
         Ok(Verdict {
-            unverified_bookies: older.map(Bookie::name).collect(),
+            unverified_bookies: Vec::new(),
             can_stop: reasons.is_empty(),
             bookies: bookies.map(Bookie::name).collect(),
             members: members.map(|member| member.address.clone()).collect(),
@@ -209,12 +205,6 @@ impl fmt::Display for Verdict {
         let bookies = self.bookies.iter().map(|address| format!("bookie {address}"));
         let members = self.members.iter().map(|address| format!("metastore member {address}"));
         match (self.can_stop, bookies.chain(members).collect::<Vec<_>>().join(", ")) {
-            (true, daemons) if !self.unverified_bookies.is_empty() => write!(
-                f,
-                "yes: you can stop {daemons}\nWARNING: keep the disks: bookies before 0.1.3 cannot verify \
-                 their replicas ({})",
-                self.unverified_bookies.join(", ")
-            ),
             (true, daemons) => write!(f, "yes: you can stop {daemons}"),
             (false, daemons) if daemons.is_empty() => f.write_str("no: the cluster is unavailable"),
             (false, daemons) => write!(f, "no: do not stop {daemons}"),

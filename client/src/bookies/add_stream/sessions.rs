@@ -121,7 +121,7 @@ impl Sessions {
 
     /// Gathers the frames that are sent next: from the sessions that are ready, in their order, and
     /// about which sessions begin and end. There may be none.
-    pub(super) fn next_frames(&mut self, ready: &ReadyList, accepts_runs: bool) -> Vec<Bytes> {
+    pub(super) fn next_frames(&mut self, ready: &ReadyList) -> Vec<Bytes> {
         let (batches, closed) = self.take_batches(ready);
         let bytes = batches.iter().map(|(_, batch)| TURN_BYTES + batch.copied_bytes()).sum();
         let mut frames = FrameBatch::with_capacity(bytes);
@@ -133,7 +133,7 @@ impl Sessions {
             if !batch.is_empty() && self.current.replace(number) != Some(number) {
                 frames.push_copy(kind::SESSION, &encode_session(number));
             }
-            batch.write_to(&mut frames, accepts_runs);
+            batch.write_to(&mut frames);
         }
         // Only now: a session may be opened, send its entries and end in the same frames.
         for number in closed {
@@ -210,7 +210,7 @@ mod tests {
         }
 
         fn next_frames(&mut self) -> Bytes {
-            self.sessions.next_frames(&self.ready, true).concat().into()
+            self.sessions.next_frames(&self.ready).concat().into()
         }
     }
 

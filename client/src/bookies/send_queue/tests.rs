@@ -32,10 +32,9 @@ fn has_ended(replica: &ReplicaQueue) -> bool {
     replica.take().is_none()
 }
 
-/// Returns the frames for a bookie that does not accept runs.
 fn frames(batch: &SendBatch) -> Vec<Bytes> {
     let mut frames = FrameBatch::default();
-    batch.write_to(&mut frames, false);
+    batch.write_to(&mut frames);
     frames.take()
 }
 

@@ -20,7 +20,7 @@ use inkfast_metastore::state::{self, Answer, Operation, Rows, StateError};
 use inkfast_metastore::validation::check_operation;
 use inkfast_metastore::{Condition, Error, LeaseId, Scan, Transaction, Version, Write};
 use inkfast_wire::{AUDIT, Peer, PeerName, Role, Stream};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::MetastoreService;
@@ -28,12 +28,8 @@ use crate::raft::types::Outcome;
 
 /// How many keys of a transaction the audit log names.
 const KEYS_MAX: usize = 4;
-/// The version of the operations that has leases with owners.
-const OWNED_LEASES_VERSION: u32 = 2;
 /// How often it is checked whether a connected process was blocked.
 const BLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// How long to wait before asking the members again after one did not support that version.
-const VERSION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The process that has sent a request.
 #[derive(Clone, Debug)]
@@ -144,11 +140,7 @@ impl MetastoreService {
         tracing::debug!(%request, caller = %caller.name, "change requested");
         if let Operation::GrantLease { ttl } | Operation::GrantOwnedLease { ttl, .. } = operation {
             let owner = caller.name.to_string();
-            let grant = match self.leases_have_owners().await? {
-                true => Operation::GrantOwnedLease { ttl, owner },
-                false => Operation::GrantLease { ttl },
-            };
-            return self.change(request, grant).await;
+            return self.change(request, Operation::GrantOwnedLease { ttl, owner }).await;
         }
         if !self.consensus.has_applied_earlier_terms() {
             // The state may lack a block or a revocation, above all after a restart.
@@ -265,25 +257,6 @@ impl MetastoreService {
             Ok((operation, judgement))
         });
         Ok(judged.await?)
-    }
-
-    /// Returns whether all members know leases with owners. Then it stays so.
-    async fn leases_have_owners(&self) -> Result<bool, Error> {
-        let mut failed_at = self.version_failed_at.lock().await;
-        if self.is_known_by_all(OWNED_LEASES_VERSION) {
-            return Ok(true);
-        }
-        // One was granted before. The members that may be away now knew it then.
-        if self.store.read(state::operations_version).await? >= OWNED_LEASES_VERSION {
-            self.note_known_by_all(OWNED_LEASES_VERSION);
-            return Ok(true);
-        }
-        if failed_at.is_some_and(|at: Instant| at.elapsed() < VERSION_CHECK_INTERVAL) {
-            return Ok(false);
-        }
-        let is_known = self.check_known_by_all(OWNED_LEASES_VERSION).await.is_ok();
-        *failed_at = (!is_known).then(Instant::now);
-        Ok(is_known)
     }
 }
 

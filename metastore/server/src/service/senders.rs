@@ -5,6 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use inkfast_metastore::messages::{Request, answer_from_frame, encode_request};
+use inkfast_metastore::state::Answer;
+use inkfast_metastore::{Error, MemberInfo, MemberStatus};
 use inkfast_wire::{Frame, Peer};
 use prost::Message;
 use tokio::sync::Mutex;
@@ -12,10 +15,12 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::MetastoreService;
-use super::versions::status_of;
 use crate::consensus::transport::KIND_REPORT;
+use crate::consensus::transport::PeerTransport;
 use crate::proto::{Sender, Vote};
 
+/// How long a member may take to report its status.
+const STATUS_DEADLINE: Duration = Duration::from_secs(2);
 /// How long the answer of the other members counts.
 const RESPONSE_VALID: Duration = Duration::from_secs(2);
 
@@ -63,4 +68,17 @@ impl MetastoreService {
         known.insert(sender, (Instant::now(), is_member));
         is_member
     }
+}
+
+/// Returns the status of a member.
+async fn status_of(
+    transport: &dyn PeerTransport,
+    MemberInfo { id, address, .. }: &MemberInfo,
+) -> Result<MemberStatus, Error> {
+    let request = encode_request(Request::Status);
+    let answer = transport.request(*id, address, request, STATUS_DEADLINE).await;
+    let answer = answer.and_then(answer_from_frame).map_err(|why| {
+        Error::unavailable(format!("member {id} at {address} does not respond: {why}"))
+    })?;
+    answer.and_then(Answer::status)
 }

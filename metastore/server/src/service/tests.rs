@@ -4,16 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures::FutureExt;
 use inkfast_disk::{Executor, MemoryDisk};
 use inkfast_metastore::limits::VALUE_BYTES_MAX;
-use inkfast_metastore::messages::{answer_frame, encode_request};
-use inkfast_metastore::{
-    KeyValue, MemberInfo, Metastore, RemoteMetastore, Scan, Transaction, Version,
-};
+use inkfast_metastore::messages::encode_request;
+use inkfast_metastore::{KeyValue, Metastore, RemoteMetastore, Scan, Transaction, Version};
 use inkfast_wire::{
-    CertificateAuthority, Endpoint, Error as WireError, Frame, Identity, Net, Peer, Remote, Role,
+    CertificateAuthority, Endpoint, Error as WireError, Identity, Net, Peer, Remote, Role,
     ServerConfig, Service, Stream, Target, serve,
 };
 use tempfile::TempDir;
@@ -24,7 +21,6 @@ use tokio::time::timeout;
 use super::*;
 use crate::consensus::transport::WireTransport;
 use crate::storage::{Bootstrap, Storage};
-use crate::test_support::block_on;
 
 const DEADLINE: Duration = Duration::from_secs(30);
 /// How many streams fail before the test ends.
@@ -170,73 +166,6 @@ async fn keep_alive_fails_if_the_lease_ends_meanwhile() {
     assert_eq!(service.leases.lock().take_expired(Instant::now() + DEADLINE), [lease]);
     let kept = service.keep_alive(&caller, lease).await;
     assert!(matches!(kept, Err(Error::Unavailable { .. })), "{kept:?}");
-}
-
-/// A member that has to apply an operation which it does not know stops.
-#[tokio::test]
-async fn an_operation_that_a_member_does_not_know_is_refused() {
-    let (client, server, service) = start().await;
-    let address = server.local_addr().to_string();
-    tokio::spawn(serve(server, service.clone()));
-    assert_eq!(service.check_known_by_all(OPERATIONS_VERSION).await, Ok(()));
-    let refused = service.check_known_by_all(OPERATIONS_VERSION + 1).await.unwrap_err();
-    assert!(refused.to_string().contains("upgrade all members first"), "{refused}");
-    let member = MemberInfo { id: service.local.identity.id, address, voter: true };
-    let version = versions::version_of(&WireTransport::new(client), &member).await;
-    assert_eq!(version, Ok(OPERATIONS_VERSION));
-}
-
-/// Otherwise it would stop at the first of these operations.
-#[test]
-fn a_member_that_may_not_know_all_operations_of_the_log_cannot_join() {
-    block_on(async {
-        let disk = Arc::new(MemoryDisk::new());
-        let storage = Storage::open(disk, Executor::Inline, Bootstrap::NewCluster).unwrap();
-        let identity = storage.identity.clone();
-        let local = LocalMember { identity, address: "here:1".into(), certificate: None };
-        let (mut service, consensus) =
-            MetastoreService::start(local, &storage, Arc::new(FirstRelease)).await.unwrap();
-        consensus.confirm().await.unwrap();
-        service.version = 1;
-        assert_eq!(service.check_can_join(FirstRelease::ID, "there:1").await, Ok(()));
-
-        service.version = 2;
-        let add = Request::AddMember { address: "there:1".into(), id: None };
-        let refused = service.answer(&Caller::with_role(Role::Admin), Ok(add)).await;
-        let Err(Error::BadRequest { why }) = &refused else { panic!("{refused:?}") };
-        assert!(why.contains("start a newer release"), "{why}");
-        assert_eq!(consensus.status().members.len(), 1);
-    });
-}
-
-/// A transport with one member, which knows the operations of the first release.
-struct FirstRelease;
-
-impl FirstRelease {
-    const ID: Uuid = Uuid::from_u128(7);
-}
-
-#[async_trait]
-impl PeerTransport for FirstRelease {
-    async fn request(&self, id: Uuid, _: &str, _: Frame, _: Duration) -> Result<Frame, String> {
-        Ok(answer_frame(&Ok(Answer::Status(MemberStatus {
-            id,
-            address: "there:1".into(),
-            term: 0,
-            leader: None,
-            log: None,
-            applied: None,
-            revision: Version::new(0),
-            version: 1,
-            members: Vec::new(),
-            warnings: Vec::new(),
-            certificate_ends_at_ms: None,
-        }))))
-    }
-
-    async fn identify(&self, _: &str) -> Result<Uuid, String> {
-        Ok(Self::ID)
-    }
 }
 
 /// Only the leader sees the keep-alives of a lease.

@@ -39,16 +39,18 @@ async fn both_sides_know_each_other_by_name() {
 }
 
 #[tokio::test]
-async fn an_earlier_release_is_spoken_to_in_its_version() {
+async fn older_clients_are_served_in_their_version_and_older_servers_are_not_used() {
     let certs = Certs::new("main");
-    for [client_version, server_version] in [[1, 2], [2, 1], [1, 1]] {
-        let (server, address) = start(&certs).await;
-        server.limit_version(server_version);
+    let (server, address) = start(&certs).await;
+    for version in [1, 2] {
         let client = certs.client();
-        client.limit_version(client_version);
+        client.limit_version(version);
         let connection = remote(&client, &address).connection().await.unwrap();
-        assert_eq!(connection.peer().version, 1);
+        assert_eq!(connection.peer().version, version);
     }
+    server.limit_version(2);
+    let refused = remote(&certs.client(), &address).connection().await.err().unwrap();
+    assert!(refused.to_string().contains("upgrade the older one"), "{refused}");
 }
 
 #[tokio::test]

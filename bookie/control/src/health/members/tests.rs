@@ -30,7 +30,8 @@ fn responses(states: &str) -> Vec<(String, Result<MemberReport, String>)> {
             warnings: Vec::new(),
             certificate_ends_at_ms: None,
         };
-        let not_ready = "bl".contains(state).then(|| "catching up".to_owned());
+        let not_ready =
+            ("bl".contains(state) || !states.contains('L')).then(|| "catching up".to_owned());
         let report = MemberReport {
             status,
             release: None,

@@ -35,21 +35,15 @@ struct ReplicaView<'a> {
     misplaced: bool,
 }
 
-/// The response of a bookie to a request for its load.
+/// The response time of a bookie, and its counters since its start.
 #[derive(Serialize)]
-#[serde(untagged)]
-enum LoadView {
-    /// Its response time, and its counters since its start.
-    Counters {
-        answer_ms: f64,
-        added_entries: u64,
-        added_bytes: u64,
-        adds: u64,
-        add_micros: u64,
-        read_bytes: u64,
-    },
-    /// The bookie is up, but does not admit this daemon's role.
-    Refused { refused: String },
+struct LoadView {
+    answer_ms: f64,
+    added_entries: u64,
+    added_bytes: u64,
+    adds: u64,
+    add_micros: u64,
+    read_bytes: u64,
 }
 
 /// Describes the bookie `id`, with its ledgers from number `from` on.
@@ -92,17 +86,17 @@ pub(super) fn bookie(monitor: &Monitor, parameters: &Parameters) -> Json {
 pub(super) async fn loads(client: &Client) -> Json {
     let bookies = client.catalog().registrations().await?;
     let asking = bookies.iter().map(async |(bookie, _)| {
-        let view = loads::sample(client, *bookie).await.map(|response| match response {
-            Ok(Sample { load, response_time, .. }) => LoadView::Counters {
-                answer_ms: response_time.as_secs_f64() * 1000.0,
-                added_entries: load.added_entries,
-                added_bytes: load.added_bytes,
-                adds: load.adds,
-                add_micros: load.add_micros,
-                read_bytes: load.read_bytes,
-            },
-            Err(refused) => LoadView::Refused { refused },
-        });
+        let view =
+            loads::sample(client, *bookie).await.map(|Sample { load, response_time, .. }| {
+                LoadView {
+                    answer_ms: response_time.as_secs_f64() * 1000.0,
+                    added_entries: load.added_entries,
+                    added_bytes: load.added_bytes,
+                    adds: load.adds,
+                    add_micros: load.add_micros,
+                    read_bytes: load.read_bytes,
+                }
+            });
         (bookie.to_string(), view)
     });
     json(&join_all(asking).await.into_iter().collect::<BTreeMap<_, _>>())

@@ -14,9 +14,6 @@ use uuid::Uuid;
 /// How long a bookie may take to report its load, and the metastore to list the bookies.
 const DEADLINE: Duration = Duration::from_secs(1);
 
-/// How a bookie of an earlier release refuses a metastore member's connection.
-const ROLE_REFUSED: &str = "the role metastore may not connect";
-
 pub(in crate::http) type MemberLoads = BTreeMap<Uuid, f64>;
 
 #[derive(Default)]
@@ -83,17 +80,11 @@ pub(super) struct LoadReader {
 #[derive(Default)]
 struct Histogram(Vec<u64>);
 
-/// Asks a bookie for its counters. Returns `None` if it does not respond, and an error if it is up, but does not admit
-/// this daemon's role.
-pub(in crate::http) async fn sample(
-    client: &Client,
-    bookie: BookieId,
-) -> Option<Result<Sample, String>> {
+/// Asks a bookie for its counters. Returns `None` if it does not respond.
+pub(in crate::http) async fn sample(client: &Client, bookie: BookieId) -> Option<Sample> {
     let since = Instant::now();
-    match timeout(DEADLINE, client.bookie_load(bookie)).await.ok()? {
-        Ok(load) => Some(Ok(Sample { load, response_time: since.elapsed(), at: Instant::now() })),
-        Err(refusal) => Some(refusal.to_string()).filter(|why| why.contains(ROLE_REFUSED)).map(Err),
-    }
+    let load = timeout(DEADLINE, client.bookie_load(bookie)).await.ok()?.ok()?;
+    Some(Sample { load, response_time: since.elapsed(), at: Instant::now() })
 }
 
 /// Returns how many Raft entries each member has applied per second.
@@ -118,7 +109,7 @@ impl LoadReader {
         let responses: Vec<_> = self.bookies.iter().copied().zip(join_all(asking).await).collect();
         let silent = responses.iter().filter(|(_, response)| response.is_none());
         let unresponsive = silent.map(|(bookie, _)| *bookie).collect();
-        let samples = responses.into_iter().filter_map(|(bookie, it)| Some((bookie, it?.ok()?)));
+        let samples = responses.into_iter().filter_map(|(bookie, it)| Some((bookie, it?)));
         Loads { unresponsive, ..self.compare(samples.collect()) }
     }
 
