@@ -1,6 +1,5 @@
-//! The bookie's work in the cluster: registration, waiting for a previous process, garbage
-//! collection, removal of obsolete replicas, re-replication, placement, log retention, and detection of
-//! rolled-back directories.
+//! What the bookie does about itself in the cluster: its registration, its own replicas, its mirror, and the detection
+//! of a previous process or of rolled-back directories. The work for the whole cluster is in [`inkfast_control`].
 
 pub(crate) mod garbage_collection;
 pub(crate) mod mirror;

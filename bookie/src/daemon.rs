@@ -9,11 +9,12 @@ use std::time::Duration;
 use futures::future::{BoxFuture, FutureExt, select_all};
 use inkfast::placement::Site;
 use inkfast::{Budgets, Client, Deadlines};
-use inkfast_catalog::Catalog;
-use inkfast_control::repair::Repairs;
-use inkfast_control::{placement, retention};
+use inkfast_catalog::{Catalog, rack_label};
+use inkfast_control::mover::Mover;
+use inkfast_control::{placement, repair, retention};
 use inkfast_metastore::{DEFAULT_TIMEOUT, Metastore, RemoteMetastore};
 use inkfast_protocol::BookieId;
+use inkfast_protocol::messages::UnenforcedPolicy;
 use inkfast_wire::{
     Backoff, Endpoint, Role, ServerConfig, check_listen_address, loopback_warning, serve_with,
 };
@@ -94,8 +95,9 @@ impl Bookie {
         Self::start_all(config, options).boxed()
     }
 
-    async fn start_all(config: Config, options: Options) -> Result<Self, Error> {
+    async fn start_all(mut config: Config, options: Options) -> Result<Self, Error> {
         check_addresses(&config).await?;
+        config.rack = config.rack.as_deref().and_then(rack_label);
         let process = Uuid::new_v4();
         let metastore = Endpoint::client(&config.net, &config.identity, process, None)?;
         let remote = RemoteMetastore::new(&metastore, config.metastore.clone(), DEFAULT_TIMEOUT);
@@ -120,10 +122,23 @@ impl Bookie {
         let mut maintenance =
             start_maintenance(&directories, catalog.clone(), bookie.id, config.scrub_rate);
         let client = repair_client(&metastore, &catalog, &config);
-        maintenance.extend(start_repairs(&directories, client, &writers, bookie.id, process));
-        let (access, limit, stores) = (catalog.clone(), options.max_clients, directories.clone());
-        let service =
-            serve_clients(endpoint.clone(), metastore.clone(), stores, writers, access, limit);
+        let (failures, unenforced) = watch::channel(Vec::new());
+        maintenance.extend(start_repairs(
+            &directories,
+            client,
+            &writers,
+            bookie.id,
+            process,
+            failures,
+        ));
+        let parts = (directories.clone(), writers, unenforced);
+        let service = serve_clients(
+            endpoint.clone(),
+            metastore.clone(),
+            parts,
+            catalog.clone(),
+            options.max_clients,
+        );
         let registrar = Registrar {
             metastore: remote,
             bookie: bookie.id,
@@ -217,14 +232,19 @@ impl Bookie {
 async fn serve_clients(
     endpoint: Endpoint,
     metastore: Endpoint,
-    directories: LedgerDirectories,
-    writers: Writers,
+    (directories, writers, unenforced): (
+        LedgerDirectories,
+        Writers,
+        watch::Receiver<Vec<UnenforcedPolicy>>,
+    ),
     catalog: Catalog,
     max_clients: usize,
 ) {
     let (access, follow) = LedgerAccess::load(catalog).await;
-    let service =
-        BookieService::new(directories, access).with_writers(writers).with_metastore(metastore);
+    let service = BookieService::new(directories, access)
+        .with_writers(writers)
+        .with_metastore(metastore)
+        .with_unenforced(unenforced);
     tokio::select! {
         () = serve_with(endpoint, service, max_clients) => {}
         () = follow => {}
@@ -375,8 +395,10 @@ fn start_repairs(
     writers: &Writers,
     bookie: BookieId,
     process: Uuid,
+    unenforced: watch::Sender<Vec<UnenforcedPolicy>>,
 ) -> [Task; 7] {
-    let (mover, catalog) = (inkfast_control::mover::Mover::new(&client), client.catalog().clone());
+    let mover = Mover::new(&client);
+    let catalog = client.catalog().clone();
     let replicas = OwnReplicas {
         client: client.clone(),
         mover: mover.clone(),
@@ -387,17 +409,16 @@ fn start_repairs(
     };
     let (awaiting, awaiting_end) = watch::channel(BTreeSet::new());
     let checks = replica_checks::run(replicas.clone(), awaiting);
-    let retention = retention::run(client.clone(), bookie);
-    let placement = placement::run(catalog.clone(), mover.clone(), bookie);
-    let removal =
-        moved_replicas::run(catalog.clone(), bookie, directories.clone(), writers.clone());
-    let operator = read_only::run(catalog.clone(), bookie, directories.clone());
-    let repairs = Repairs { client, mover, catalog, bookie, awaiting_end };
+    let retention = retention::run(client, mover.roster().clone(), bookie, unenforced);
+    let placement = placement::run(mover.clone(), bookie);
+    let removal = moved_replicas::run(catalog, bookie, directories.clone(), writers.clone());
+    let operator = read_only::run(mover.roster().clone(), bookie, directories.clone());
+    let repairs = repair::run(mover, bookie, awaiting_end);
     [
         Task::new("read-only setting", tokio::spawn(operator)),
         Task::new("replica checks", tokio::spawn(checks)),
         Task::new("corrupt entry repair", tokio::spawn(replicas.replace_corrupt())),
-        Task::new("repairs", tokio::spawn(repairs.run())),
+        Task::new("repairs", tokio::spawn(repairs)),
         Task::new("placement", tokio::spawn(placement)),
         Task::new("removal of moved replicas", tokio::spawn(removal)),
         Task::new("log retention", tokio::spawn(retention)),

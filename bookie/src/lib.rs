@@ -75,9 +75,7 @@
 //!
 //! # Re-replication
 //! Bookies repair under-replicated ledgers without a coordinator:
-//! * A bookie that has been down for longer than the repair delay is *lost*, and its ledgers are
-//!   divided among the running bookies. Each copies the entries to new bookies, and then updates
-//!   the ledger's metadata.
+//! * [`inkfast_control`] moves the replicas of lost and drained bookies to others.
 //! * Each bookie compares its replicas with the metadata, fetches missing entries, and records the
 //!   result. `cluster/replica_checks` schedules this work, and `cluster/own_replicas` performs it.
 //! * A directory that is older than its state in the metastore was rolled back. It is in *limbo*

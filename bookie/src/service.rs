@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use inkfast_catalog::access::Right;
-use inkfast_protocol::messages::{Fence, FenceStatus, kind};
+use inkfast_protocol::messages::{Fence, FenceStatus, UnenforcedPolicy, kind};
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
 use inkfast_wire::{Endpoint, Frame, FrameBatch, FrameSender, Peer, Role, Service, Stream};
 use prost::Message;
 use tokio::sync::Semaphore;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::directories::{LedgerDirectories, LedgerStore};
@@ -43,6 +44,8 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Serves the streams of one connection.
 #[derive(Clone)]
 pub(crate) struct BookieService {
+    /// The retention policies that this bookie cannot enforce.
+    unenforced: Option<watch::Receiver<Vec<UnenforcedPolicy>>>,
     directories: LedgerDirectories,
     writers: Writers,
     /// The names of the connected clients.
@@ -112,7 +115,16 @@ impl BookieService {
     pub(crate) fn new(directories: LedgerDirectories, access: LedgerAccess) -> Self {
         let unsent = Arc::new(Semaphore::new(UNSENT_BYTES_MAX));
         let (writers, clients) = Default::default();
-        Self { directories, writers, clients, access, unsent, is_standby: false, metastore: None }
+        Self {
+            directories,
+            writers,
+            clients,
+            access,
+            unsent,
+            is_standby: false,
+            metastore: None,
+            unenforced: None,
+        }
     }
 
     /// Returns the service of a bookie that waits for the metastore. It knows no ACLs, so only admins may connect.
@@ -128,6 +140,14 @@ impl BookieService {
     /// Sets the endpoint that is to refuse the old members of the metastore once a restore has begun.
     pub(crate) fn with_metastore(self, endpoint: Endpoint) -> Self {
         Self { metastore: Some(endpoint), ..self }
+    }
+
+    /// Sets the source of the retention policies that the bookie reports as unenforced.
+    pub(crate) fn with_unenforced(
+        self,
+        unenforced: watch::Receiver<Vec<UnenforcedPolicy>>,
+    ) -> Self {
+        Self { unenforced: Some(unenforced), ..self }
     }
 
     async fn serve_fence(&self, request: &Frame, mut stream: Stream) -> Served {

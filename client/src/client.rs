@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use futures::TryFutureExt;
 use futures::future::join_all;
-use inkfast_catalog::Catalog;
+use inkfast_catalog::{Catalog, rack_label};
 use inkfast_metastore::validation::usable_addresses;
 use inkfast_metastore::{Metastore, RemoteMetastore};
 use inkfast_protocol::log::VersionedLedger;
-use inkfast_protocol::messages::{Ends, GetEnds, Load};
+use inkfast_protocol::messages::Load;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, Placement, Refusal, WriterId};
 use inkfast_wire::{Endpoint, PeerName};
 use parking_lot::Mutex;
@@ -81,8 +81,22 @@ impl Client {
     }
 
     /// Connects like [`connect`](Self::connect), from a rack. Reads and tails then prefer the bookies with this
-    /// rack label, as long as they respond. An empty name stands for no rack.
+    /// rack label, as long as they respond. Labels are trimmed, and an empty one stands for no rack.
     pub async fn connect_in_rack(config: Config, rack: &str) -> Result<Self, Error> {
+        Self::connect_by(config, rack, |endpoint| endpoint).await
+    }
+
+    /// Connects a client that only checks the cluster's health, and so does not count towards the servers' limits.
+    #[doc(hidden)]
+    pub async fn connect_for_health_checks(config: Config) -> Result<Self, Error> {
+        Self::connect_by(config, "", |endpoint| endpoint.for_health_checks()).await
+    }
+
+    async fn connect_by(
+        config: Config,
+        rack: &str,
+        adapt: fn(Endpoint) -> Endpoint,
+    ) -> Result<Self, Error> {
         if config.metastore.is_empty() {
             return Err(Error::Invalid("no metastore address is configured".to_owned()));
         }
@@ -90,14 +104,15 @@ impl Client {
         for error in skipped {
             tracing::warn!(%error, "metastore address ignored");
         }
-        let endpoint = Endpoint::client(&config.net, &config.identity, Uuid::new_v4(), None)?;
+        let endpoint =
+            adapt(Endpoint::client(&config.net, &config.identity, Uuid::new_v4(), None)?);
         let store = RemoteMetastore::new(&endpoint, addresses, config.deadlines.metastore);
         store.cluster().await?;
         let catalog = Catalog::new(Arc::new(store));
         let name = config.identity.name().name.clone();
         let client = Self::new(endpoint, catalog, name, config.deadlines, config.budgets);
-        if !rack.is_empty() {
-            client.set_rack(rack.to_owned());
+        if let Some(rack) = rack_label(rack) {
+            client.set_rack(rack);
             client.bookies.connections().registry().until_loaded().await;
         }
         Ok(client)
@@ -314,12 +329,6 @@ impl Client {
     #[doc(hidden)]
     pub async fn bookie_load(&self, bookie: BookieId) -> Result<Load, Refusal> {
         self.bookies.connections().load(bookie).await
-    }
-
-    /// Returns how far a bookie has some ledgers, as far as this client may read them.
-    #[doc(hidden)]
-    pub async fn bookie_ends(&self, bookie: BookieId, request: &GetEnds) -> Result<Ends, Refusal> {
-        self.bookies.connections().ends(bookie, request).await
     }
 
     /// Returns the role and the name in this client's certificate.

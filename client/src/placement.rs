@@ -5,12 +5,13 @@
 //! rebalances replicas only where that does not raise it.
 
 use inkfast_catalog::Registration;
+use inkfast_catalog::settings::StoredOptions;
 use inkfast_protocol::{Group, LedgerMetadata, Placement, Places, Replication};
 
 use crate::Error;
 
 pub use choose::{Candidate, Purpose, Vacancies, ensemble, improvement, replacements};
-pub use degraded::degraded_ensemble;
+pub use degraded::first_ensemble;
 
 mod choose;
 mod degraded;
@@ -72,6 +73,18 @@ impl Site {
 impl Rule {
     pub fn of(metadata: &LedgerMetadata) -> Self {
         Self { replication: metadata.replication, placement: metadata.placement() }
+    }
+
+    /// Returns the rule of a log's stored options, unless these are invalid.
+    pub fn of_stored(stored: &StoredOptions) -> Option<Self> {
+        let [ensemble, write_quorum, ack_quorum] =
+            [stored.ensemble, stored.write_quorum, stored.ack_quorum].map(|it| it as usize);
+        let StoredOptions { strict_racks, survive_rack_loss, .. } = *stored;
+        let group = stored.group.as_deref().map(str::parse).transpose().ok()?;
+        Some(Self {
+            replication: Replication::new(ensemble, write_quorum, ack_quorum).ok()?,
+            placement: Placement { strict_racks, survive_rack_loss, group },
+        })
     }
 
     /// Fails if no cluster could satisfy the rule.

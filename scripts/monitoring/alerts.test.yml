@@ -121,6 +121,22 @@ tests:
       - eval_time: 20m
         alertname: InkfastNotReady
         exp_alerts: []
+  - name: logs cannot be taken over
+    interval: 1m
+    input_series:
+      - series: 'inkfast_cluster_blocked_logs{instance="m1"}'
+        values: 0 2x2 0
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: InkfastNoFailover
+        exp_alerts:
+          - exp_labels: {}
+            exp_annotations:
+              summary: 2 logs cannot be taken over
+              description: If their writers fail, no standby can continue. `inkfast status` names the logs and the cause.
+      - eval_time: 4m
+        alertname: InkfastNoFailover
+        exp_alerts: []
   - name: two bookies are writable
     interval: 1m
     input_series:

@@ -16,6 +16,12 @@ groups:
         annotations:
           summary: The cluster is unhealthy
           description: Run `inkfast status`, which prints one line per problem.
+      - alert: InkfastNoFailover
+        expr: max(inkfast_cluster_blocked_logs) > 0
+        for: 1m
+        annotations:
+          summary: "{{ $value }} logs cannot be taken over"
+          description: If their writers fail, no standby can continue. `inkfast status` names the logs and the cause.
       - alert: InkfastWarnings
         expr: max(inkfast_cluster_warnings) > 0
         for: 1h

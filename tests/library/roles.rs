@@ -50,7 +50,7 @@ async fn a_client_changes_only_logs_and_ledgers() {
 
     let operator = Catalog::new(Arc::new(metastore(&cluster)));
     operator.set_drained(bookie, true).await.unwrap();
-    assert!(catalog.drained_bookies().await.unwrap().contains(&bookie));
+    assert!(catalog.roster().await.unwrap().bookies[&bookie].is_drained);
     cluster.stop().await;
 }
 

@@ -5,7 +5,7 @@ use tempfile::TempDir;
 use crate::harness::{Cli, Daemon, Library, create_certs, write_config};
 
 #[test]
-fn a_refused_client_learns_the_option_and_an_admin_is_served() {
+fn a_refused_client_learns_the_option_and_admins_and_health_checks_are_served() {
     let home = TempDir::new().unwrap();
     create_certs(home.path(), "certs");
     let args = ["metastore", "--dir", "m", "--certs", "certs", "--max-clients", "1"];
@@ -19,5 +19,8 @@ fn a_refused_client_learns_the_option_and_an_admin_is_served() {
     let error = cli.run(&["log", "list"]).expect_failure(1);
     assert!(error.contains("--max-clients 1"), "{error}");
     cli.run(&["metastore", "backup", "file"]).expect_success();
+    cli.run(&["status"]).expect_success();
+    let refusal = cli.run(&["can-stop", &metastore.address.to_string()]).expect_failure(1);
+    assert!(refusal.contains("would lose its majority"), "{refusal}");
     drop(client);
 }

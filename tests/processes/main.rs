@@ -28,6 +28,7 @@ mod deployment;
 mod directories;
 mod doctor;
 mod ensemble_changes;
+mod failover;
 mod foreign_peers;
 mod harness;
 mod health;

@@ -37,7 +37,7 @@ fn scripts_take_one_of_three_bookies_out_of_service_with_a_warning() {
         (&["drain", &id], &["stop-drain", &id]),
     ] {
         let outcome = run(&cluster, command);
-        assert!(outcome.stderr.starts_with("warning: new logs need 3"), "{outcome}");
+        assert!(outcome.stderr.contains("new logs could not be created"), "{outcome}");
         assert_eq!(outcome.stderr.lines().count(), 1, "{outcome}");
         outcome.expect_success();
         run(&cluster, undo).expect_success();
@@ -55,7 +55,7 @@ fn a_terminal_is_refused_the_third_bookie_unless_forced_or_the_bookie_is_down() 
     let id = cluster.bookies[0].id.clone().unwrap();
     for command in [&["read-only", &id, "on"][..], &["drain", &id], &["decommission", &id]] {
         let (status, screen) = at_terminal(&cluster, command);
-        assert!(status == Some(1) && screen.contains("only 2 would be left"), "{screen}");
+        assert!(status == Some(1) && screen.contains("new logs could not be created"), "{screen}");
     }
     let (status, screen) = at_terminal(&cluster, &["drain", &id, "--force"]);
     assert!(status == Some(0) && screen.contains("moving ledgers ["), "{screen}");

@@ -120,8 +120,7 @@ fn a_rack_may_stop_only_if_the_others_can_do_without_it() {
     let address = cluster.bookies[new].address.to_string();
     let refused = cluster.cli.run(&["bookie", "drain", &address]).expect_failure(1);
     assert!(
-        refused
-            .contains(&format!("violate the placement rule of 1 ledger, such as ledger {strict}")),
+        refused.contains(&format!("violate the placement rule of 1 ledger (ledger {strict})")),
         "{refused}"
     );
     cluster.cli.run(&["bookie", "drain", &address, "--force"]).expect_success();
@@ -218,6 +217,6 @@ fn the_last_bookie_of_a_lost_rack_is_kept_for_takeovers() {
     wait_until("the ledger is repaired", || misplaced(&cluster) == 1);
     let address = cluster.bookies[lost].address.to_string();
     let refused = cluster.cli.run(&["bookie", "decommission", &address]).expect_failure(1);
-    assert!(refused.contains("log orders could not be taken over"), "{refused}");
+    assert!(refused.contains("1 log (orders) could not be taken over"), "{refused}");
     cluster.cli.run(&["log", "write", "orders"]).expect_success();
 }

@@ -263,7 +263,7 @@ fn operators_see_and_steer_bookies() {
         }
     });
     let problems = cluster.cli.run(&["status"]).expect_failure(1);
-    assert!(problems.contains("new ledgers cannot be created"), "{problems}");
+    assert!(problems.contains("new logs cannot be created"), "{problems}");
     cluster.cli.run(&["bookie", "read-only", &address, "off"]).expect_success();
     wait_until("the bookie takes ledgers", || {
         cluster.cli.run(&["ledger", "write"]).status == Some(0)

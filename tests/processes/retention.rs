@@ -111,4 +111,8 @@ fn a_log_whose_bookies_are_down_does_not_fail_the_list() {
     let logs = json(&cluster, &["list"]);
     assert_eq!((&logs[0]["next"], &logs[1]["log"]), (&json!(100), &json!("open")), "{logs}");
     assert!(logs[1]["error"].is_string(), "{logs}");
+    let shown = cluster.cli.run(&["log", "show", "open", "-o", "json"]);
+    let log: Value = serde_json::from_slice(&shown.stdout).unwrap();
+    assert_eq!((&log["segments"], &log["next"]), (&json!(1), &Value::Null), "{log}");
+    assert!(shown.expect_failure(1).contains("the end and the size of log open are unknown"));
 }

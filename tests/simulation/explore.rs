@@ -11,13 +11,14 @@ use crate::faults;
 use crate::process::{self, Outcome};
 use crate::run::Report;
 
-/// The tests that make the five runs of a seed.
+/// The tests that make the six runs of a seed.
 pub(crate) const GENERAL: &str = "random_faults_break_no_promise";
 pub(crate) const RETENTION: &str = "nothing_is_deleted_by_mistake";
 pub(crate) const RESTORE: &str = "a_restore_loses_no_record";
 pub(crate) const SERVICE: &str = "the_documentation_can_be_followed_literally";
 pub(crate) const RACKS: &str = "the_loss_of_a_rack_loses_no_record";
-pub(crate) const ALL_RUNS: [&str; 5] = [GENERAL, RETENTION, RESTORE, SERVICE, RACKS];
+pub(crate) const FAILOVER: &str = "a_healthy_status_means_that_every_log_can_be_taken_over";
+pub(crate) const ALL_RUNS: [&str; 6] = [GENERAL, RETENTION, RESTORE, SERVICE, RACKS, FAILOVER];
 
 /// After this many seeds, everything must have happened at least once.
 const ALL_EVENTS_SEEDS: usize = 64;
@@ -100,6 +101,10 @@ const RACK_EVENTS: [&str; 5] = [
     "racks lost during a repair",
 ];
 
+/// The same for the runs about failover.
+const FAILOVER_EVENTS: [&str; 2] =
+    ["blocked takeovers reported", "takeovers after a healthy status"];
+
 /// The seeds of an exploration that are left, and what the others have shown.
 struct Exploration {
     seeds: Box<dyn Iterator<Item = u64> + Send>,
@@ -162,7 +167,9 @@ pub(crate) fn explore(tests: &[&'static str], seeds: impl Iterator<Item = u64> +
         let restore = RESTORE_EVENTS.into_iter().filter(|_| tests.contains(&RESTORE));
         let service = SERVICE_EVENTS.into_iter().filter(|_| tests.contains(&SERVICE));
         let racks = RACK_EVENTS.into_iter().filter(|_| tests.contains(&RACKS));
-        let expected = general.chain(retention).chain(restore).chain(service).chain(racks);
+        let failover = FAILOVER_EVENTS.into_iter().filter(|_| tests.contains(&FAILOVER));
+        let expected =
+            general.chain(retention).chain(restore).chain(service).chain(racks).chain(failover);
         let missing: Vec<_> = expected.filter(|event| !counts.contains_key(*event)).collect();
         assert!(missing.is_empty(), "these never happened: {missing:?}");
     }
@@ -235,6 +242,7 @@ fn shorten(test: &str, seed: u64) {
         RESTORE => " --restore",
         SERVICE => " --service",
         RACKS => " --racks",
+        FAILOVER => " --failover",
         _ => "",
     };
     println!("for its events: INKFAST_FAULTS={list} scripts/simulate {seed}{option}");

@@ -10,6 +10,7 @@ mod confirmations_are_in_order;
 mod confirmed_entries_are_kept;
 mod deleted_stays_deleted;
 mod errors_are_true;
+pub(crate) mod healthy_means_failover;
 pub(crate) mod healthy_means_replicated;
 mod one_end;
 pub(crate) mod permitted_stop_is_safe;

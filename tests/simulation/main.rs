@@ -35,7 +35,7 @@ mod trace;
 mod workloads;
 mod world;
 
-use explore::{ALL_RUNS, GENERAL, RACKS, RESTORE, RETENTION, SERVICE};
+use explore::{ALL_RUNS, FAILOVER, GENERAL, RACKS, RESTORE, RETENTION, SERVICE};
 
 #[test]
 fn random_faults_break_no_promise() {
@@ -63,6 +63,11 @@ fn the_loss_of_a_rack_loses_no_record() {
 }
 
 #[test]
+fn a_healthy_status_means_that_every_log_can_be_taken_over() {
+    explore::test(FAILOVER, run::failover::run, 0);
+}
+
+#[test]
 fn same_seed_gives_the_same_datagrams() {
     explore::repeat(RETENTION, 1);
 }
@@ -72,7 +77,7 @@ fn same_seed_gives_the_same_datagrams() {
 #[ignore = "slow"]
 fn more_seeds_break_no_promise() {
     explore::explore(&ALL_RUNS, 8..10);
-    explore::explore(&[RETENTION, RESTORE, SERVICE, RACKS], 1..6);
+    explore::explore(&[RETENTION, RESTORE, SERVICE, RACKS, FAILOVER], 1..6);
 }
 
 #[test]

@@ -23,6 +23,7 @@ use crate::workloads::{RETRY_PAUSE, Session, check};
 use crate::world::elapsed;
 
 mod drain;
+pub(crate) mod failover;
 mod lose_rack;
 mod replace_disks;
 mod restore;
@@ -141,6 +142,15 @@ pub(crate) fn start_rack_loss(
     spawn(cluster, oracle, plan, |mut operator| async move {
         lose_rack::run(&mut operator, confirmed).await
     })
+}
+
+/// Starts an operator who changes bookies and options, and compares the status with real takeovers.
+pub(crate) fn start_failovers(
+    cluster: &mut Cluster,
+    oracle: &Oracle,
+    plan: Plan,
+) -> JoinHandle<()> {
+    spawn(cluster, oracle, plan, |mut operator| async move { failover::run(&mut operator).await })
 }
 
 fn spawn<F: Future<Output = ()> + Send>(

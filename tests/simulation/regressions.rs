@@ -3,6 +3,7 @@
 
 mod clocks;
 mod contracts;
+mod control_plane;
 mod copied_disks;
 mod incomplete_round;
 mod lost_fence;

@@ -5,12 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::future::join_all;
 use inkfast::internal::Connections;
 use inkfast::{Client, Error};
-use inkfast_catalog::replication_status::{BookieReplicas, ReplicationStatus};
-use inkfast_protocol::messages::{CheckReplicas, ReplicaProgress, ReplicaSpans};
+use inkfast_catalog::CatalogError;
+use inkfast_protocol::log::VersionedLedger;
+use inkfast_protocol::messages::{
+    CheckReplicas, ReplicaProgress, ReplicaSpans, ReplicasProgress, kind,
+};
 use inkfast_protocol::replica::Progress;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, Refusal};
-use inkfast_wire::Backoff;
+use inkfast_wire::{Backoff, Frame};
 use tokio::time::{Duration, Instant};
+
+use crate::bookies::{Bookie, Bookies};
 
 /// The most spans in one request, unless a single ledger has more.
 const REQUEST_SPANS_MAX: usize = 256;
@@ -43,10 +48,20 @@ enum Response {
     Failed(Refusal),
 }
 
-/// Returns the state of all replicas, as the metastore and the running bookies report it. A replica that is
-/// not reported as under-replicated has every entry that was confirmed before this call.
-pub async fn replication_status(client: &Client) -> Result<ReplicationStatus, Error> {
-    run(client, &mut |_| {}).await
+/// What an audit has found besides the state of the bookies.
+pub(crate) struct Findings {
+    /// For each open ledger, an entry above all that were confirmed before the audit.
+    pub(crate) open_ends: BTreeMap<LedgerId, EntryId>,
+    /// The error of a ledger whose metadata this release cannot decode.
+    pub(crate) undecodable: Option<CatalogError>,
+}
+
+/// Returns the bookies after an audit. A replica that is not reported as under-replicated has every entry that was
+/// confirmed before this call.
+pub async fn audited_bookies(client: &Client) -> Result<Bookies, Error> {
+    let mut bookies = Bookies::read(client.catalog()).await?;
+    run(client, &mut bookies, &mut |_| {}).await?;
+    Ok(bookies)
 }
 
 /// Returns, for each of some ledgers that are not closed, an entry above all that were confirmed before this
@@ -61,43 +76,59 @@ pub async fn confirmed_ends(
     audit.ledgers.into_iter().map(|(ledger, audited)| (ledger, audited.end)).collect()
 }
 
-/// Like [`replication_status`], and shows `observe` every ledger.
+/// Probes the bookies, and asks them about the replicas that the metastore has no verdict on. `observe` sees every
+/// ledger.
 pub(crate) async fn run(
     client: &Client,
+    bookies: &mut Bookies,
     observe: &mut (dyn FnMut(&LedgerMetadata) + Send),
-) -> Result<ReplicationStatus, Error> {
-    let mut status = client.catalog().replication_status().await?;
+) -> Result<Findings, Error> {
     let connections = client.bookies().connections();
-    join_all(status.bookies.iter_mut().map(|(id, replicas)| probe(connections, *id, replicas)))
-        .await;
-    let unverified = client.catalog().unverified_ledgers(&status, observe).await?;
-    let running = status.bookies.iter().filter(|(_, replicas)| replicas.has_responded());
-    let running = running.map(|(bookie, _)| *bookie).collect();
-    let replicas = unverified.iter().map(|(ledger, bookies)| (ledger, bookies.clone())).collect();
-    let audit = Audit::run(connections, &running, replicas).await;
+    join_all(bookies.iter_mut().map(|bookie| probe(connections, bookie))).await;
+    let mut unverified = Vec::new();
+    let mut visit = |known: VersionedLedger| {
+        observe(&known.value);
+        // All bookies of an open ledger are asked, because together they tell how far it has got.
+        let mut asked = known.value.bookies();
+        if known.value.entry_count().is_some() {
+            asked.retain(|id| !bookies.get(*id).is_some_and(|it| it.has_verdict_on(&known)));
+        }
+        if !asked.is_empty() {
+            unverified.push((known.value, asked));
+        }
+    };
+    let undecodable = client.catalog().for_each_ledger(&mut visit).await?.undecodable;
+    let running = bookies.iter().filter(|bookie| !bookie.is_down()).map(|it| it.id).collect();
+    let replicas = unverified.iter().map(|(ledger, asked)| (ledger, asked.clone())).collect();
+    let mut audit = Audit::run(connections, &running, replicas).await;
+    let mut open_ends = BTreeMap::new();
     for AuditedLedger { metadata, pending, end, .. } in audit.ledgers.into_values() {
-        status.ends.extend(metadata.entry_count().is_none().then_some((metadata.ledger, end)));
-        pending.into_iter().for_each(|bookie| status.note_incomplete(bookie, metadata));
+        open_ends.extend(metadata.entry_count().is_none().then_some((metadata.ledger, end)));
+        pending.into_iter().for_each(|bookie| bookies.note_incomplete(bookie, metadata));
     }
-    for (bookie, response) in audit.bookies {
-        let replicas = status.bookies.entry(bookie).or_default();
-        match response {
-            Response::Checked { is_refilling } => replicas.is_refilling = is_refilling,
-            Response::Failed(refusal) => replicas.unresponsive = Some(refusal),
+    for bookie in bookies.iter_mut() {
+        match audit.bookies.remove(&bookie.id) {
+            Some(Response::Checked { is_refilling }) => bookie.is_refilling = is_refilling,
+            Some(Response::Failed(refusal)) => bookie.unresponsive = Some(refusal),
+            None => {}
         }
     }
-    Ok(status)
+    Ok(Findings { open_ends, undecodable })
 }
 
 /// Probes a registered bookie. A bookie that is just restarting gets a moment.
-async fn probe(connections: &Connections, bookie: BookieId, replicas: &mut BookieReplicas) {
-    let Some(registration) = &replicas.registration else { return };
-    let (began, mut backoff) = (Instant::now(), RECHECK_BACKOFF);
-    loop {
-        match crate::probe::run(connections, bookie, registration).await {
-            Ok(it) => return (replicas.faults, replicas.has_mirror) = (it.faults, it.has_mirror),
+async fn probe(connections: &Connections, bookie: &mut Bookie) {
+    let began = Instant::now();
+    let mut backoff = RECHECK_BACKOFF;
+    while let Some(registration) = bookie.registration() {
+        match crate::probe::run(connections, bookie.id, registration).await {
+            Ok(result) => {
+                bookie.faults = result.faults;
+                bookie.has_mirror = result.has_mirror;
+                return;
+            }
             Err(_) if began.elapsed() < LAG_MAX => backoff.wait().await,
-            Err(refusal) => return replicas.unresponsive = Some(refusal),
+            Err(refusal) => return bookie.unresponsive = Some(refusal),
         }
     }
 }
@@ -162,7 +193,12 @@ impl<'a> Audit<'a> {
                 spans += replica.spans.len();
                 request.replicas.push(ReplicaSpans::new(&replica));
             }
-            match self.connections.check_replicas(bookie, &request).await {
+            let request = Frame::message(kind::CHECK_REPLICAS, &request);
+            match self
+                .connections
+                .call::<ReplicasProgress>(bookie, request, kind::REPLICAS_PROGRESS)
+                .await
+            {
                 Ok(response) => {
                     progress.extend(response.replicas);
                     if replicas.peek().is_none() {

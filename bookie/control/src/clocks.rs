@@ -3,29 +3,39 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use inkfast::{Client, Error};
+use inkfast::Client;
 use inkfast_catalog::retention::expiry::ClockReading;
+use inkfast_catalog::roster::{Roster, RosterEntry};
 use inkfast_protocol::BookieId;
+use inkfast_protocol::messages::Load;
 use tokio::time::{Duration, timeout};
 
 /// How long a bookie may take to report its clock.
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Reads the clocks of all bookies that respond within a second. Bookies of earlier releases do not report theirs.
-pub(crate) async fn read(client: &Client) -> Result<BTreeMap<BookieId, ClockReading>, Error> {
-    let (catalog, connections) = (client.catalog(), client.bookies().connections());
-    let (bookies, places) = (catalog.bookies().await?, catalog.last_registrations().await?);
-    let read = |bookie: BookieId| {
-        let address = places.get(&bookie).and_then(|place| place.addresses.first());
-        let host = address.and_then(|it| it.rsplit_once(':')).map(|(host, _)| host.to_owned());
-        async move {
-            let load = match connections.registry().registration(bookie) {
-                Some(_) => timeout(CLOCK_TIMEOUT, connections.load(bookie)).await.ok(),
-                None => None,
-            };
-            let time_ms = load.and_then(|load| load.ok()?.time_ms);
-            (bookie, ClockReading { host: host.unwrap_or_else(|| bookie.to_string()), time_ms })
-        }
+/// Returns the loads of the bookies that respond in time. Each includes the bookie's clock.
+pub(crate) async fn loads(client: &Client, roster: &Roster) -> BTreeMap<BookieId, Load> {
+    let read = async |bookie| {
+        Some((bookie, timeout(CLOCK_TIMEOUT, client.bookie_load(bookie)).await.ok()?.ok()?))
     };
-    Ok(join_all(bookies.into_iter().map(read)).await.into_iter().collect())
+    let running: Vec<_> = roster.select(|entry| entry.is_running).collect();
+    join_all(running.into_iter().map(read)).await.into_iter().flatten().collect()
+}
+
+/// Returns the host of every bookie, and the clock of those that have responded.
+pub(crate) fn readings(
+    roster: &Roster,
+    loads: &BTreeMap<BookieId, Load>,
+) -> BTreeMap<BookieId, ClockReading> {
+    let reading = |(bookie, entry): (&BookieId, &RosterEntry)| {
+        let host = entry.registration.addresses.first().and_then(|address| host_of(address));
+        let host = host.map_or_else(|| bookie.to_string(), str::to_owned);
+        (*bookie, ClockReading { host, time_ms: loads.get(bookie).and_then(|load| load.time_ms) })
+    };
+    roster.bookies.iter().map(reading).collect()
+}
+
+/// Returns an address without its port.
+pub(crate) fn host_of(address: &str) -> Option<&str> {
+    address.rsplit_once(':').map(|(host, _)| host)
 }

@@ -1,100 +1,128 @@
-//! Determines the sizes of many open ledgers, with a few requests to each bookie.
+//! Asks how far many open ledgers have got, with a few requests to each bookie.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use inkfast::internal::Connections;
-use inkfast_protocol::messages::{ENDS_MAX, GetEnds, LedgerEnd};
-use inkfast_protocol::writer::ByPlace;
-use inkfast_protocol::{BookieId, LedgerMetadata, Places, Replication};
+use inkfast::Client;
+use inkfast::placement::Rule;
+use inkfast_protocol::messages::{ENDS_MAX, Ends, GetEnds, LedgerEnd, kind};
+use inkfast_protocol::{BookieId, Fragment, LedgerId, LedgerMetadata, Places, Replication};
+use inkfast_wire::Frame;
 use parking_lot::Mutex;
 
-/// The number of confirmed entries of a ledger, and their total size.
-pub(crate) type Size = (u64, u64);
-
-/// Asks bookies for the sizes of idle ledgers.
-pub(crate) struct IdleSizes<'a> {
-    connections: &'a Connections,
-    /// The bookies that are not asked again: they are down, or of an earlier release.
-    failed: Mutex<BTreeSet<BookieId>>,
+/// A ledger that is not closed.
+#[derive(Clone, Debug)]
+pub struct OpenLedger {
+    pub(crate) id: LedgerId,
+    pub(crate) rule: Rule,
+    /// The fragment that may still grow.
+    pub(crate) fragment: Fragment,
 }
 
-impl<'a> IdleSizes<'a> {
-    pub(crate) fn new(connections: &'a Connections) -> Self {
-        Self { connections, failed: Mutex::default() }
+/// The size of a ledger.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Size {
+    /// The entries that any bookie has stored.
+    pub entries: u64,
+    /// The payload bytes of those entries.
+    pub bytes: u64,
+    /// The entries that are known to be confirmed.
+    pub confirmed: u64,
+}
+
+/// What the bookies have reported about an open ledger.
+#[derive(Clone, Copy)]
+pub(crate) struct End {
+    pub(crate) size: Size,
+    /// Whether the ledger is idle, and its size exact: enough bookies have responded, and none has an entry that is
+    /// not known to be confirmed.
+    pub(crate) is_exact: bool,
+}
+
+/// Asks for the ends of ledgers.
+pub(crate) struct EndQuery<'a> {
+    client: &'a Client,
+    /// The bookies that are not asked, because they are down or a request has failed.
+    skipped: Mutex<BTreeSet<BookieId>>,
+}
+
+/// The ends that bookies have reported, by ledger id and bookie.
+type Responses = BTreeMap<(u64, BookieId), LedgerEnd>;
+
+impl OpenLedger {
+    /// Returns `None` if the ledger is closed.
+    pub fn of(ledger: &LedgerMetadata) -> Option<Self> {
+        ledger.entry_count().is_none().then(|| Self {
+            id: ledger.ledger,
+            rule: Rule::of(ledger),
+            fragment: ledger.last_fragment().clone(),
+        })
     }
 
-    /// Returns the size of each ledger that is not closed and is idle: enough bookies have responded, and none has an
-    /// entry that is not known to be confirmed.
-    pub(crate) async fn of(&self, ledgers: &[LedgerMetadata]) -> Vec<Option<Size>> {
-        let mut sizes = vec![None; ledgers.len()];
-        // The other bookies are asked only if the fewest do not settle it.
-        for places in [fewest_places, all_places] {
-            let open = ledgers.iter().zip(&mut sizes);
-            let open =
-                open.filter(|(ledger, size)| size.is_none() && ledger.entry_count().is_none());
-            let (open, sizes): (Vec<_>, Vec<_>) = open.unzip();
-            sizes.into_iter().zip(self.ask(&open, places).await).for_each(|(to, size)| *to = size);
-        }
-        sizes
+    fn end(&self, responses: &Responses) -> Option<End> {
+        let of_place =
+            |place: usize| responses.get(&(self.id.get(), self.fragment.ensemble[place]));
+        let places: Places =
+            (0..self.fragment.ensemble.len()).filter(|it| of_place(*it).is_some()).collect();
+        let ends = || places.iter().filter_map(of_place);
+        let (entries, bytes) = ends().filter_map(|end| Some((end.stored, end.length?))).max()?;
+        let confirmed = ends().map(|end| end.confirmed.min(entries)).max()?;
+        let is_exact = confirmed == entries
+            && entries >= self.fragment.first.get()
+            && ends().all(|end| end.stored <= entries && end.confirmed <= entries)
+            && self.rule.replication.is_fenced_by(places);
+        Some(End { size: Size { entries, bytes, confirmed }, is_exact })
+    }
+}
+
+impl<'a> EndQuery<'a> {
+    pub(crate) const fn new(client: &'a Client, down: BTreeSet<BookieId>) -> Self {
+        Self { client, skipped: Mutex::new(down) }
     }
 
-    async fn ask(
-        &self,
-        ledgers: &[&LedgerMetadata],
-        places: fn(Replication) -> Places,
-    ) -> Vec<Option<Size>> {
-        let mut by_bookie = BTreeMap::<_, Vec<_>>::new();
-        for ledger in ledgers {
-            for place in places(ledger.replication).iter() {
-                let bookie = ledger.last_fragment().ensemble[place];
-                by_bookie.entry(bookie).or_default().push(ledger.ledger.get());
+    /// Returns the end of each ledger that a bookie has reported.
+    pub(crate) async fn ends(&self, ledgers: &[OpenLedger]) -> BTreeMap<LedgerId, End> {
+        let mut responses = Responses::new();
+        // The other bookies of a ledger are asked only if the first ones leave its size open.
+        for is_first_round in [true, false] {
+            let mut asked = BTreeMap::<_, Vec<_>>::new();
+            for ledger in
+                ledgers.iter().filter(|it| !it.end(&responses).is_some_and(|end| end.is_exact))
+            {
+                let (first, others) =
+                    ledger.fragment.ensemble.split_at(fewest_places(ledger.rule.replication));
+                for bookie in if is_first_round { first } else { others } {
+                    asked.entry(*bookie).or_default().push(ledger.id.get());
+                }
+            }
+            let asking: Vec<_> = asked.iter().map(|(bookie, ids)| self.ask(*bookie, ids)).collect();
+            for (bookie, ends) in asked.keys().zip(join_all(asking).await) {
+                responses.extend(ends.into_iter().map(|end| ((end.ledger, *bookie), end)));
             }
         }
-        let asked: Vec<_> = by_bookie.iter().map(|(bookie, ids)| self.ends(*bookie, ids)).collect();
-        let responses: BTreeMap<_, _> = by_bookie.keys().zip(join_all(asked).await).collect();
-        let size = |ledger: &&LedgerMetadata| {
-            let (fragment, id) = (ledger.last_fragment(), ledger.ledger.get());
-            let end_on = |bookie: &BookieId| {
-                let ends = responses.get(bookie)?;
-                ends.get(ends.binary_search_by_key(&id, |end| end.ledger).ok()?)
-            };
-            let ends: ByPlace<_> = fragment.ensemble.iter().map(end_on).collect();
-            let longest = ends.iter().flatten().max_by_key(|end| (end.stored, end.length))?;
-            let is_idle = longest.stored >= fragment.first.get()
-                && ends.iter().flatten().any(|end| end.confirmed == longest.stored);
-            let places: Places = (0..ends.len()).filter(|place| ends[*place].is_some()).collect();
-            let is_covered = ledger.replication.is_fenced_by(places);
-            (is_idle && is_covered).then_some((longest.stored, longest.length?))
-        };
-        ledgers.iter().map(size).collect()
+        ledgers.iter().filter_map(|ledger| Some((ledger.id, ledger.end(&responses)?))).collect()
     }
 
-    /// Returns what a bookie knows of some ledgers, in the order of their ids.
-    async fn ends(&self, bookie: BookieId, ledgers: &[u64]) -> Vec<LedgerEnd> {
+    /// Returns what a bookie reports until its first failure. It omits the ledgers that the client may not read.
+    async fn ask(&self, bookie: BookieId, ledgers: &[u64]) -> Vec<LedgerEnd> {
+        let connections = self.client.bookies().connections();
         let mut ends = Vec::new();
         for ledgers in ledgers.chunks(ENDS_MAX) {
-            if self.failed.lock().contains(&bookie) {
+            if self.skipped.lock().contains(&bookie) {
                 break;
             }
-            match self.connections.ends(bookie, &GetEnds { ledgers: ledgers.to_vec() }).await {
+            let request = Frame::message(kind::GET_ENDS, &GetEnds { ledgers: ledgers.to_vec() });
+            match connections.call::<Ends>(bookie, request, kind::ENDS).await {
                 Ok(found) => ends.extend(found.ends),
-                Err(_) => drop(self.failed.lock().insert(bookie)),
+                Err(_) => drop(self.skipped.lock().insert(bookie)),
             }
         }
-        ends.sort_unstable_by_key(|end| end.ledger);
         ends
     }
 }
 
-fn all_places(replication: Replication) -> Places {
-    (0..replication.ensemble()).collect()
-}
-
-/// Returns the first places of an ensemble that have a member of every ack quorum among them.
-fn fewest_places(replication: Replication) -> Places {
-    let mut first = (1..replication.ensemble()).map(|count| (0..count).collect());
-    first
-        .find(|places| replication.is_fenced_by(*places))
-        .unwrap_or_else(|| all_places(replication))
+/// Returns how many of the first places of an ensemble have a member of every ack quorum among them.
+fn fewest_places(replication: Replication) -> usize {
+    let is_enough = |count: &usize| replication.is_fenced_by((0..*count).collect());
+    (1..replication.ensemble()).find(is_enough).unwrap_or_else(|| replication.ensemble())
 }

@@ -5,30 +5,33 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::future::{BoxFuture, FutureExt};
+use futures::future::{BoxFuture, FutureExt, try_join};
 use inkfast::internal::unix_time_ms;
 use inkfast::{Client, Error};
-use inkfast_catalog::Catalog;
+use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_metastore::RemoteMetastore;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata};
 
-use crate::topology::Misplacement;
+use crate::bookies::Bookies;
+use crate::failover::Obstacle;
+use crate::logs::Logs;
+use crate::text::{NAMED_MAX, Sample, up_to};
+use crate::topology::{Misplacement, Topology};
+use crate::{audit, clocks};
 
-pub use bookies::{Bookie, Bookies};
 pub use finding::{Finding, Severity};
 pub use members::{Member, Members};
-pub use misplaced::topology;
 pub use readiness::Readiness;
-pub use stop::Daemons;
-pub use text::{counted, megabytes, up_to};
+pub use stop::{Daemons, StopCheck};
 
-mod bookies;
+mod blocked;
+pub(crate) mod causes;
 mod finding;
-mod members;
+pub(crate) mod members;
 mod misplaced;
+mod outage;
 mod readiness;
-mod stop;
-mod text;
+pub(crate) mod stop;
 mod warnings;
 
 /// The state of all daemons and replicas, and what is wrong with it.
@@ -46,10 +49,14 @@ pub struct Health {
     pub open_ends: BTreeMap<LedgerId, EntryId>,
     /// The ledgers whose replicas are in the wrong racks or group.
     pub misplaced: BTreeMap<LedgerId, Misplacement>,
+    /// The logs that could not be taken over now, each with the reason.
+    pub blocked_logs: BTreeMap<String, Obstacle>,
     /// The bookies that have not registered since the metastore was restored from a backup.
     pub missing_since_restore: BTreeSet<BookieId>,
     /// What needs attention, the most severe first.
     pub findings: Vec<Finding>,
+    /// The error of a ledger whose metadata this release cannot decode.
+    undecodable: Option<CatalogError>,
 }
 
 impl Health {
@@ -59,109 +66,109 @@ impl Health {
         client: &'a Client,
         store: &'a RemoteMetastore,
     ) -> BoxFuture<'a, Result<Self, Error>> {
-        async move { Self::read_observing(client, store, &mut |_| {}).await }.boxed()
+        async move { Ok(Self::read_observing(client, store, &mut |_| {}).await?.0) }.boxed()
     }
 
-    /// Like [`read`](Self::read), and shows `observe` every ledger.
-    pub fn read_observing<'a>(
+    /// Like [`read`](Self::read), but shows `observe` every ledger, and also returns the logs.
+    pub(crate) fn read_observing<'a>(
         client: &'a Client,
         store: &'a RemoteMetastore,
         observe: &'a mut (dyn FnMut(&LedgerMetadata) + Send),
-    ) -> BoxFuture<'a, Result<Self, Error>> {
-        // Boxed, so that this large future is compiled once.
+    ) -> BoxFuture<'a, Result<(Self, Logs), Error>> {
+        // The future is boxed, so that it is compiled only once.
         Self::evaluate(client, store, observe).boxed()
     }
 
     /// Returns whether all findings are warnings. Then every entry that was confirmed before the evaluation is on
-    /// all bookies of its write set.
+    /// all bookies of its write set, and every log that is not sealed can be taken over.
     pub fn is_healthy(&self) -> bool {
         self.findings.iter().all(|finding| finding.severity != Severity::Unhealthy)
-    }
-
-    /// Returns why these daemons must not be stopped now. If there is no reason, they may also lose their disks.
-    pub async fn objections(
-        &self,
-        catalog: &Catalog,
-        stopped: &Daemons,
-    ) -> Result<Vec<String>, Error> {
-        stop::objections(catalog, &self.members, &self.bookies, stopped).await
     }
 
     async fn evaluate(
         client: &Client,
         store: &RemoteMetastore,
         observe: &mut (dyn FnMut(&LedgerMetadata) + Send),
-    ) -> Result<Self, Error> {
+    ) -> Result<(Self, Logs), Error> {
         let catalog = client.catalog();
-        // This waits for an election, so the members are asked afterwards.
-        let repair_delay_s = catalog.repair_settings().await?.delay().as_secs();
-        let mut misplaced = misplaced::Search::new(topology(catalog).await?);
+        // These reads wait for an election, so the members are asked afterwards.
+        let (mut bookies, mut logs) = try_join(Bookies::read(catalog), Logs::read(catalog)).await?;
+        let roster = bookies.roster();
+        let mut misplaced = misplaced::Search::new(Topology::expected(&roster));
         let mut observe = |ledger: &LedgerMetadata| {
             misplaced.observe(ledger);
+            logs.observe(ledger);
             observe(ledger);
         };
-        let (members, replicas, of_clocks, of_logs) = tokio::join!(
+        let (members, audited, loads) = tokio::join!(
             Members::read(store),
-            crate::audit::run(client, &mut observe),
-            warnings::of_clocks(client),
-            warnings::of_logs(catalog),
+            audit::run(client, &mut bookies, &mut observe),
+            clocks::loads(client, &roster),
         );
-        let mut replicas = replicas?;
-        let mut health = Self {
-            members: members?,
-            under_replicated: replicas.under_replicated(),
-            incomplete: replicas.incomplete(),
-            open_ends: std::mem::take(&mut replicas.ends),
-            bookies: Bookies::read(catalog, replicas).await?,
-            missing_since_restore: catalog.blocking_since_restore().await?,
-            misplaced: misplaced.ledgers(),
-            findings: Vec::new(),
-        };
-        let mut findings = Vec::from_iter(health.of_restore().map(Finding::unhealthy));
-        findings.extend(health.members.findings());
-        findings.extend(health.bookies.findings(unix_time_ms(), repair_delay_s));
-        findings.extend(health.of_incomplete(catalog).await.map(Finding::unhealthy));
+        let audit::Findings { open_ends, undecodable } = audited?;
+        let members = members?;
+        let missing_since_restore = catalog.blocking_since_restore().await?;
+        let (causes, blocked_logs) = causes::find(&members, &bookies, &logs, unix_time_ms());
+        let mut findings = Vec::from_iter(of_restore(&missing_since_restore));
+        findings.extend(causes);
+        findings.extend(of_incomplete(catalog, &bookies).await);
         findings.extend(misplaced.findings());
-        findings.extend(of_logs?.into_iter().chain(of_clocks?).map(Finding::warning));
-        findings.extend(warnings::of_retention(catalog).await?.map(Finding::warning));
+        findings.extend(warnings::of_logs(&logs));
+        findings.extend(warnings::of_clocks(&clocks::readings(&roster, &loads)));
+        findings.extend(warnings::of_retention(catalog.is_retention_paused().await?, &loads));
         findings.sort_by_key(|finding| finding.severity);
-        health.findings = findings;
-        Ok(health)
+        let health = Self {
+            members,
+            under_replicated: bookies.under_replicated(),
+            incomplete: bookies.incomplete(|_| true),
+            bookies,
+            open_ends,
+            misplaced: misplaced.ledgers(),
+            blocked_logs,
+            missing_since_restore,
+            findings,
+            undecodable,
+        };
+        Ok((health, logs))
     }
+}
 
-    fn of_restore(&self) -> Option<String> {
-        let missing: Vec<_> = self.missing_since_restore.iter().map(ToString::to_string).collect();
-        (!missing.is_empty()).then(|| {
-            format!(
-                "the metastore was restored, and logs with a possible gap cannot be taken over until these \
-                 bookies have registered: {}; start them, or run `inkfast bookie decommission ID` if they \
-                 are lost",
-                missing.join(", ")
-            )
-        })
+fn of_restore(missing: &BTreeSet<BookieId>) -> Option<Finding> {
+    let missing: Vec<_> = missing.iter().map(ToString::to_string).collect();
+    (!missing.is_empty()).then(|| {
+        Finding::unhealthy(format!(
+            "the metastore was restored, and logs with a possible gap cannot be taken over until these \
+             bookies have registered: {}; start them, or run `inkfast bookie decommission ID` if they \
+             are lost",
+            missing.join(", ")
+        ))
+    })
+}
+
+/// Describes the ledgers that running bookies are missing entries of, and names the first ones with their logs.
+async fn of_incomplete(catalog: &Catalog, bookies: &Bookies) -> Option<Finding> {
+    let incomplete = bookies.incomplete(|bookie| !bookie.is_down());
+    let mut ledgers = Sample::default();
+    let mut has_open = false;
+    for ledger in incomplete.keys() {
+        let metadata = match ledgers.count < NAMED_MAX {
+            true => catalog.ledger(*ledger).await.ok().map(|known| known.value),
+            false => None,
+        };
+        has_open |= metadata.as_ref().is_some_and(|it| it.entry_count().is_none());
+        ledgers.add_ledger(*ledger, metadata.and_then(|it| it.log).as_deref());
     }
-
-    /// Describes the ledgers that bookies are missing entries of, and names the first ones with their logs.
-    async fn of_incomplete(&self, catalog: &Catalog) -> Option<String> {
-        self.incomplete.first_key_value()?;
-        let (mut names, mut has_open) = (Vec::new(), false);
-        for ledger in self.incomplete.keys().take(text::NAMED_LEDGERS_MAX) {
-            let metadata = catalog.ledger(*ledger).await.ok().map(|known| known.value);
-            has_open |= metadata.as_ref().is_some_and(|it| it.entry_count().is_none());
-            names.push(text::ledger(*ledger, metadata.and_then(|it| it.log).as_deref()));
-        }
-        let mut text = format!(
-            "bookies are missing entries of {}{}: wait until they have caught up, and do not stop any \
-             other bookie meanwhile",
-            text::ledgers(self.incomplete.len(), &names),
-            up_to(self.incomplete.values().sum()),
+    let mut text = format!(
+        "bookies are missing entries of {}{}: wait until they have caught up, and do not stop any \
+         other bookie meanwhile",
+        ledgers.describe("ledger")?,
+        up_to(incomplete.values().sum()),
+    );
+    if has_open {
+        text.push_str(
+            "; if an open ledger stays listed, restart its writer, or run `inkfast ledger recover ID` \
+             if it has none (with --accept-loss if several disks were lost at once)",
         );
-        if has_open {
-            text.push_str(
-                "; if an open ledger stays listed, restart its writer, or run `inkfast ledger recover ID` \
-                 if it has none (with --accept-loss if several disks were lost at once)",
-            );
-        }
-        Some(text)
     }
+    Some(Finding::unhealthy(text).about(&ledgers))
 }

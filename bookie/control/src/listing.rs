@@ -1,17 +1,17 @@
 //! Summarizes all logs at once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::try_join;
 use futures::stream::TryStreamExt;
 use inkfast::internal::LedgerSummary;
 use inkfast::{Client, Error, LogInfo};
 use inkfast_catalog::access::{Right, Subject};
-use inkfast_protocol::log::LogMetadata;
-use inkfast_protocol::{LedgerId, LedgerMetadata};
+use inkfast_protocol::LedgerId;
+use inkfast_protocol::log::{LogMetadata, VersionedLedger};
 use inkfast_wire::Role;
 
-use crate::ends::IdleSizes;
+use crate::ends::{EndQuery, OpenLedger};
 
 /// How many pages of ledgers the bookies are asked about at once.
 const PAGES_MAX: usize = 4;
@@ -60,23 +60,20 @@ async fn summarize(
     client: &Client,
     may_read: &impl Fn(&String) -> bool,
 ) -> Result<Summaries, Error> {
-    let idle = &IdleSizes::new(client.bookies().connections());
-    let summarize = |mut page: Vec<LedgerMetadata>| async move {
-        page.retain(|ledger| ledger.log.as_ref().is_some_and(may_read));
-        let sizes = idle.of(&page).await;
-        let summary = |(ledger, size)| {
-            let ledger: &LedgerMetadata = ledger;
+    let query = &EndQuery::new(client, BTreeSet::new());
+    let summarize = |(mut page, _): (Vec<VersionedLedger>, _)| async move {
+        page.retain(|known| known.value.log.as_ref().is_some_and(may_read));
+        let open: Vec<_> = page.iter().filter_map(|known| OpenLedger::of(&known.value)).collect();
+        let ends = query.ends(&open).await;
+        let summary = |VersionedLedger { value: ledger, .. }: &VersionedLedger| {
+            let exact = ends.get(&ledger.ledger).filter(|end| end.is_exact);
+            let size = exact.map(|end| (end.size.entries, end.size.bytes));
             Some((ledger.ledger, LedgerSummary::new(ledger, size)?))
         };
-        Ok(page.iter().zip(sizes).filter_map(summary).collect::<Summaries>())
+        Ok(page.iter().filter_map(summary).collect::<Summaries>())
     };
-    Ok(client
-        .catalog()
-        .scan_segments()
-        .map_ok(summarize)
-        .try_buffered(PAGES_MAX)
-        .try_concat()
-        .await?)
+    let pages = client.catalog().scan_ledgers().map_ok(summarize);
+    Ok(pages.try_buffered(PAGES_MAX).try_concat().await?)
 }
 
 /// Returns the ledger of each segment, unless one is unknown, or the log was rolled or sealed between the scans.

@@ -8,23 +8,23 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures::StreamExt;
-use inkfast::internal::Bookies;
 use inkfast::{Client, Error, UnreadableEntry};
-use inkfast_catalog::Catalog;
 use inkfast_catalog::repair::DEFAULT_RATE;
+use inkfast_catalog::roster::{Roster, RosterEntry};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, LedgerState};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use crate::roster::RosterWatch;
 use crate::topology::Topology;
 
 use pace::Pace;
-use plans::Move;
+use plans::{Move, Targets};
 use transfer::Transfer;
 
 mod pace;
-mod plans;
+pub(crate) mod plans;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -42,12 +42,11 @@ const READ_AHEAD_BYTES: usize = 2 << 20;
 /// How often the metadata may change under a repair.
 const TRIES_MAX: usize = 16;
 
-/// Repairs ledgers. Clones share the limits.
+/// Moves replicas. Clones share the limits.
 #[derive(Clone)]
 pub struct Mover {
     client: Client,
-    bookies: Bookies,
-    catalog: Catalog,
+    roster: RosterWatch,
     slots: Arc<Semaphore>,
     pace: Pace,
 }
@@ -63,11 +62,24 @@ pub enum Repaired {
 }
 
 impl Mover {
-    /// Creates a mover that reads and writes through a client.
+    /// Creates a mover that reads and writes through a client, and begins to watch the roster.
     pub fn new(client: &Client) -> Self {
-        let (bookies, catalog) = (client.bookies().clone(), client.catalog().clone());
-        let slots = Arc::new(Semaphore::new(LEDGERS_MAX as usize));
-        Self { client: client.clone(), bookies, catalog, slots, pace: Pace::new(DEFAULT_RATE) }
+        Self {
+            client: client.clone(),
+            roster: RosterWatch::start(client.catalog()),
+            slots: Arc::new(Semaphore::new(LEDGERS_MAX as usize)),
+            pace: Pace::new(DEFAULT_RATE),
+        }
+    }
+
+    /// Returns the client.
+    pub const fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Returns the watched roster, which the other tasks of a bookie share.
+    pub const fn roster(&self) -> &RosterWatch {
+        &self.roster
     }
 
     /// Sets the rate limit of re-replication. The default is 32 MiB/s.
@@ -86,14 +98,14 @@ impl Mover {
         lost: &BTreeSet<BookieId>,
         drained: &BTreeSet<BookieId>,
     ) -> Result<Repaired, Error> {
-        let registry = self.bookies.connections().registry();
-        let leaving = || {
-            let lost = lost.iter().filter(|bookie| registry.registration(**bookie).is_none());
-            lost.chain(drained).copied().collect()
+        let mut leaving = BTreeSet::new();
+        let plan = |bookies: &Targets<'_>, metadata: &LedgerMetadata| {
+            let lost = lost.iter().filter(|bookie| !bookies.roster.is_running(**bookie));
+            leaving = lost.chain(drained).copied().collect();
+            plans::replace(bookies, metadata, &leaving)
         };
-        let result =
-            self.relocate(ledger, lost, |it| plans::replace(registry, it, &leaving())).await?;
-        Ok(match result.is_some_and(|metadata| metadata.must_be_recovered(&leaving())) {
+        let result = self.relocate(ledger, lost, plan).await?;
+        Ok(match result.is_some_and(|metadata| metadata.must_be_recovered(&leaving)) {
             true => Repaired::AwaitsRecovery,
             false => Repaired::Complete,
         })
@@ -102,9 +114,9 @@ impl Mover {
     /// Moves replicas as long as that improves the placement of a ledger. The last fragment of an open ledger stays.
     /// Returns whether there was a move.
     pub async fn correct_placement(&self, ledger: LedgerId) -> Result<bool, Error> {
-        let (registry, mut has_moved) = (self.bookies.connections().registry(), false);
-        let plan = |metadata: &LedgerMetadata| {
-            let moves = plans::improve(registry, metadata);
+        let mut has_moved = false;
+        let plan = |bookies: &Targets<'_>, metadata: &LedgerMetadata| {
+            let moves = plans::improve(bookies, metadata);
             has_moved |= !moves.is_empty();
             Ok(moves)
         };
@@ -119,15 +131,21 @@ impl Mover {
         ledger: LedgerId,
         targets: &BTreeMap<BookieId, BookieId>,
     ) -> Result<(), Error> {
-        let registry = self.bookies.connections().registry();
-        self.relocate(ledger, &BTreeSet::new(), |it| plans::transfer(registry, it, targets))
-            .await
-            .map(drop)
+        let plan =
+            |bookies: &Targets<'_>, it: &LedgerMetadata| plans::transfer(bookies, it, targets);
+        self.relocate(ledger, &BTreeSet::new(), plan).await.map(drop)
     }
 
-    /// Returns the topology of the running bookies, without a request.
-    pub fn topology(&self) -> Topology {
-        Topology::new(self.bookies.connections().registry().running())
+    /// Returns the topology of the running bookies. Those that do not respond receive no replicas.
+    pub(crate) fn topology(&self, roster: &Roster) -> Topology {
+        let targets = self.targets(roster);
+        let exclude =
+            |id, entry: &mut RosterEntry| entry.is_read_only |= !targets.is_responsive(id);
+        Topology::running(&roster.with(exclude))
+    }
+
+    fn targets<'a>(&self, roster: &'a Roster) -> Targets<'a> {
+        Targets { roster, failures: self.client.bookies().connections().registry().failures() }
     }
 
     /// Moves replicas until `plan` has no more moves. Returns the final metadata, unless the ledger was deleted.
@@ -136,21 +154,24 @@ impl Mover {
         &self,
         ledger: LedgerId,
         lost: &BTreeSet<BookieId>,
-        mut plan: impl FnMut(&LedgerMetadata) -> Result<Vec<Move>, Error>,
+        mut plan: impl FnMut(&Targets<'_>, &LedgerMetadata) -> Result<Vec<Move>, Error>,
     ) -> Result<Option<LedgerMetadata>, Error> {
-        self.bookies.connections().registry().until_loaded().await;
         for _ in 0..TRIES_MAX {
-            let Some(mut known) = self.catalog.existing_ledger(ledger).await? else {
+            let Some(mut known) = self.client.catalog().existing_ledger(ledger).await? else {
                 return Ok(None);
             };
-            let moves = plan(&known.value)?;
+            let roster = self.roster.current().await?;
+            let moves = plan(&self.targets(&roster), &known.value)?;
+            moves.iter().for_each(|planned| planned.assert_safe(&known.value));
             if moves.is_empty() {
                 return Ok(Some(known.value));
             }
             let copied = self.copy(&known, &moves, lost).await?;
             self.publish(&mut known, copied).await?;
         }
-        Err(Error::Invalid(format!("the metadata of ledger {ledger} keeps changing; try again")))
+        Err(Error::TimedOut {
+            what: format!("moving ledger {ledger}, whose metadata keeps changing"),
+        })
     }
 
     /// Copies missing entries to a bookie of their ensemble. The range must be
@@ -162,7 +183,7 @@ impl Mover {
         bookie: BookieId,
         entries: RangeInclusive<EntryId>,
     ) -> Result<(), Error> {
-        // Less than the fragment may be missing: then other ledgers wait longer than they had to.
+        // The estimate may be too high, which only makes other ledgers wait longer.
         let bytes = match known.value.payload_bytes(known.value.fragment_of(*entries.start())) {
             // The size of a fragment that may grow is not known.
             0 => {
@@ -173,23 +194,6 @@ impl Mover {
         let _slots = self.take_slots(bytes).await;
         self.copy_entries(known, entries, &BTreeMap::from([(place, bookie)]), &BTreeSet::new())
             .await
-    }
-
-    /// Returns whether a writer of the ledger is connected to a bookie of the last ensemble, or may be
-    /// because a running bookie does not respond, or is of an earlier release that cannot tell.
-    pub async fn may_have_writer(&self, ledger: LedgerId) -> Result<bool, Error> {
-        let metadata = self.catalog.ledger(ledger).await?.value;
-        if metadata.state != LedgerState::Open {
-            // An idle writer stays connected after it was fenced.
-            return Ok(false);
-        }
-        let connections = self.bookies.connections();
-        let ensemble = metadata.last_fragment().ensemble.iter();
-        let running =
-            ensemble.filter(|bookie| connections.registry().registration(**bookie).is_some());
-        let asked = running.map(|bookie| connections.may_have_writer(*bookie, ledger));
-        let responses = futures::future::join_all(asked).await;
-        Ok(responses.is_empty() || responses.iter().any(|response| *response != Ok(false)))
     }
 
     /// Copies the entries of the first moves, one fragment after another. Returns these moves.
@@ -217,7 +221,7 @@ impl Mover {
     /// Waits until this many bytes may be copied beside the other ledgers.
     async fn take_slots(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
         let slots = if bytes > SMALL_BYTES { LEDGERS_MAX } else { 1 };
-        // It fails only if the semaphore is closed, which it never is.
+        // The semaphore is never closed, so this cannot fail.
         self.slots.acquire_many(slots).await.ok()
     }
 
@@ -243,7 +247,7 @@ impl Mover {
         // Otherwise the reader would stop at the last add confirmed that the bookies know.
         reader.note_confirmed(Some(last));
         let mut entries = pin!(reader.read(range));
-        let mut transfer = Transfer::new(&self.bookies, &known.value, replacements);
+        let mut transfer = Transfer::new(self.client.bookies(), &known.value, replacements);
         let mut is_read = false;
         while !(is_read && transfer.are_written()) {
             tokio::select! {
@@ -276,7 +280,7 @@ impl Mover {
         replaced: &BTreeSet<BookieId>,
         lost: &BTreeSet<BookieId>,
     ) -> bool {
-        let registry = self.bookies.connections().registry();
+        let registry = self.client.bookies().connections().registry();
         let is_lost = |bookie| lost.contains(bookie) && registry.registration(*bookie).is_none();
         let mut refusals = entry.refusals.iter().filter(|(bookie, _)| replaced.contains(bookie));
         refusals.all(|(bookie, refusal)| !refusal.is_temporary() || is_lost(bookie))
@@ -296,10 +300,12 @@ impl Mover {
             if metadata == known.value {
                 return Ok(());
             }
-            if let CasOutcome::Won(_) = self.catalog.replace(known, version, metadata).await? {
+            if let CasOutcome::Won(_) =
+                self.client.catalog().replace(known, version, metadata).await?
+            {
                 return Ok(());
             }
-            *known = self.catalog.ledger(known.value.ledger).await?;
+            *known = self.client.catalog().ledger(known.value.ledger).await?;
             if matches!(known.value.state, LedgerState::Closed { .. }) {
                 return Ok(());
             }

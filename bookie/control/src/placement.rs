@@ -1,6 +1,6 @@
 //! Moves the replicas of misplaced ledgers to better racks, or to their group.
 //!
-//! As with [repairs](super::repair), each bookie handles the ledgers that it owns. It scans the metadata of all
+//! As with [repairs](crate::repair), each bookie handles the ledgers that it owns. It scans the metadata of all
 //! ledgers when a rack or group becomes writable, and otherwise rarely. The fragment that is being written cannot be
 //! moved, so the log is asked to roll.
 
@@ -10,12 +10,14 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt};
 use inkfast_catalog::logs::WARNING_SEGMENTS;
 use inkfast_catalog::{Catalog, CatalogError};
+use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 use inkfast_wire::Backoff;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::repair::{INTERVAL, LEDGERS_MAX, ROUND_LEDGERS_MAX, owner};
 use crate::mover::Mover;
+use crate::repair::owner::owner;
+use crate::repair::{INTERVAL, LEDGERS_MAX, ROUND_LEDGERS_MAX};
 use crate::topology::{Misplacement, Topology};
 
 /// The shortest time between two scans, unless the sites change or ledgers were moved.
@@ -28,33 +30,35 @@ const ROLL_BACKOFF: Backoff = Backoff::from_millis(20_000, 3_600_000);
 const ROLL_TIMEOUT: Duration = Duration::from_secs(3);
 
 struct Corrections {
-    catalog: Catalog,
     mover: Mover,
     bookie: BookieId,
     /// For each log that was asked to roll and is still misplaced, when to ask again.
     rolls: BTreeMap<String, (Instant, Backoff)>,
 }
 
-/// The outcome of a scan.
-#[derive(Default)]
-struct Due {
+/// The corrections that one bookie makes after a scan.
+#[derive(Debug, Default)]
+pub(crate) struct Due {
     ledger_count: u32,
-    moves: Vec<LedgerId>,
+    pub(crate) moves: Vec<LedgerId>,
     /// The last segment of each log that should roll.
-    rolls: BTreeMap<String, (LedgerId, Misplacement)>,
+    pub(crate) rolls: BTreeMap<String, (LedgerId, Misplacement)>,
 }
 
 /// Corrects placement for as long as the bookie runs.
-pub async fn run(catalog: Catalog, mover: Mover, bookie: BookieId) {
-    let mut corrections = Corrections { catalog, mover, bookie, rolls: BTreeMap::new() };
-    let (mut sites, mut next_at) = (Vec::new(), Instant::now());
+pub async fn run(mover: Mover, bookie: BookieId) {
+    let mut corrections = Corrections { mover, bookie, rolls: BTreeMap::new() };
+    let mut sites = Vec::new();
+    let mut next_at = Instant::now();
     loop {
         sleep(INTERVAL).await;
-        let topology = corrections.mover.topology();
+        let Ok(roster) = corrections.mover.roster().current().await else { continue };
+        let topology = corrections.mover.topology(&roster);
         let before = std::mem::replace(&mut sites, topology.useful_sites());
         let has_new_site = sites.iter().any(|site| !before.contains(site));
         if has_new_site || !sites.is_empty() && Instant::now() >= next_at {
-            let delay = corrections.round(&topology).await.unwrap_or_else(|error| {
+            let running = roster.select(|entry| entry.is_running).collect();
+            let delay = corrections.round(&topology, &running).await.unwrap_or_else(|error| {
                 tracing::debug!(%error, "cannot determine the misplaced ledgers, retrying");
                 SCAN_INTERVAL_MIN
             });
@@ -63,11 +67,42 @@ pub async fn run(catalog: Catalog, mover: Mover, bookie: BookieId) {
     }
 }
 
+impl Due {
+    /// Decides what a ledger needs from the bookie that owns the ids for which `is_own` holds.
+    pub(crate) fn observe(
+        &mut self,
+        topology: &Topology,
+        ledger: &LedgerMetadata,
+        is_own: impl Fn(LedgerId) -> bool,
+    ) {
+        self.ledger_count = self.ledger_count.saturating_add(1);
+        let Some(misplacement) = topology.misplacement(ledger) else { return };
+        let can_move = ledger.fixed_fragments().any(|(it, _)| topology.can_improve(ledger, it));
+        if can_move && self.moves.len() < ROUND_LEDGERS_MAX && is_own(ledger.ledger) {
+            self.moves.push(ledger.ledger);
+        }
+        if let Some(log) = ledger.log.as_ref().filter(|_| ledger.entry_count().is_none())
+            && topology.can_improve(ledger, ledger.last_fragment())
+            && is_own(key_of(log))
+            && topology.can_follow(ledger)
+        {
+            self.rolls.insert(log.clone(), (ledger.ledger, misplacement));
+        }
+    }
+}
+
 impl Corrections {
     /// Returns the time until the next round.
-    async fn round(&mut self, topology: &Topology) -> Result<Duration, CatalogError> {
-        let running = self.catalog.registrations().await?.into_iter().map(|(id, _)| id).collect();
-        let Due { ledger_count, moves, rolls } = self.scan(topology, &running).await?;
+    async fn round(
+        &mut self,
+        topology: &Topology,
+        running: &BTreeSet<BookieId>,
+    ) -> Result<Duration, CatalogError> {
+        let mut due = Due::default();
+        let is_own = |ledger| owner(ledger, running) == Some(self.bookie);
+        let mut observe = |known: VersionedLedger| due.observe(topology, &known.value, is_own);
+        self.mover.client().catalog().for_each_ledger(&mut observe).await?;
+        let Due { ledger_count, moves, rolls } = due;
         let rolled = self.roll_all(rolls).await;
         let mover = &self.mover;
         let moving = stream::iter(moves).map(|ledger| async move {
@@ -86,36 +121,6 @@ impl Corrections {
         Ok(SCAN_INTERVAL_MIN.max(SCAN_INTERVAL_PER_LEDGER * scans))
     }
 
-    async fn scan(
-        &self,
-        topology: &Topology,
-        running: &BTreeSet<BookieId>,
-    ) -> Result<Due, CatalogError> {
-        let (mut due, mut ledgers) = (Due::default(), self.catalog.ledgers(None));
-        let is_own = |ledger| owner(ledger, running) == Some(self.bookie);
-        while let Some(ledger) = ledgers.next().await {
-            let ledger: LedgerMetadata = match ledger {
-                Err(CatalogError::Corrupt { .. }) => continue,
-                ledger => ledger?,
-            };
-            due.ledger_count = due.ledger_count.saturating_add(1);
-            let Some(misplacement) = topology.misplacement(&ledger) else { continue };
-            let can_move =
-                ledger.fixed_fragments().any(|(it, _)| topology.can_improve(&ledger, it));
-            if can_move && due.moves.len() < ROUND_LEDGERS_MAX && is_own(ledger.ledger) {
-                due.moves.push(ledger.ledger);
-            }
-            if let Some(log) = ledger.log.as_ref().filter(|_| ledger.entry_count().is_none())
-                && topology.can_improve(&ledger, ledger.last_fragment())
-                && is_own(key_of(log))
-                && topology.can_follow(&ledger)
-            {
-                due.rolls.insert(log.clone(), (ledger.ledger, misplacement));
-            }
-        }
-        Ok(due)
-    }
-
     /// Asks the logs to roll whose backoff has elapsed. Returns how many have rolled.
     async fn roll_all(&mut self, mut due: BTreeMap<String, (LedgerId, Misplacement)>) -> usize {
         let now = Instant::now();
@@ -126,7 +131,7 @@ impl Corrections {
             let (next_at, backoff) = self.rolls.entry(log.clone()).or_insert((now, ROLL_BACKOFF));
             *next_at = now + backoff.next_delay();
         }
-        let catalog = &self.catalog;
+        let catalog = self.mover.client().catalog();
         let rolling = stream::iter(due).map(|(log, (ledger, misplacement))| async move {
             let rolled = roll(catalog, &log, ledger, misplacement).await;
             rolled.inspect_err(|error| tracing::debug!(log, %error, "cannot roll a misplaced log"))

@@ -1,29 +1,32 @@
-//! Reads what the plan of a rebalance is made from.
+//! Plans a rebalance. [`Mover::transfer`](crate::mover::Mover::transfer) carries out each of its moves.
 
 use inkfast::placement::Site;
+use inkfast::{Client, Error};
 use inkfast_protocol::LedgerMetadata;
 
-use crate::health::{Bookie, Bookies};
+use crate::audit;
+use crate::bookies::{Bookie, Bookies};
+
 use plan::Disk;
 pub use plan::{Move, Plan};
 
 pub(crate) mod plan;
 
-use inkfast::{Client, Error};
-
-/// Plans a rebalance between the bookies that respond, and returns it with all bookies. Under-replicated ledgers
-/// are left to the repairs. [`Mover::transfer`](crate::mover::Mover::transfer) carries out each move.
+/// Plans a rebalance between the bookies that respond, and returns it with all bookies. Under-replicated ledgers are
+/// left to the repairs.
 pub async fn prepare(client: &Client) -> Result<(Plan, Bookies), Error> {
+    let mut bookies = Bookies::read(client.catalog()).await?;
     let mut ledgers = Vec::new();
-    let status =
-        crate::audit::run(client, &mut |it: &LedgerMetadata| ledgers.push(it.clone())).await?;
-    let pinned = status.under_replicated().into_keys().collect();
-    let bookies = Bookies::read(client.catalog(), status).await?;
-    let takes_part =
-        |it: &&Bookie| it.replicas.is_available() && !it.is_drained && it.place.capacity_bytes > 0;
-    let disks = bookies.0.iter().filter(takes_part).map(|it| {
-        let (site, capacity_bytes) = (Site::of(&it.place), it.place.capacity_bytes);
-        (it.id, Disk { site, capacity_bytes, is_target: it.is_writable() && !it.is_withdrawn })
-    });
-    Ok((plan::plan(&ledgers, &pinned, &disks.collect()), bookies))
+    audit::run(client, &mut bookies, &mut |it: &LedgerMetadata| ledgers.push(it.clone())).await?;
+    let pinned = bookies.under_replicated().into_keys().collect();
+    let disk = |bookie: &Bookie| {
+        let registration = bookie.registration()?;
+        let capacity_bytes = registration.capacity_bytes;
+        let takes_part = bookie.is_available() && !bookie.entry.is_drained && capacity_bytes > 0;
+        let disk =
+            Disk { site: Site::of(registration), capacity_bytes, is_target: bookie.is_writable() };
+        takes_part.then_some((bookie.id, disk))
+    };
+    let disks = bookies.iter().filter_map(disk).collect();
+    Ok((plan::plan(&ledgers, &pinned, &disks), bookies))
 }

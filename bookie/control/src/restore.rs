@@ -21,6 +21,7 @@ use source::Source;
 pub use plan::{LOST_AND_FOUND, Plan};
 pub use report::{InForce, Report};
 
+pub(crate) mod fate;
 mod plan;
 mod report;
 mod source;
@@ -52,8 +53,7 @@ pub struct Prepared {
     pub mirror: Option<String>,
     /// Why each bookie that was asked and has not responded has failed, by its address.
     pub failures: BTreeMap<String, String>,
-    /// Whether all bookies can fence writers and list entries for this certificate: they run release 0.1.3 or
-    /// later, and the certificate is an admin's.
+    /// Whether all bookies can fence writers and list entries for this certificate: it is an admin's.
     pub is_exact: bool,
 }
 
@@ -73,11 +73,16 @@ pub fn prepare(endpoint: &Endpoint, request: Request) -> BoxFuture<'_, Result<Pr
 
 async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
     let Request { backup: mut snapshot, bookies, first_number, is_dry_run, accepts_loss } = request;
-    let (responding, failures) = Default::default();
-    let mut sources = Sources { endpoint, responding, failures, silent_addresses: 0 };
+    let mut sources = Sources {
+        endpoint,
+        responding: BTreeMap::new(),
+        failures: BTreeMap::new(),
+        silent_addresses: 0,
+    };
     sources.add(bookies.into_iter().map(|address| (None, vec![address])).collect()).await;
     sources.silent_addresses = sources.failures.len();
-    let (mut mirror, mut asked) = (None, Vec::new());
+    let mut mirror = None;
+    let mut asked = Vec::new();
     // A mirror may name a bookie that has a newer one.
     loop {
         let addresses = snapshot.addresses().filter(|(id, _)| !sources.responding.contains_key(id));
@@ -101,7 +106,8 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
     if is_anyone_unsure && !is_dry_run && !accepts_loss {
         // A restore that is refused should fence no writer.
         let inventory = sources.inventory(None, has_mirror).await?;
-        let (is_exact, plan) = (inventory.can_close, Plan::new(snapshot.clone(), inventory)?);
+        let is_exact = inventory.can_close;
+        let plan = Plan::new(snapshot.clone(), inventory)?;
         if plan.report().risks_loss() {
             return Ok(Prepared { plan, mirror, failures: sources.failures, is_exact });
         }
@@ -113,12 +119,18 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
     }
     let is_exact = inventory.can_close;
     let mut plan = Plan::new(snapshot, inventory)?;
+    if plan.highest_ledger().is_some_and(|ledger| ledger.get() >= first_number) {
+        return Err(clock_is_behind());
+    }
     let closings =
         plan.closings().map(|(id, closing)| sources.close(id, closing, plan.holdings(id)));
     let closings =
         stream::iter(closings.map(FutureExt::boxed)).buffer_unordered(CLOSINGS_MAX).boxed();
     let closed: Vec<_> = closings.try_collect().await?;
     closed.into_iter().for_each(|metadata| plan.set_closed(metadata));
+    if !is_dry_run && (accepts_loss || !plan.report().risks_loss()) {
+        plan.permit_writing();
+    }
     Ok(Prepared { plan, mirror, failures: sources.failures, is_exact })
 }
 

@@ -1,18 +1,28 @@
-//! Runs the housekeeping of logs on one bookie of the cluster.
+//! The housekeeping of logs, which one bookie does for the whole cluster. It records when segments were closed,
+//! enforces retention policies, ends the segments of logs without a writer, and finishes interrupted deletions.
+//!
+//! `enforcer` schedules the logs, `visit` reads and changes one of them, and `decision` decides what to change.
+//! Several enforcers at once, or one that stalls, do no harm: each change is conditional on what it was decided from.
 
 use std::time::Duration;
 
 use inkfast::Client;
 use inkfast_catalog::Catalog;
 use inkfast_protocol::BookieId;
+use inkfast_protocol::messages::UnenforcedPolicy;
 use metrics::gauge;
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::roster::RosterWatch;
 
 use enforcer::Enforcer;
 
+pub(crate) mod decision;
 mod enforcer;
+mod visit;
 
-/// How often a bookie checks whether it is the one.
+/// How often a bookie that is not the enforcer looks at its roster. That sends no request.
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Makes sure that the age of new segments counts by the bookies' clocks. Call it before the bookie accepts a record.
@@ -23,25 +33,32 @@ pub async fn begin(catalog: &Catalog) {
     }
 }
 
-/// Enforces the retention of all logs while this is the running bookie with the lowest id. Two bookies may briefly
-/// both do so, which is harmless.
-pub async fn run(client: Client, bookie: BookieId) {
+/// Enforces the retention of all logs while this is the running bookie with the lowest id, and publishes the policies
+/// that it cannot enforce. Two bookies may briefly both do so, which is harmless.
+pub async fn run(
+    client: Client,
+    roster: RosterWatch,
+    bookie: BookieId,
+    unenforced: watch::Sender<Vec<UnenforcedPolicy>>,
+) {
     let held_logs = gauge!("inkfast_bookie_logs_held_by_cursors", "bookie" => bookie.to_string());
-    let mut enforcer: Option<Enforcer> = None;
+    let is_enforcer = async || {
+        let roster = roster.current().await;
+        roster.is_ok_and(|roster| roster.select(|entry| entry.is_running).min() == Some(bookie))
+    };
     loop {
-        let check_at = Instant::now() + INTERVAL;
-        while let Some(enforcer) = enforcer.as_mut().filter(|_| Instant::now() < check_at) {
+        sleep(INTERVAL).await;
+        let mut enforcer = None;
+        while is_enforcer().await {
+            let enforcer =
+                enforcer.get_or_insert_with(|| Enforcer::new(client.clone(), roster.clone()));
             if let Err(error) = enforcer.round().await {
                 tracing::warn!(%error, "cannot enforce log retention, retrying");
             }
+            enforcer.held_logs().into_iter().for_each(|count| held_logs.set(count as f64));
+            unenforced.send_replace(enforcer.unenforced());
         }
-        sleep_until(check_at).await;
-        if let Ok(running) = client.catalog().registrations().await {
-            let is_lowest = running.iter().map(|(id, _)| *id).min() == Some(bookie);
-            enforcer =
-                is_lowest.then(|| enforcer.take().unwrap_or_else(|| Enforcer::new(client.clone())));
-            // Only while the metastore responds: otherwise the number is unknown.
-            held_logs.set(enforcer.as_ref().map_or(0, Enforcer::held_logs) as f64);
-        }
+        held_logs.set(0.0);
+        unenforced.send_replace(Vec::new());
     }
 }

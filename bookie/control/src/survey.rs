@@ -7,18 +7,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures::stream::TryStreamExt;
 use inkfast::internal::unix_time_ms;
 use inkfast::{Client, Error, LedgerMetadata};
 use inkfast_catalog::rebalances::RebalanceProgress;
 use inkfast_metastore::RemoteMetastore;
-use inkfast_protocol::log::LogMetadata;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
+use crate::ends::OpenLedger;
 use crate::health::Health;
+use crate::logs::Logs;
 
-pub use ledgers::{Ledger, Ledgers, Rate, Size};
+pub use ledgers::{Ledger, Ledgers, Rate};
 pub use logs::LogStats;
 pub use totals::Totals;
 
@@ -32,7 +32,8 @@ pub struct Census {
     /// The health.
     pub health: Health,
     ledgers: Ledgers,
-    logs: Vec<(String, LogMetadata)>,
+    open: Vec<OpenLedger>,
+    logs: Logs,
 }
 
 /// The state of a cluster.
@@ -56,12 +57,14 @@ pub struct Survey {
 impl Census {
     /// Evaluates the health, and keeps the metadata that it reads.
     pub async fn read(client: &Client, store: &RemoteMetastore) -> Result<Self, Error> {
-        // The logs first, so that each of their ledgers is found unless it was deleted.
-        let logs = client.catalog().live_logs().try_collect().await?;
         let mut ledgers = BTreeMap::new();
-        let mut observe = |it: &LedgerMetadata| drop(ledgers.insert(it.ledger, Ledger::new(it)));
-        let health = Health::read_observing(client, store, &mut observe).await?;
-        Ok(Self { health, ledgers, logs })
+        let mut open = Vec::new();
+        let mut observe = |ledger: &LedgerMetadata| {
+            ledgers.insert(ledger.ledger, Ledger::new(ledger));
+            open.extend(OpenLedger::of(ledger));
+        };
+        let (health, logs) = Health::read_observing(client, store, &mut observe).await?;
+        Ok(Self { health, ledgers, open, logs })
     }
 
     /// Adds the sizes of open ledgers, the cursors, and the rates since a previous survey.
@@ -70,11 +73,13 @@ impl Census {
         client: &Client,
         previous: Option<Arc<Survey>>,
     ) -> Result<Survey, Error> {
-        let Self { health, mut ledgers, logs } = self;
-        let (taken_at, time_ms, catalog) = (Instant::now(), unix_time_ms(), client.catalog());
+        let Self { health, mut ledgers, open, logs } = self;
+        let taken_at = Instant::now();
+        let time_ms = unix_time_ms();
+        let catalog = client.catalog();
         let before = previous.as_ref().map(|previous| &previous.ledgers);
         let ((), cursors, rebalances) = tokio::join!(
-            sizes::read(client, &health, &mut ledgers, before),
+            sizes::read(client, &health, open, &mut ledgers, before),
             catalog.slowest_cursors(),
             catalog.rebalances(),
         );
@@ -85,7 +90,7 @@ impl Census {
                 let elapsed = taken_at - previous.taken_at;
                 ledgers::set_rates(&mut ledgers, &previous.ledgers, elapsed, &health)
             });
-            let logs = logs::summarize(logs, &ledgers, &cursors, &health);
+            let logs = logs::summarize(&logs, &ledgers, &cursors, &health);
             let totals = Totals::new(&health, &ledgers, &logs, rate);
             Survey { health, taken_at, time_ms, ledgers, logs, totals, rebalances }
         };

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use inkfast::placement::{Candidate, Cost, Rule, Site, ensemble};
+use inkfast_catalog::roster::{Roster, RosterEntry};
 use inkfast_protocol::{BookieId, Fragment, LedgerMetadata, Placement};
 
 /// The sites of a cluster's bookies.
@@ -24,7 +25,7 @@ pub enum Misplacement {
 
 impl Topology {
     /// Creates the topology of some bookies, each with whether it may receive replicas.
-    pub fn new(bookies: impl IntoIterator<Item = (BookieId, Site, bool)>) -> Self {
+    pub(crate) fn new(bookies: impl IntoIterator<Item = (BookieId, Site, bool)>) -> Self {
         let mut topology = Self::default();
         for (bookie, site, is_target) in bookies {
             if is_target {
@@ -35,13 +36,38 @@ impl Topology {
         topology
     }
 
-    /// Lets only some of the targets receive replicas.
-    pub fn retain_targets(&mut self, is_kept: impl Fn(&BookieId) -> bool) {
-        self.targets.values_mut().for_each(|bookies| bookies.retain(&is_kept));
+    /// Returns the topology of all bookies. One that is down may receive replicas, because it is expected back.
+    pub fn expected(roster: &Roster) -> Self {
+        Self::of(roster, |entry| Some(!entry.is_withdrawn() && !entry.is_replaced))
+    }
+
+    /// Returns the topology of all bookies, in which only the writable ones may receive replicas.
+    pub(crate) fn writable(roster: &Roster) -> Self {
+        Self::of(roster, |entry| Some(entry.is_writable()))
+    }
+
+    /// Like [`writable`](Self::writable), but omits the bookies that are down.
+    pub(crate) fn running(roster: &Roster) -> Self {
+        Self::of(roster, |entry| entry.is_running.then(|| entry.is_writable()))
+    }
+
+    /// Omits the bookies that have never registered, and those for which `is_target` returns `None`.
+    fn of(roster: &Roster, is_target: fn(&RosterEntry) -> Option<bool>) -> Self {
+        let known = roster.bookies.iter().filter(|(_, it)| !it.registration.addresses.is_empty());
+        Self::new(
+            known.filter_map(|(id, it)| Some((*id, Site::of(&it.registration), is_target(it)?))),
+        )
+    }
+
+    /// Returns whether a fragment with a replica on a bookie has no other bookie to move it to.
+    pub(crate) fn has_no_target(&self, metadata: &LedgerMetadata, bookie: BookieId) -> bool {
+        let rule = Rule::of(metadata);
+        let mut affected = metadata.fragments.iter().filter(|it| it.ensemble.contains(&bookie));
+        affected.any(|fragment| !self.spares(fragment).any(|site| rule.admits(site)))
     }
 
     /// Returns the sites that may receive replicas; none if all bookies have the same site, so that no move helps.
-    pub fn useful_sites(&self) -> Vec<Site> {
+    pub(crate) fn useful_sites(&self) -> Vec<Site> {
         let is_useful = |target: &&Site| self.sites.values().any(|site| site != *target);
         self.targets.keys().filter(is_useful).cloned().collect()
     }
@@ -53,7 +79,7 @@ impl Topology {
     }
 
     /// Returns whether the bookies of a fragment are known, and moving replicas would improve it.
-    pub fn can_improve(&self, metadata: &LedgerMetadata, fragment: &Fragment) -> bool {
+    pub(crate) fn can_improve(&self, metadata: &LedgerMetadata, fragment: &Fragment) -> bool {
         let (rule, sites) = (Rule::of(metadata), self.sites_of(fragment));
         let is_striped = rule.replication.ensemble() > rule.replication.write_quorum();
         sites.iter().all(Option::is_some)
@@ -62,7 +88,7 @@ impl Topology {
     }
 
     /// Returns whether a new ledger with the same rule could be created.
-    pub fn can_follow(&self, metadata: &LedgerMetadata) -> bool {
+    pub(crate) fn can_follow(&self, metadata: &LedgerMetadata) -> bool {
         let rule = Rule::of(metadata);
         let targets = self.targets.iter().flat_map(|(site, all)| {
             all.iter()
@@ -73,7 +99,11 @@ impl Topology {
     }
 
     /// Returns what moving a ledger's replicas off a bookie would do to its placement, unless that stays as good.
-    pub fn without(&self, metadata: &LedgerMetadata, bookie: BookieId) -> Option<Misplacement> {
+    pub(crate) fn without(
+        &self,
+        metadata: &LedgerMetadata,
+        bookie: BookieId,
+    ) -> Option<Misplacement> {
         let rule = Rule::of(metadata);
         let harm = |fragment: &Fragment| {
             let place = fragment.ensemble.iter().position(|it| *it == bookie)?;

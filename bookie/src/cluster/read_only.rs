@@ -1,30 +1,22 @@
 //! Follows the operator's decision whether the bookie accepts writes.
 
-use std::time::Duration;
-
-use inkfast::Error;
-use inkfast_catalog::Catalog;
+use inkfast_catalog::roster::Roster;
+use inkfast_control::roster::RosterWatch;
 use inkfast_protocol::BookieId;
-use tokio::time::sleep;
 
 use crate::directories::LedgerDirectories;
 
-/// Follows the operator for as long as the bookie runs. After an error, the last known state stays.
-pub(crate) async fn run(catalog: Catalog, bookie: BookieId, directories: LedgerDirectories) {
+/// Follows the roster for as long as the bookie runs.
+pub(crate) async fn run(mut roster: RosterWatch, bookie: BookieId, directories: LedgerDirectories) {
     loop {
-        let _ = follow_operator(&catalog, bookie, &directories).await;
-        sleep(Duration::from_secs(2)).await;
+        apply(&*roster.next().await, bookie, &directories);
     }
 }
 
-/// Makes the bookie read-only if an operator drains it or has made it read-only, and otherwise writable.
-pub(crate) async fn follow_operator(
-    catalog: &Catalog,
-    bookie: BookieId,
-    directories: &LedgerDirectories,
-) -> Result<(), Error> {
-    let (drained, read_only) =
-        (catalog.drained_bookies().await?, catalog.read_only_bookies().await?);
-    directories.set_read_only(drained.contains(&bookie) || read_only.contains(&bookie));
-    Ok(())
+/// Makes the bookie read-only if an operator drains it or has made it read-only, and otherwise writable. A bookie that
+/// was decommissioned stays as it is.
+pub(crate) fn apply(roster: &Roster, bookie: BookieId, directories: &LedgerDirectories) {
+    if let Some(entry) = roster.bookies.get(&bookie) {
+        directories.set_read_only(entry.is_withdrawn());
+    }
 }

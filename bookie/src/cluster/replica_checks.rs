@@ -14,6 +14,8 @@ use inkfast::Error;
 use inkfast_catalog::CatalogError;
 use inkfast_catalog::incomplete::ReplicaUpdate;
 use inkfast_catalog::subscription::Update;
+use inkfast_control::audit::confirmed_ends;
+use inkfast_control::bookies::Bookies;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, LedgerState};
 use inkfast_wire::Backoff;
@@ -141,9 +143,9 @@ impl Checks {
         }
         let mut due = self.due();
         if due.iter().filter(|ledger| self.to_refill.contains(ledger)).count() > 1
-            && let Ok(status) = self.replicas.client.catalog().replication_status().await
+            && let Ok(bookies) = Bookies::read(self.replicas.client.catalog()).await
         {
-            let missing = status.under_replicated();
+            let missing = bookies.under_replicated();
             due.sort_by_key(|it| std::cmp::Reverse(missing.get(it).map_or(0, BTreeSet::len)));
         }
         for batch in due.chunks(BATCH_LEDGERS) {
@@ -242,7 +244,7 @@ async fn check(
     };
     let found = read.iter().filter_map(|(_, known)| known.as_ref().ok()?.as_ref());
     let unbounded: Vec<_> = found.filter(is_unbounded).map(|known| known.value.clone()).collect();
-    let ends = &inkfast_control::audit::confirmed_ends(&replicas.client, &unbounded).await;
+    let ends = &confirmed_ends(&replicas.client, &unbounded).await;
     let complete = |(ledger, known): (LedgerId, Result<Option<VersionedLedger>, Error>)| async move {
         let end = ends.get(&ledger).copied().unwrap_or(EntryId::FIRST);
         let completion = match known {

@@ -17,7 +17,7 @@ use super::{rejoin, standby};
 use crate::Error;
 use crate::cluster::newcomer::NewBookie;
 use crate::cluster::predecessor::Predecessor;
-use crate::cluster::read_only::follow_operator;
+use crate::cluster::read_only;
 use crate::cluster::registration::fence_writers;
 use crate::cluster::stale_directories::{self, Start};
 use crate::directories::LedgerDirectories;
@@ -178,9 +178,13 @@ pub(super) async fn check_history(
         wait_if_unavailable(metastore, error).await?;
     }
     // A drained bookie must not register as writable, not even for a moment.
-    while let Err(error) = follow_operator(&catalog, predecessor.bookie, directories).await {
-        wait_if_unavailable(metastore, error).await?;
-    }
+    let roster = loop {
+        match catalog.roster().await {
+            Ok(roster) => break roster,
+            Err(error) => wait_if_unavailable(metastore, error.into()).await?,
+        }
+    };
+    read_only::apply(&roster, predecessor.bookie, directories);
     loop {
         let registration = wait_until_ended(&mut predecessor, metastore).await?;
         let Predecessor { bookie, was_running: is_copy, .. } = predecessor;

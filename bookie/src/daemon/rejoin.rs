@@ -20,11 +20,13 @@ pub(super) async fn last_at(
     catalog: &Catalog,
     addresses: &[String],
 ) -> Result<Option<BookieId>, Error> {
-    let mut last_registrations = catalog.last_registrations().await?;
-    last_registrations.retain(|_, place| place.addresses.iter().any(|it| addresses.contains(it)));
+    let roster = catalog.roster().await?;
+    let was_here =
+        roster.select(|it| it.registration.addresses.iter().any(|it| addresses.contains(it)));
+    let was_here: Vec<_> = was_here.collect();
     let mut found = Vec::new();
-    for bookie in last_registrations.keys() {
-        if last_registrations.len() == 1 || !catalog.ledgers_of(*bookie, None).await?.is_empty() {
+    for bookie in &was_here {
+        if was_here.len() == 1 || !catalog.ledgers_of(*bookie, None).await?.is_empty() {
             found.push(*bookie);
         }
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use inkfast_metastore::{KeyValue, LeaseId, Transaction, Version};
 use inkfast_protocol::BookieId;
 use prost::Message;
+use unicode_normalization::UnicodeNormalization;
 
 use crate::store::bookie_in;
 use crate::value::Value;
@@ -13,6 +14,12 @@ use crate::{Catalog, CatalogError, Cookie, Key, Kind, Registration};
 
 /// The running bookies.
 pub type Registrations = Arc<[(BookieId, Registration)]>;
+
+/// Returns a rack label in the form in which labels are compared: trimmed, and in Unicode's normalisation form C. A
+/// blank label counts as none.
+pub fn rack_label(text: &str) -> Option<String> {
+    Some(text.trim().nfc().collect()).filter(|label: &String| !label.is_empty())
+}
 
 impl Cookie {
     /// The name of a bookie that a restore of the metastore has found only in ensembles.
@@ -82,16 +89,20 @@ impl Catalog {
         found.sort_by_key(|found| found.version);
         Ok((found.iter().map(of_bookie).collect::<Result<_, _>>()?, revision))
     }
-
-    /// Returns the last registration of each bookie, running or not.
-    pub async fn last_registrations(
-        &self,
-    ) -> Result<BTreeMap<BookieId, Registration>, CatalogError> {
-        self.all_under(Kind::LastRegistration.prefix()).await?.0.iter().map(of_bookie).collect()
-    }
 }
 
 /// Decodes an entry whose key names a bookie.
-pub(crate) fn of_bookie<V: Value>(found: &KeyValue) -> Result<(BookieId, V), CatalogError> {
+fn of_bookie<V: Value>(found: &KeyValue) -> Result<(BookieId, V), CatalogError> {
     Ok((bookie_in(&found.key)?, V::of(found)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn labels_that_look_the_same_are_the_same_rack() {
+        assert_eq!(rack_label(" zu\u{308}rich\u{a0}\r\n").as_deref(), Some("z\u{fc}rich"));
+        assert_eq!([rack_label(""), rack_label(" \t")], [None, None]);
+    }
 }

@@ -1,7 +1,7 @@
 //! Cursors: the stored positions of a log's consumers.
 //!
 //! The [guard](crate::guard) completes each change of a cursor. It records the cursor's owner, and gives the log's
-//! retention policy a new version if the change needs records that were not needed before.
+//! retention policy a new version if the change needs a closed segment that the cursor did not need before.
 
 use std::collections::BTreeMap;
 

@@ -55,7 +55,7 @@ impl Catalog {
     }
 
     /// Returns the records of all replicas of a bookie.
-    pub(crate) async fn replica_records(
+    pub async fn replica_records(
         &self,
         bookie: BookieId,
     ) -> Result<BTreeMap<LedgerId, ReplicaRecord>, CatalogError> {
@@ -111,25 +111,8 @@ impl Catalog {
                 unverified.push(known.value.ledger);
             }
         };
-        let revision = self.for_each_ledger(&mut visit).await?;
+        let revision = self.for_each_ledger(&mut visit).await?.revision;
         Ok((unverified, revision))
-    }
-
-    /// Visits all ledgers whose metadata this release can read. Returns the revision to watch them from.
-    pub(crate) async fn for_each_ledger(
-        &self,
-        visit: &mut (dyn FnMut(VersionedLedger) + Send),
-    ) -> Result<Version, CatalogError> {
-        let mut visit = |found: &KeyValue| {
-            match Value::versioned(found) {
-                Ok(known) => visit(known),
-                Err(error) => {
-                    tracing::warn!(key = found.key, %error, "skipping ledger with unreadable metadata")
-                }
-            }
-            Ok(())
-        };
-        self.for_each_under(Kind::Ledger.prefix(), &mut visit).await
     }
 
     /// Replaces the mark with this version. Returns the new version, or none if the mark has changed, and
@@ -236,7 +219,7 @@ impl Catalog {
 
 impl ReplicaRecord {
     /// Returns whether the record is evidence that the replica has all entries of this ledger.
-    pub(crate) fn proves(&self, ledger: &VersionedLedger) -> bool {
+    pub fn proves(&self, ledger: &VersionedLedger) -> bool {
         self.missing.is_none() && is_verified(ledger, self.version)
     }
 
@@ -263,7 +246,7 @@ pub fn mark_incomplete(
 
 /// Returns about how many payload bytes a complete replica has: the bookie's share of each fragment that names
 /// it and has an end.
-pub(crate) fn replica_bytes(metadata: &LedgerMetadata, bookie: BookieId) -> u64 {
+pub fn replica_bytes(metadata: &LedgerMetadata, bookie: BookieId) -> u64 {
     let named = metadata.fragments.iter().filter(|it| it.ensemble.contains(&bookie));
     let bytes: u64 = named.map(|fragment| metadata.payload_bytes(fragment)).sum();
     let (replicas, places) = (metadata.replication.write_quorum(), metadata.replication.ensemble());
@@ -271,34 +254,4 @@ pub(crate) fn replica_bytes(metadata: &LedgerMetadata, bookie: BookieId) -> u64 
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use inkfast_metastore::{MemoryMetastore, Metastore};
-    use inkfast_protocol::{EntryId, LedgerState};
-
-    use super::*;
-    use crate::test_ledger::create_ledger;
-
-    #[tokio::test]
-    async fn only_bookies_that_the_ledger_names_are_marked() {
-        let store = Arc::new(MemoryMetastore::new());
-        let catalog = Catalog::new(store.clone());
-        let mut known = create_ledger(&catalog).await;
-        let [named, other] = [1, 7].map(|id| BookieId(Uuid::from_u128(id)));
-        let state = LedgerState::Closed { last: Some(EntryId::new(3)), length: 500 };
-        let closed = LedgerMetadata { state, ..known.value.clone() };
-        let version = known.version;
-        let marked = BTreeSet::from([named, other]);
-        let outcome = catalog.replace_and_mark(&mut known, version, closed, &marked).await;
-        assert!(matches!(outcome, Ok(CasOutcome::Won(_))), "{outcome:?}");
-
-        let key = Key::Replica(named, known.value.ledger).to_string();
-        let found = store.get(&key).await.unwrap().unwrap();
-        assert_eq!(MissingEntries::decode(found.value).unwrap().bytes_max, 500);
-        assert_eq!(
-            store.get(&Key::Replica(other, known.value.ledger).to_string()).await.unwrap(),
-            None
-        );
-    }
-}
+mod tests;

@@ -10,7 +10,7 @@
 //! 2. A writer or a recovery closes the ledger, and *marks* each replica that may be missing entries as
 //!    [`incomplete`].
 //! 3. The bookie compares its replica, fetches the missing entries, and rewrites the key. That version of the key is
-//!    the evidence on which the [`replication_status`] counts the replica as complete.
+//!    the evidence on which a health check counts the replica as complete.
 //! 4. If the bookie is lost or drained, a [`repair`] copies the replica to another bookie, and moves the key.
 //! 5. The deletion of the ledger leaves a [`Key::Deleted`]. Each bookie then deletes its entries, and the
 //!    [record](deletions) is removed after the last one has.
@@ -26,7 +26,7 @@ use inkfast_metastore::Metastore;
 use inkfast_protocol::LedgerId;
 use inkfast_wire::Backoff;
 
-pub use bookies::Registrations;
+pub use bookies::{Registrations, rack_label};
 pub use error::CatalogError;
 pub use guard::CatalogGuard;
 pub use key::{Key, Kind};
@@ -49,7 +49,6 @@ pub mod incomplete;
 mod key;
 pub mod leaders;
 mod ledgers;
-pub mod log_scan;
 pub mod logs;
 pub mod mirror;
 pub mod processes;
@@ -59,10 +58,11 @@ pub mod unwritable;
 mod proto;
 pub mod rebalances;
 pub mod repair;
-pub mod replication_status;
 pub mod restored;
 pub mod retention;
 pub mod rolls;
+pub mod roster;
+pub mod scans;
 pub mod settings;
 mod store;
 pub mod subscription;
@@ -81,13 +81,20 @@ pub struct Catalog {
     group_commit: GroupCommit,
     ledger_ids: Arc<Coalescer<LedgerId>>,
     registrations: Arc<Coalescer<Registrations>>,
+    rosters: Arc<Coalescer<Arc<roster::Roster>>>,
 }
 
 impl Catalog {
     /// Creates the catalog of a metastore.
     pub fn new(store: Arc<dyn Metastore>) -> Self {
         let group_commit = GroupCommit::new(Arc::clone(&store));
-        Self { store, group_commit, ledger_ids: Arc::default(), registrations: Arc::default() }
+        Self {
+            store,
+            group_commit,
+            ledger_ids: Arc::default(),
+            registrations: Arc::default(),
+            rosters: Arc::default(),
+        }
     }
 }
 

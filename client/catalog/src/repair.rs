@@ -44,12 +44,8 @@ impl RepairSettings {
 impl Catalog {
     /// Returns all bookies that were ever formatted, except those that were removed.
     pub async fn bookies(&self) -> Result<BTreeSet<BookieId>, CatalogError> {
-        self.bookies_under(Kind::Cookie).await
-    }
-
-    /// Returns the bookies that are being drained: their ledgers are moved to other bookies.
-    pub async fn drained_bookies(&self) -> Result<BTreeSet<BookieId>, CatalogError> {
-        self.bookies_under(Kind::Drain).await
+        let (found, _) = self.all_under(Kind::Cookie.prefix()).await?;
+        found.iter().map(|found| bookie_in(&found.key)).collect()
     }
 
     /// Begins to drain a bookie, or stops that. What was moved until then stays where it is.
@@ -59,11 +55,6 @@ impl Catalog {
         is_drained: bool,
     ) -> Result<(), CatalogError> {
         self.set_listed(Key::Drain(bookie), is_drained).await
-    }
-
-    /// Returns the bookies that an operator has made read-only.
-    pub async fn read_only_bookies(&self) -> Result<BTreeSet<BookieId>, CatalogError> {
-        self.bookies_under(Kind::ReadOnly).await
     }
 
     /// Makes a bookie refuse new entries, or take them again.
@@ -117,12 +108,6 @@ impl Catalog {
         }
         self.commit(transaction).await?;
         Ok(())
-    }
-
-    /// Returns the bookies whose ids are in the keys of this kind.
-    async fn bookies_under(&self, kind: Kind) -> Result<BTreeSet<BookieId>, CatalogError> {
-        let (found, _) = self.all_under(kind.prefix()).await?;
-        found.iter().map(|found| bookie_in(&found.key)).collect()
     }
 
     /// Returns a page of the ledgers that name a bookie, after `after`. An empty page is the end.

@@ -2,7 +2,8 @@
 //!
 //! [`expiry`] decides which records have expired. The transaction that deletes them is conditional on the versions
 //! of the log and of the policy. The policy's version also stands for the cursors, because the
-//! [guard](crate::guard) rewrites the policy whenever a cursor is created or moved back.
+//! [guard](crate::guard) rewrites the policy whenever a cursor is created or moved back in a way that could hold back
+//! a trim.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +31,7 @@ pub type LogChanges = Update<(), String>;
 pub struct StoredPolicy {
     /// The policy.
     pub policy: LogRetention,
-    /// Holds until the policy changes, or a cursor of the log is created or moved back.
+    /// Holds until the policy changes, or a cursor of the log needs a closed segment that it did not need before.
     pub unchanged: Condition,
 }
 
@@ -183,17 +184,6 @@ impl Catalog {
             self.for_each_under(kind.prefix(), &mut visit).await?;
         }
         Ok(logs)
-    }
-
-    /// Returns the logs with at least this many segments, each with the number.
-    pub async fn logs_with_segments(
-        &self,
-        count: usize,
-    ) -> Result<Vec<(String, usize)>, CatalogError> {
-        let long = async |(name, log): (String, LogMetadata)| {
-            Ok((log.segments.len() >= count).then_some((name, log.segments.len())))
-        };
-        self.live_logs().try_filter_map(long).try_collect().await
     }
 }
 

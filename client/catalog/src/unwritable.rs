@@ -1,14 +1,15 @@
 //! Bookies that are down or read-only, but may still be in the ensemble of a new ledger: a ledger can start
 //! without some of its bookies.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use inkfast_metastore::{Transaction, Version};
 use inkfast_protocol::BookieId;
 
-use crate::bookies::of_bookie;
+use crate::roster::{Roster, RosterEntry};
 use crate::store::at;
-use crate::{Catalog, CatalogError, Cookie, Key, Kind, Registration};
+use crate::{CatalogError, Key};
 
 /// A bookie that is down or read-only, and is expected to become writable again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,48 +22,31 @@ pub struct UnwritableBookie {
     pub cookie: Version,
 }
 
-impl Catalog {
+impl Roster {
     /// Returns the bookies that are down or read-only and expected back. The running ones are first, then those that
     /// were formatted last: the others are more likely to be permanently lost.
     ///
-    /// Bookies do not come back that are drained, that an operator has made read-only, or whose name a
-    /// running bookie has now. `running` are the registrations of all running bookies.
-    pub async fn unwritable_bookies(
-        &self,
-        running: &[(BookieId, Registration)],
-    ) -> Result<Vec<UnwritableBookie>, CatalogError> {
-        let cookies = self.cookies().await?;
-        let mut leaving = self.drained_bookies().await?;
-        leaving.extend(self.read_only_bookies().await?);
-        let registration =
-            |bookie| running.iter().find(|(id, _)| *id == bookie).map(|(_, found)| found);
-        let names = cookies.iter().filter(|(bookie, ..)| registration(*bookie).is_some());
-        let names: Vec<_> = names.map(|(.., cookie)| cookie.name.as_str()).collect();
+    /// A bookie is not expected back if an operator has withdrawn it, or if a running bookie has its address or its
+    /// name now.
+    pub fn unwritable(&self) -> Vec<UnwritableBookie> {
+        let running = self.bookies.values().filter(|entry| entry.is_running);
+        let names: Vec<_> = running.map(|entry| entry.cookie.name.as_str()).collect();
         let distinct: BTreeSet<_> = names.iter().copied().collect();
         // Bookies may also share one certificate. Then its name says nothing about a single one.
-        let is_succeeded = |name: &str| distinct.len() == names.len() && distinct.contains(name);
-        let mut unwritable = Vec::new();
-        for (bookie, version, cookie) in &cookies {
-            let is_unwritable = match registration(*bookie) {
-                Some(found) => found.read_only.is_some(),
-                None => !is_succeeded(&cookie.name),
-            };
-            if is_unwritable && !leaving.contains(bookie) {
-                let is_running = registration(*bookie).is_some();
-                let found = UnwritableBookie { bookie: *bookie, is_running, cookie: *version };
-                unwritable.push((!is_running, u64::MAX - cookie.formatted_at_ms, found));
-            }
-        }
-        unwritable.sort_by_key(|(is_stopped, age, _)| (*is_stopped, *age));
-        Ok(unwritable.into_iter().map(|(.., found)| found).collect())
-    }
-
-    /// Returns the cookies of all bookies, with their versions.
-    async fn cookies(&self) -> Result<Vec<(BookieId, Version, Cookie)>, CatalogError> {
-        let (all, _) = self.all_under(Kind::Cookie.prefix()).await?;
-        let cookie =
-            |found| of_bookie(found).map(|(bookie, cookie)| (bookie, found.version, cookie));
-        all.iter().map(cookie).collect()
+        let has_successor = |name: &str| distinct.len() == names.len() && distinct.contains(name);
+        let is_expected = |entry: &RosterEntry| match entry.is_running {
+            _ if entry.is_withdrawn() => false,
+            true => entry.registration.read_only.is_some(),
+            false => !entry.is_replaced && !has_successor(&entry.cookie.name),
+        };
+        let mut expected = Vec::from_iter(self.bookies.iter().filter(|(_, it)| is_expected(it)));
+        expected.sort_by_key(|(_, it)| Reverse((it.is_running, it.cookie.formatted_at_ms)));
+        let describe = |(bookie, entry): (&BookieId, &RosterEntry)| UnwritableBookie {
+            bookie: *bookie,
+            is_running: entry.is_running,
+            cookie: Version::new(entry.cookie_version),
+        };
+        expected.into_iter().map(describe).collect()
     }
 }
 
@@ -98,6 +82,7 @@ mod tests {
 
     use super::*;
     use crate::test_ledger::open_ledger;
+    use crate::{Catalog, Cookie, Registration};
 
     const fn id(number: u128) -> BookieId {
         BookieId(Uuid::from_u128(number))
@@ -113,9 +98,21 @@ mod tests {
         catalog
     }
 
+    async fn expected(
+        catalog: &Catalog,
+        running: &[(BookieId, Registration)],
+    ) -> Vec<UnwritableBookie> {
+        let start = |bookie, entry: &mut RosterEntry| {
+            if let Some((_, registration)) = running.iter().find(|(id, _)| *id == bookie) {
+                entry.is_running = true;
+                entry.registration = registration.clone();
+            }
+        };
+        catalog.roster().await.unwrap().with(start).unwritable()
+    }
+
     async fn unwritable(catalog: &Catalog, running: &[(BookieId, Registration)]) -> Vec<BookieId> {
-        let unwritable = catalog.unwritable_bookies(running).await.unwrap();
-        unwritable.iter().map(|unwritable| unwritable.bookie).collect()
+        expected(catalog, running).await.iter().map(|it| it.bookie).collect()
     }
 
     fn running(bookies: impl IntoIterator<Item = u128>) -> Vec<(BookieId, Registration)> {
@@ -144,7 +141,7 @@ mod tests {
     #[tokio::test]
     async fn no_ledger_is_created_on_a_bookie_that_is_drained_or_removed() {
         let catalog = catalog_with(&["a", "b", "c"]).await;
-        let unwritable = catalog.unwritable_bookies(&running([0, 1])).await.unwrap();
+        let unwritable = expected(&catalog, &running([0, 1])).await;
         let create = async || {
             let metadata = open_ledger(catalog.next_ledger_id().await.unwrap());
             catalog.create_without(&unwritable, &metadata).await

@@ -5,12 +5,12 @@ use inkfast_protocol::log::LogMetadata;
 use inkfast_protocol::{LedgerId, LedgerMetadata, MetadataError, MetadataVersion, Versioned};
 use prost::Message;
 
-use crate::CatalogError;
 use crate::proto::{
     AnnouncedLeader, ClientAccess, CloseTimes, Cookie, CursorOwner, DirectoryState, LogRetention,
     MissingEntries, RebalanceProgress, Registration, RepairSettings, RollRequest, StoredOptions,
     StoredProperties,
 };
+use crate::{CatalogError, rack_label};
 
 /// A value in the metastore.
 pub(crate) trait Value: Sized {
@@ -64,12 +64,14 @@ impl Value for LogMetadata {
 }
 
 impl Value for Registration {
-    /// The first release stores only whether a bookie is read-only, and no reason.
+    /// The first release stores only whether a bookie is read-only, and no reason. Releases up to 0.1.3 store a rack
+    /// label as it was typed.
     fn decode_value(bytes: &[u8]) -> Result<Self, Undecodable> {
         let stored = Self::decode(bytes).map_err(Undecodable::corrupt)?;
         let Self { is_read_only, read_only, .. } = stored;
         let read_only = read_only.or_else(|| is_read_only.then(|| "no reason given".to_owned()));
-        Ok(Self { is_read_only: false, read_only, ..stored })
+        let rack = stored.rack.as_deref().and_then(rack_label);
+        Ok(Self { is_read_only: false, read_only, rack, ..stored })
     }
 }
 

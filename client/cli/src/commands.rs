@@ -66,9 +66,9 @@ enum Command {
     /// Manages client permissions (ACLs), and blocks clients
     #[command(subcommand)]
     Access(access::AccessCommand),
-    /// Checks cluster health: metastore members, bookies and under-replicated ledgers
+    /// Checks cluster health: metastore members, bookies, replicas, and whether each log can be taken over
     ///
-    /// Sends each daemon a request. Exits with 1 if the cluster is unhealthy, and prints one line per problem on
+    /// Sends each daemon a request. Exits with 1 if the cluster is unhealthy, and prints one line per cause on
     /// standard error.
     Status(status::StatusArgs),
     /// Checks whether bookies, metastore members or whole machines can be stopped now
@@ -175,6 +175,16 @@ pub(crate) fn check_text(option: &str, text: Option<&String>) -> Result<(), Comm
         ))),
         None => Ok(()),
     }
+}
+
+/// Normalises the value of `--rack`. A blank one, as from an unset variable, counts as none.
+pub(crate) fn rack(text: Option<&str>) -> Result<Option<String>, CommandError> {
+    let label = text.and_then(inkfast_catalog::rack_label);
+    if text.is_some() && label.is_none() {
+        tracing::warn!("--rack is empty, so this daemon has no rack");
+    }
+    check_text("--rack", label.as_ref())?;
+    Ok(label)
 }
 
 /// Removes spaces around addresses, and rejects what can never be one.

@@ -19,6 +19,8 @@ use crate::output::note;
 pub(crate) enum User {
     /// [`connect`] uses the admin's certificate instead where the client's would be restricted.
     Client,
+    /// Like `Client`, but the connections do not count towards `--max-clients`.
+    HealthCheck,
     /// Changes the cluster.
     Admin,
 }
@@ -29,8 +31,11 @@ pub(crate) enum User {
 /// has that certificate and names no identity. Otherwise the command remains the client, whose name is stored in
 /// ledgers and can be blocked.
 pub(crate) async fn connect(user: User, file: Option<&Path>) -> Result<Client, CommandError> {
-    let connected = Client::connect(required(user, file)?).await;
-    let admin = path(file).filter(|_| user == User::Client);
+    let connected = match user {
+        User::HealthCheck => Client::connect_for_health_checks(required(user, file)?).await,
+        User::Client | User::Admin => Client::connect(required(user, file)?).await,
+    };
+    let admin = path(file).filter(|_| user != User::Admin);
     let Some(admin) = admin.and_then(|file| Config::unnamed_admin_of_file(&file)) else {
         return Ok(connected?);
     };
@@ -50,7 +55,9 @@ pub(crate) async fn connect(user: User, file: Option<&Path>) -> Result<Client, C
 /// Returns a client of the configured cluster's metastore. Sends nothing yet.
 pub(crate) fn metastore(user: User, file: Option<&Path>) -> Result<RemoteMetastore, CommandError> {
     let Config { metastore, deadlines, net, identity, .. } = required(user, file)?;
-    Ok(RemoteMetastore::new(&endpoint_of(&net, &identity)?, metastore, deadlines.metastore))
+    let endpoint = endpoint_of(&net, &identity)?;
+    let endpoint = if user == User::HealthCheck { endpoint.for_health_checks() } else { endpoint };
+    Ok(RemoteMetastore::new(&endpoint, metastore, deadlines.metastore))
 }
 
 /// Returns an endpoint with a user's certificate.
@@ -79,7 +86,7 @@ fn required(user: User, file: Option<&Path>) -> Result<Config, CommandError> {
 pub(crate) fn find(user: User, file: Option<&Path>) -> Result<Option<Config>, CommandError> {
     let Some(file) = path(file) else { return Ok(None) };
     let config = match user {
-        User::Client => Config::from_file(file),
+        User::Client | User::HealthCheck => Config::from_file(file),
         User::Admin => Config::from_file_for_admin(file),
     };
     let config = config.map_err(|error| CommandError::Usage(error.to_string()))?;

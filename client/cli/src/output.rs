@@ -10,7 +10,7 @@ use serde::Serialize;
 use time::OffsetDateTime;
 use tokio::time::{Duration, sleep};
 
-pub(crate) use inkfast_control::health::counted;
+pub(crate) use inkfast_control::text::counted;
 pub(crate) use progress::{Progress, Stderr};
 
 mod progress;

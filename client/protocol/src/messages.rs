@@ -84,7 +84,7 @@ pub use crate::proto::{
     Holding, Holdings, Inspect, Inspection, LedgerEnd, LedgerLabel, ListHoldings, Load, Missing,
     OpenSession, OpenTail, Probe, ProbeResult, Read, ReadMirror, Refused, ReplicaProgress,
     ReplicaSpan, ReplicaSpans, ReplicasProgress, SegmentLabel, SessionRefused, Survey,
-    SurveyResult,
+    SurveyResult, UnenforcedPolicy,
 };
 pub use append::{Added, SESSIONS_MAX, decode_session, encode_session};
 pub use read::{ENDS_MAX, READ_ENTRIES_MAX};

@@ -315,6 +315,19 @@ pub struct Load {
     /// The open data directories. Earlier releases omit them.
     #[prost(message, repeated, tag = "8")]
     pub directories: ::prost::alloc::vec::Vec<DirectoryLoad>,
+    /// Some of the retention policies that this bookie has failed to enforce for a while. Earlier releases omit them.
+    #[prost(message, repeated, tag = "9")]
+    pub unenforced_policies: ::prost::alloc::vec::Vec<UnenforcedPolicy>,
+}
+/// A retention policy that cannot be enforced.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnenforcedPolicy {
+    /// The name of the log.
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    /// The reason for the last failure.
+    #[prost(string, tag = "2")]
+    pub why: ::prost::alloc::string::String,
 }
 /// The state and the latencies of a data directory.
 ///

@@ -6,13 +6,11 @@ use std::num::NonZeroU8;
 use std::sync::{Arc, Weak};
 
 use inkfast_catalog::{Catalog, CatalogError, Registration};
-use inkfast_protocol::messages::{
-    CheckReplicas, Ends, Fence, FenceStatus, GetEnds, GetLoad, Load, Refused, ReplicasProgress,
-    kind,
-};
+use inkfast_protocol::messages::{Fence, FenceStatus, GetLoad, Load, Refused, kind};
 use inkfast_protocol::{BookieId, Entry, EntryId, LedgerId, Refusal};
 use inkfast_wire::{Backoff, Connection, Endpoint, Frame, Remote, Role, Stream, Target, denied};
 use parking_lot::Mutex;
+use prost::Message;
 use tokio::sync::watch;
 use tokio::time::{Duration, sleep, sleep_until};
 
@@ -65,11 +63,11 @@ pub(crate) enum Traffic {
 pub(crate) struct Lane(u64);
 
 /// The end of a ledger on one bookie.
-pub struct ReplicaEnd {
+pub(crate) struct ReplicaEnd {
     /// The highest last add confirmed that the bookie knows.
     pub(crate) confirmed: Option<EntryId>,
     /// The last entry that it has.
-    pub written: Option<EntryId>,
+    pub(crate) written: Option<EntryId>,
     /// Whether it may have lost later entries.
     pub(crate) is_in_limbo: bool,
 }
@@ -159,23 +157,17 @@ impl Connections {
     }
 
     /// Returns where a bookie's replica of a ledger ends.
-    pub async fn end_on(&self, bookie: BookieId, ledger: LedgerId) -> Result<ReplicaEnd, Refusal> {
+    pub(crate) async fn end_on(
+        &self,
+        bookie: BookieId,
+        ledger: LedgerId,
+    ) -> Result<ReplicaEnd, Refusal> {
         let status = self.status(bookie, ledger, false, self.0.deadlines.add).await?;
         Ok(ReplicaEnd {
             confirmed: last_add_confirmed(status)?,
             written: status.last_entry.map(EntryId::new),
             is_in_limbo: status.is_in_limbo,
         })
-    }
-
-    /// Returns whether a writer of a ledger is connected to a bookie, or may be because the bookie does
-    /// not say so.
-    pub async fn may_have_writer(
-        &self,
-        bookie: BookieId,
-        ledger: LedgerId,
-    ) -> Result<bool, Refusal> {
-        Ok(!self.status(bookie, ledger, false, self.0.deadlines.add).await?.has_no_writer)
     }
 
     /// Fences a ledger on a bookie, and returns the highest last add confirmed that the bookie
@@ -211,38 +203,22 @@ impl Connections {
         Ok(status)
     }
 
-    /// Returns how far a bookie has some ledgers.
-    pub async fn ends(&self, bookie: BookieId, request: &GetEnds) -> Result<Ends, Refusal> {
-        let response = self
-            .request(bookie, Frame::message(kind::GET_ENDS, request), self.0.deadlines.add)
-            .await?;
-        match response.kind {
-            kind::ENDS => response.decode().map_err(unreachable),
-            _ => Err(refusal(&response)),
-        }
-    }
-
     /// Returns what a bookie has done since its start.
     pub async fn load(&self, bookie: BookieId) -> Result<Load, Refusal> {
-        let request = Frame::message(kind::GET_LOAD, &GetLoad {});
-        let response = self.request(bookie, request, self.0.deadlines.add).await?;
-        match response.kind {
-            kind::LOAD => response.decode().map_err(unreachable),
-            _ => Err(refusal(&response)),
-        }
+        self.call(bookie, Frame::message(kind::GET_LOAD, &GetLoad {}), kind::LOAD).await
     }
 
-    /// Returns how much of some replicas a bookie has.
-    pub async fn check_replicas(
+    /// Sends a request, and decodes a response of the expected kind.
+    pub async fn call<M: Message + Default>(
         &self,
         bookie: BookieId,
-        request: &CheckReplicas,
-    ) -> Result<ReplicasProgress, Refusal> {
-        let request = Frame::message(kind::CHECK_REPLICAS, request);
+        request: Frame,
+        expected: u8,
+    ) -> Result<M, Refusal> {
         let response = self.request(bookie, request, self.0.deadlines.add).await?;
-        match response.kind {
-            kind::REPLICAS_PROGRESS => response.decode().map_err(unreachable),
-            _ => Err(refusal(&response)),
+        match response.kind == expected {
+            true => response.decode().map_err(unreachable),
+            false => Err(refusal(&response)),
         }
     }
 

@@ -81,21 +81,8 @@ impl Registry {
         self.0.state.lock().running.get(&bookie).cloned()
     }
 
-    /// Returns whether one of some registered bookies has the last known address of another bookie. That
-    /// one has lost its directories then.
-    pub(crate) fn is_succeeded(
-        &self,
-        bookie: BookieId,
-        registered: &[(BookieId, Registration)],
-    ) -> bool {
-        let state = self.0.state.lock();
-        let addresses = state.addresses.get(&bookie);
-        let mut others = registered.iter().filter(|(other, _)| *other != bookie);
-        addresses.is_some_and(|own| others.any(|(_, found)| found.addresses == *own))
-    }
-
     /// Returns those of some bookies that are known to be down or unresponsive.
-    pub fn down(&self, bookies: &BTreeSet<BookieId>) -> Vec<BookieId> {
+    pub(crate) fn down(&self, bookies: &BTreeSet<BookieId>) -> Vec<BookieId> {
         let state = self.0.state.lock();
         // Nothing is known until the registrations have been read.
         let is_known = !state.running.is_empty();
@@ -104,7 +91,7 @@ impl Registry {
     }
 
     /// Waits until the registrations have been read, for a short time.
-    pub async fn until_loaded(&self) {
+    pub(crate) async fn until_loaded(&self) {
         let mut changes = self.changes();
         let loaded =
             async { while !self.0.state.lock().is_loaded && changes.changed().await.is_ok() {} };
@@ -112,7 +99,7 @@ impl Registry {
     }
 
     /// Returns the last known site of each of some bookies.
-    pub fn sites(&self, bookies: &[BookieId]) -> Vec<Option<Site>> {
+    pub(crate) fn sites(&self, bookies: &[BookieId]) -> Vec<Option<Site>> {
         let state = self.0.state.lock();
         bookies.iter().map(|bookie| state.sites.get(bookie).cloned()).collect()
     }
@@ -122,13 +109,11 @@ impl Registry {
         self.0.state.lock().sites.entry(bookie).or_insert_with(|| site.clone());
     }
 
-    /// Returns the running bookies, each with its site and whether it is responsive and writable.
-    pub fn running(&self) -> Vec<(BookieId, Site, bool)> {
+    /// Returns the bookies that have failed recently, each with whether it is still unresponsive.
+    pub fn failures(&self) -> BTreeMap<BookieId, bool> {
         let state = self.0.state.lock();
-        let running = state.running.iter().map(|(bookie, found)| {
-            (*bookie, Site::of(found), found.read_only.is_none() && state.is_responsive(*bookie))
-        });
-        running.collect()
+        let recent = state.failures.iter().filter(|(_, failure)| failure.is_recent());
+        recent.map(|(bookie, failure)| (*bookie, failure.is_silent)).collect()
     }
 
     /// Sets the rack of this client, once.
@@ -165,7 +150,7 @@ impl Registry {
     ///
     /// A bookie that has started with new directories may only have the place of its predecessor.
     /// Otherwise two replicas of an entry would depend on the same machine.
-    pub fn candidates(&self, ensemble: &[BookieId]) -> Vec<Candidate> {
+    pub(crate) fn candidates(&self, ensemble: &[BookieId]) -> Vec<Candidate> {
         let state = self.0.state.lock();
         let eligible = state.running.iter().filter(|(bookie, _)| {
             state.is_responsive(**bookie) && !state.replaced.contains(bookie)
@@ -182,9 +167,12 @@ impl Registry {
 
     /// Returns the bookies that are writable, among registrations that were just read from the
     /// metastore.
-    pub(crate) fn candidates_of(&self, found: &[(BookieId, Registration)]) -> Vec<Candidate> {
+    pub(crate) fn candidates_of<'a>(
+        &self,
+        found: impl IntoIterator<Item = (BookieId, &'a Registration)>,
+    ) -> Vec<Candidate> {
         let state = self.0.state.lock();
-        found.iter().filter_map(|(bookie, found)| state.candidate(*bookie, found)).collect()
+        found.into_iter().filter_map(|(bookie, found)| state.candidate(bookie, found)).collect()
     }
 
     /// Notes that a bookie has failed: because it cannot be reached, or because it is too slow.
@@ -235,7 +223,7 @@ impl Registry {
     }
 
     /// Returns a receiver that is notified when there may be other candidates.
-    pub fn changes(&self) -> watch::Receiver<()> {
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
         self.0.changes.subscribe()
     }
 }
@@ -329,7 +317,7 @@ mod tests {
     async fn a_slow_bookie_rests_for_longer_each_time() {
         let registry = Registry::start(Catalog::new(Arc::new(MemoryMetastore::new())));
         let is_resting =
-            || registry.candidates_of(&[(BOOKIE, Registration::default())])[0].is_resting;
+            || registry.candidates_of([(BOOKIE, &Registration::default())])[0].is_resting;
         for expected_s in [5, 10, 20, 40, 60, 60] {
             assert!(registry.on_failure(BOOKIE, false));
             let rest = registry.on_response(BOOKIE) - Instant::now();
@@ -386,7 +374,7 @@ mod tests {
         assert!(registry.on_failure(BOOKIE, true));
         assert!(!registry.on_failure(BOOKIE, true), "it is probed already");
         assert_eq!(registry.on_response(BOOKIE), Instant::now());
-        let candidate = &registry.candidates_of(&[(BOOKIE, Registration::default())])[0];
+        let candidate = &registry.candidates_of([(BOOKIE, &Registration::default())])[0];
         assert!(candidate.failed_lately && !candidate.is_resting);
     }
 }

@@ -1,7 +1,6 @@
 //! Chooses the id and the ensemble of a new ledger.
 
-use futures::future::try_join;
-use inkfast_catalog::Registration;
+use inkfast_catalog::roster::Roster;
 use inkfast_catalog::unwritable::UnwritableBookie;
 use inkfast_protocol::{BookieId, LedgerMetadata, WriterId};
 
@@ -9,8 +8,8 @@ use crate::clock::unix_time_ms;
 use crate::placement::{self, Rule, Site};
 use crate::{Client, Error};
 
-/// The maximum number of read-only bookies, and of bookies that are down, named in an error.
-const SHORTAGE_BOOKIES_MAX: usize = 5;
+/// How many bookies that are not writable an error names.
+const SHORTAGE_BOOKIES_MAX: usize = 10;
 
 /// A ledger that does not exist yet.
 pub(crate) struct PreparedLedger {
@@ -46,47 +45,21 @@ impl Client {
         rule.check()?;
         let registry = self.bookies.connections().registry();
         let registered = self.catalog.shared_registrations().await?;
-        let candidates = registry.candidates_of(&registered);
-        let (ensemble, mut unwritable) = match placement::ensemble(&candidates, rule) {
-            Err(Error::NotEnoughBookies(why)) => {
-                let unwritable = self.unwritable_bookies(&registered).await?;
-                match placement::degraded_ensemble(&candidates, &unwritable, rule) {
-                    Some(ensemble) => (ensemble, unwritable),
-                    None => {
-                        return Err(Error::NotEnoughBookies(
-                            self.explain_shortage(why, &registered).await,
-                        ));
-                    }
-                }
-            }
-            chosen => (chosen?, Vec::new()),
-        };
-        unwritable.retain(|(unwritable, _)| ensemble.contains(&unwritable.bookie));
-        unwritable
-            .iter()
-            .for_each(|(unwritable, site)| registry.note_site(unwritable.bookie, site));
-        let chosen = candidates.iter().filter(|candidate| ensemble.contains(&candidate.bookie));
-        chosen.for_each(|candidate| registry.note_site(candidate.bookie, &candidate.site));
-        Ok((ensemble, unwritable.into_iter().map(|(unwritable, _)| unwritable).collect()))
-    }
-
-    /// Returns the bookies that are down or read-only and expected back, with their last sites.
-    async fn unwritable_bookies(
-        &self,
-        registered: &[(BookieId, Registration)],
-    ) -> Result<Vec<(UnwritableBookie, Site)>, Error> {
-        let registry = self.bookies.connections().registry();
-        let (mut unwritable, last) = try_join(
-            self.catalog.unwritable_bookies(registered),
-            self.catalog.last_registrations(),
-        )
-        .await?;
-        unwritable.retain(|unwritable| !registry.is_succeeded(unwritable.bookie, registered));
-        let site = |bookie| {
-            let running = registered.iter().find(|(id, _)| *id == bookie).map(|(_, found)| found);
-            running.or_else(|| last.get(&bookie)).map(Site::of).unwrap_or_default()
-        };
-        Ok(unwritable.into_iter().map(|unwritable| (unwritable, site(unwritable.bookie))).collect())
+        let candidates = registry.candidates_of(registered.iter().map(|(id, found)| (*id, found)));
+        if let Ok(ensemble) = placement::ensemble(&candidates, rule) {
+            let chosen = candidates.iter().filter(|candidate| ensemble.contains(&candidate.bookie));
+            chosen.for_each(|candidate| registry.note_site(candidate.bookie, &candidate.site));
+            return Ok((ensemble, Vec::new()));
+        }
+        let roster = self.catalog.roster().await?;
+        let running = roster.bookies.iter().filter(|(_, entry)| entry.is_running);
+        let candidates = registry.candidates_of(running.map(|(id, it)| (*id, &it.registration)));
+        let (ensemble, unwritable) = placement::first_ensemble(&candidates, &roster, rule)
+            .map_err(|error| explain_shortage(error, &roster))?;
+        for bookie in &ensemble {
+            registry.note_site(*bookie, &Site::of(&roster.bookies[bookie].registration));
+        }
+        Ok((ensemble, unwritable))
     }
 
     /// Fails if a new ledger could not get an ensemble now. Sends no request if the known bookies are enough.
@@ -98,29 +71,21 @@ impl Client {
             Err(_) => self.choose_ensemble(rule).await.map(drop),
         }
     }
+}
 
-    /// Adds to an error message which bookies are not writable, and why.
-    async fn explain_shortage(
-        &self,
-        mut why: String,
-        registered: &[(BookieId, Registration)],
-    ) -> String {
-        let refusing = registered.iter().filter_map(|(bookie, found)| {
-            let reason = found.read_only.as_ref()?;
-            Some(format!(
-                "; bookie {bookie} at {} is read-only: {reason}",
-                found.addresses.join(",")
-            ))
-        });
-        why.extend(refusing.take(SHORTAGE_BOOKIES_MAX));
-        let unwritable = self.catalog.bookies().await.unwrap_or_default().into_iter();
-        let unwritable =
-            unwritable.filter(|bookie| registered.iter().all(|(other, _)| other != bookie));
-        why.extend(
-            unwritable
-                .take(SHORTAGE_BOOKIES_MAX)
-                .map(|bookie| format!("; bookie {bookie} is down")),
-        );
-        why
-    }
+/// Adds to a shortage of bookies which of them are not writable, and why.
+fn explain_shortage(error: Error, roster: &Roster) -> Error {
+    let Error::NotEnoughBookies(mut why) = error else { return error };
+    let reasons = roster.bookies.iter().filter_map(|(bookie, entry)| {
+        let state = match &entry.registration.read_only {
+            _ if !entry.is_running && entry.is_withdrawn() => {
+                "is down, and an operator has drained it or made it read-only".to_owned()
+            }
+            _ if !entry.is_running => "is down".to_owned(),
+            reason => format!("is read-only: {}", reason.as_ref()?),
+        };
+        Some(format!("; bookie {bookie} at {} {state}", entry.registration.addresses.join(",")))
+    });
+    why.extend(reasons.take(SHORTAGE_BOOKIES_MAX));
+    Error::NotEnoughBookies(why)
 }

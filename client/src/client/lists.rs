@@ -1,9 +1,8 @@
 //! Lists the logs, the ledgers and the bookies of a cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use futures::TryFutureExt;
-use futures::future::try_join;
 use futures::stream::TryStreamExt;
 use inkfast_catalog::{CatalogError, Listing};
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
@@ -50,12 +49,10 @@ impl Client {
 
     /// Returns all bookies that have not been decommissioned, running or not, sorted by id.
     pub async fn list_bookies(&self) -> Result<Vec<BookieInfo>, Error> {
-        let read = try_join(self.catalog.bookies(), self.catalog.registrations());
-        let (known, running) = self.runtime().run(read.err_into()).await?;
-        let mut bookies: BTreeMap<_, _> = known.into_iter().map(|id| (id, None)).collect();
-        bookies.extend(running.into_iter().map(|(id, found)| (id, Some(found))));
-        let bookies = bookies.into_iter().map(|(id, found)| {
-            let (is_running, found) = (found.is_some(), found.unwrap_or_default());
+        let roster = self.runtime().run(self.catalog.roster().err_into()).await?;
+        let bookies = roster.bookies.iter().map(|(&id, entry)| {
+            let is_running = entry.is_running;
+            let found = is_running.then(|| entry.registration.clone()).unwrap_or_default();
             BookieInfo {
                 id,
                 is_running,

@@ -122,7 +122,6 @@ impl LogInfo {
 
 pub(super) async fn read(log: &Log) -> Result<LogInfo, Error> {
     let (known, ledgers) = with_ledgers(log).await?;
-    let announced = log.client.catalog().announced_leader(log.name()).await?.0;
     let end = records::end(log, &known).await?;
     let last = known.value.last();
     let open_size = match ledgers.last() {
@@ -131,6 +130,26 @@ pub(super) async fn read(log: &Log) -> Result<LogInfo, Error> {
         }
         _ => (0, 0),
     };
+    summarize(log, &known, &ledgers, end, open_size).await
+}
+
+impl Log {
+    /// Like [`info`](Self::info), but asks no bookie. A segment that is not closed counts as empty.
+    #[doc(hidden)]
+    pub async fn info_of_metadata(&self) -> Result<LogInfo, Error> {
+        let (known, ledgers) = with_ledgers(self).await?;
+        summarize(self, &known, &ledgers, known.value.last().first, (0, 0)).await
+    }
+}
+
+async fn summarize(
+    log: &Log,
+    known: &VersionedLog,
+    ledgers: &[Option<VersionedLedger>],
+    end: u64,
+    open_size: (u64, u64),
+) -> Result<LogInfo, Error> {
+    let announced = log.client.catalog().announced_leader(log.name()).await?.0;
     let summary = |ledger: &VersionedLedger| LedgerSummary::new(&ledger.value, Some(open_size));
     let ledgers: Vec<_> = ledgers.iter().map(|ledger| ledger.as_ref().and_then(summary)).collect();
     let ledgers: Vec<_> = ledgers.iter().map(Option::as_ref).collect();

@@ -4,6 +4,7 @@ use futures::future::{FutureExt, join};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast_catalog::METASTORE_BACKOFF;
 use inkfast_catalog::logs::ChangeDetails;
+use inkfast_catalog::roster::RosterEntry;
 use inkfast_protocol::log::{
     LogOperation, LogRequest, LogResponse, LogStep, LogTransaction, VersionedLedger, VersionedLog,
     check_name, check_new_name,
@@ -125,11 +126,10 @@ pub(super) async fn prepare_in_place(
     current: &LedgerMetadata,
 ) -> Result<Option<PreparedLedger>, Error> {
     let (catalog, ensemble) = (log.client.catalog(), current.last_fragment().ensemble.clone());
-    let running = catalog.registrations().await?;
-    let mut unwritable = catalog.unwritable_bookies(&running).await?;
-    unwritable.retain(|unwritable| unwritable.is_running && ensemble.contains(&unwritable.bookie));
-    let writable =
-        running.iter().filter(|(id, it)| it.read_only.is_none() && ensemble.contains(id));
+    let roster = catalog.roster().await?;
+    let mut unwritable = roster.unwritable();
+    unwritable.retain(|it| it.is_running && ensemble.contains(&it.bookie));
+    let writable = roster.select(RosterEntry::is_writable).filter(|it| ensemble.contains(it));
     if writable.count() + unwritable.len() < ensemble.len() {
         return Ok(None);
     }

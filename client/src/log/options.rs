@@ -7,7 +7,7 @@ use inkfast_catalog::CatalogError;
 use inkfast_catalog::access::Right;
 use inkfast_catalog::settings::StoredOptions;
 use inkfast_protocol::log::LogMetadata;
-use inkfast_protocol::{Group, LedgerMetadata, Placement, Replication};
+use inkfast_protocol::{Group, Placement, Replication};
 
 use super::Log;
 use crate::Error;
@@ -86,21 +86,17 @@ impl LogOptions {
         Self { segment_age, ..self }
     }
 
-    pub(super) const fn rule(&self) -> Rule {
+    /// Returns what the ensembles of new segments must satisfy.
+    #[doc(hidden)]
+    pub const fn rule(&self) -> Rule {
         let Self { replication, strict_racks, survive_rack_loss, group, .. } = *self;
         Rule { replication, placement: Placement { strict_racks, survive_rack_loss, group } }
     }
 
-    /// Returns the default options with the replication and the placement of a segment.
-    fn of_segment(ledger: &LedgerMetadata) -> Self {
-        let Placement { strict_racks, survive_rack_loss, group } = ledger.placement();
-        Self {
-            replication: ledger.replication,
-            strict_racks,
-            survive_rack_loss,
-            group,
-            ..Self::default()
-        }
+    /// Returns the default options with another replication and placement.
+    fn of_rule(Rule { replication, placement }: Rule) -> Self {
+        let Placement { strict_racks, survive_rack_loss, group } = placement;
+        Self { replication, strict_racks, survive_rack_loss, group, ..Self::default() }
     }
 
     pub(super) fn to_stored(self, log: &Log) -> StoredOptions {
@@ -120,15 +116,10 @@ impl LogOptions {
 
     /// Returns none if the stored options are invalid.
     fn of_stored(stored: &StoredOptions) -> Option<Self> {
-        let [ensemble, write_quorum, ack_quorum] =
-            [stored.ensemble, stored.write_quorum, stored.ack_quorum].map(|it| it as usize);
         Some(Self {
-            replication: Replication::new(ensemble, write_quorum, ack_quorum).ok()?,
-            strict_racks: stored.strict_racks,
-            survive_rack_loss: stored.survive_rack_loss,
-            group: stored.group.as_deref().map(str::parse).transpose().ok()?,
             segment_bytes: stored.segment_bytes,
             segment_age: Duration::from_millis(stored.segment_age_ms),
+            ..Self::of_rule(Rule::of_stored(stored)?)
         })
     }
 }
@@ -180,7 +171,7 @@ impl Log {
             catalog.existing_ledger(log.last().ledger),
         )
         .await?;
-        let of_last = last.map(|last| LogOptions::of_segment(&last.value));
+        let of_last = last.map(|last| LogOptions::of_rule(Rule::of(&last.value)));
         let stored = stored.as_ref().and_then(LogOptions::of_stored);
         Ok((stored.or(of_last).unwrap_or_default(), stored.is_some()))
     }

@@ -51,6 +51,7 @@ pub enum Purpose {
 }
 
 impl Candidate {
+    /// Creates a candidate that has not failed.
     pub const fn new(bookie: BookieId, site: Site, free_bytes: u64) -> Self {
         Self {
             bookie,

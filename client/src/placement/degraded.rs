@@ -2,18 +2,41 @@
 
 use std::collections::BTreeMap;
 
+use inkfast_catalog::roster::Roster;
 use inkfast_catalog::unwritable::UnwritableBookie;
 use inkfast_protocol::{BookieId, Places};
 
-use super::choose::Ensemble;
+use super::choose::{Ensemble, ensemble};
 use super::{Candidate, Rule, Site, places_of_missing};
+use crate::Error;
+
+/// Chooses the ensemble of a new ledger. Also returns its bookies that are down or read-only, which are included only
+/// if the candidates cannot satisfy the rule. The error says what is missing.
+pub fn first_ensemble(
+    candidates: &[Candidate],
+    roster: &Roster,
+    rule: Rule,
+) -> Result<(Vec<BookieId>, Vec<UnwritableBookie>), Error> {
+    rule.check()?;
+    let shortage = match ensemble(candidates, rule) {
+        Ok(complete) => return Ok((complete, Vec::new())),
+        Err(shortage) => shortage,
+    };
+    let mut unwritable = roster.unwritable();
+    let with_site =
+        |it: &UnwritableBookie| (*it, Site::of(&roster.bookies[&it.bookie].registration));
+    let sites: Vec<_> = unwritable.iter().map(with_site).collect();
+    let degraded = degraded_ensemble(candidates, &sites, rule).ok_or(shortage)?;
+    unwritable.retain(|it| degraded.contains(&it.bookie));
+    Ok((degraded, unwritable))
+}
 
 /// Chooses the ensemble of a new ledger when the candidates are too few, or in too few racks. As few unwritable
 /// bookies as possible get the other places, the first ones before the others.
 ///
 /// Returns none if without them the ledger could not be written or not be recovered. The ensemble satisfies the
 /// rule, so it stays valid when they return. With strict racks, every write set spans two racks without them.
-pub fn degraded_ensemble(
+fn degraded_ensemble(
     candidates: &[Candidate],
     unwritable: &[(UnwritableBookie, Site)],
     rule: Rule,

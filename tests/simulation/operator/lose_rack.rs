@@ -8,6 +8,7 @@ use inkfast::{Error, LedgerState};
 use inkfast_catalog::Catalog;
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_control::health::Health;
+use inkfast_control::mover::Mover;
 use tokio::time::{sleep, timeout};
 
 use super::{Operator, retry};
@@ -84,7 +85,7 @@ impl Operator {
     /// Does what `inkfast bookie rebalance` does. Returns whether all moves have succeeded.
     async fn rebalance(&self) -> bool {
         let (plan, _) = retry(|| inkfast_control::rebalance::prepare(&self.session.client)).await;
-        let mover = inkfast_control::mover::Mover::new(&self.session.client);
+        let mover = Mover::new(&self.session.client);
         mover.set_rate(RATE);
         let moved =
             join_all(plan.moves.iter().map(|(ledger, it)| mover.transfer(*ledger, &it.targets)))

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use inkfast::{BookieId, EntryId, Error, LedgerId, LedgerMetadata};
-use inkfast_control::health::{Daemons, Health};
+use inkfast_control::health::{Daemons, StopCheck};
 use inkfast_metastore::{Metastore, Scan, Version};
 use tokio::time::sleep;
 
@@ -72,9 +72,10 @@ impl Operator {
         let confirmed = self.confirmed_ends().await?;
         let began = self.store.scan(Scan::new("no such key")).await?.revision;
         let before = self.shell.run(|cluster| cluster.processes()).await;
-        let health = Health::read(&self.session.client, &self.store).await?;
+        let check = StopCheck::read(&self.session.client, &self.store).await?;
+        let health = &check.health;
         let down = self.shell.run(move |cluster| cluster.down_since(&before)).await;
-        let report = self.ask_about_each(&health).await?;
+        let report = Self::ask_about_each(&check);
         tracing::info!(target: "fault", findings = ?health.findings, "the operator is told");
         let down_members = down.iter().filter(|it| **it < self.session.shape.metastores);
         let down_members: Vec<_> = down_members.copied().collect();
@@ -82,9 +83,9 @@ impl Operator {
             move |it: &mut Cluster| down_members.iter().map(|n| it.address(*n)).collect();
         let down_members = self.shell.run(addresses).await;
         let mut checks =
-            vec![permitted_stop_is_safe::check_members(&health, &report.members, &down_members)];
+            vec![permitted_stop_is_safe::check_members(health, &report.members, &down_members)];
         // Problems of the metastore do not make a report about the replicas less true.
-        let is_refilling = health.bookies.0.iter().any(|bookie| bookie.replicas.is_refilling);
+        let is_refilling = health.bookies.iter().any(|bookie| bookie.is_refilling);
         let is_replicated =
             report.is_healthy || (health.under_replicated.is_empty() && !is_refilling);
         if is_replicated || !report.bookies.is_empty() {
@@ -109,23 +110,23 @@ impl Operator {
     }
 
     /// Runs `can-stop` for each daemon.
-    async fn ask_about_each(&self, health: &Health) -> Result<Report, Error> {
-        let catalog = self.session.client.catalog();
+    fn ask_about_each(check: &StopCheck) -> Report {
+        let health = &check.health;
         let mut report = Report { is_healthy: health.is_healthy(), ..Report::default() };
         for member in &health.members.all {
             let stopped = Daemons { members: [member.id].into(), ..Daemons::default() };
-            if health.objections(catalog, &stopped).await?.is_empty() {
+            if check.objections(&stopped).is_empty() {
                 report.members.insert(member.address.clone());
             }
         }
         // If the cluster is healthy, the check of the status includes that of every stop.
         for bookie in health.bookies.in_use().filter(|_| !health.is_healthy()) {
             let stopped = Daemons { bookies: [bookie.id].into(), ..Daemons::default() };
-            if health.objections(catalog, &stopped).await?.is_empty() {
+            if check.objections(&stopped).is_empty() {
                 report.bookies.insert(bookie.id, bookie.name());
             }
         }
-        Ok(report)
+        report
     }
 
     /// Returns for each ledger that is written the entry after the last one that a client was told of.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use futures::future::join_all;
 use inkfast::{BookieId, Client, CreateOptions, Error, LogOptions, Replication};
+use inkfast_control::mover::Mover;
 use tokio::time::sleep;
 
 use crate::process::simulate;
@@ -164,7 +165,7 @@ fn a_replica_that_moves_back_during_its_removal_is_complete() {
                 (scenario.client(machine), ledgers.clone(), [ids[&1], ids[&4]]);
             scenario.finish(scenario.begin(machine, async move {
                 let there_and_back = async |(step, ledger): (u64, _)| {
-                    let mover = inkfast_control::mover::Mover::new(&client);
+                    let mover = Mover::new(&client);
                     mover.transfer(ledger, &[(first, spare)].into()).await.unwrap();
                     sleep(Duration::from_millis(step * 150)).await;
                     mover.set_rate(20_000);
@@ -216,13 +217,13 @@ fn a_move_does_not_skip_the_entries_of_a_bookie_that_restarts() {
                 let remains = client.examine_remains(ledger).await.unwrap();
                 client.force_end(&remains, "a test".to_owned()).await.unwrap();
             }));
-            let (mover, targets) = (
-                inkfast_control::mover::Mover::new(&admin),
-                [(ids[&source], ids[&(3 - source)])].into(),
-            );
-            mover.set_rate(100_000);
-            let moving =
-                scenario.begin(machine, async move { mover.transfer(ledger, &targets).await });
+            let targets = [(ids[&source], ids[&(3 - source)])].into();
+            let client = admin.clone();
+            let moving = scenario.begin(machine, async move {
+                let mover = Mover::new(&client);
+                mover.set_rate(100_000);
+                mover.transfer(ledger, &targets).await
+            });
             scenario.run_for(1);
             scenario.cluster.stop(source);
             assert!(scenario.finish(moving).is_err(), "the move has ended without its source");

@@ -91,10 +91,13 @@ pub(crate) async fn crowded(
     pick: fn(&inkfast::LedgerMetadata) -> &[Fragment],
 ) -> Result<Vec<inkfast::LedgerMetadata>, inkfast::Error> {
     let mut ledgers: Vec<_> = client.list_ledgers(None).try_collect().await?;
-    let places = client.catalog().last_registrations().await?;
+    let roster = client.catalog().roster().await?;
     let is_crowded = |Fragment { ensemble, .. }: &Fragment| {
-        let racks: Vec<_> =
-            ensemble.iter().chain(ensemble).map(|it: &BookieId| &places[it].rack).collect();
+        let racks: Vec<_> = ensemble
+            .iter()
+            .chain(ensemble)
+            .map(|it: &BookieId| &roster.bookies[it].registration.rack)
+            .collect();
         racks.windows(3).any(|write_set| BTreeSet::from_iter(write_set).len() < 3)
     };
     ledgers.retain(|ledger| pick(ledger).iter().any(is_crowded));

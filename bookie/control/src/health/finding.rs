@@ -2,6 +2,8 @@
 
 use inkfast_wire::CertificateState;
 
+use crate::text::Sample;
+
 /// Something that needs an operator's attention.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
@@ -9,6 +11,8 @@ pub struct Finding {
     pub severity: Severity,
     /// What is wrong with which daemon or log, and what to do.
     pub text: String,
+    /// The logs that the text names.
+    pub logs: Vec<String>,
 }
 
 /// How urgent a finding is. The most severe is the least.
@@ -24,17 +28,25 @@ pub enum Severity {
 
 impl Finding {
     pub(super) const fn unhealthy(text: String) -> Self {
-        Self { severity: Severity::Unhealthy, text }
+        Self { severity: Severity::Unhealthy, text, logs: Vec::new() }
     }
 
     pub(super) const fn warning(text: String) -> Self {
-        Self { severity: Severity::Warning, text }
+        Self { severity: Severity::Warning, text, logs: Vec::new() }
+    }
+
+    pub(super) fn about(self, named: &Sample) -> Self {
+        Self { logs: named.logs.clone(), ..self }
     }
 
     pub(super) fn of_certificate(daemon: &str, state: &CertificateState, now_ms: u64) -> Vec<Self> {
         let is_expired = state.is_expired(now_ms);
         let severity = if is_expired { Severity::Unhealthy } else { Severity::Certificate };
-        let finding = |what| Self { severity, text: format!("the certificate of {daemon} {what}") };
+        let finding = |what| Self {
+            severity,
+            text: format!("the certificate of {daemon} {what}"),
+            logs: Vec::new(),
+        };
         state.warnings(now_ms).into_iter().map(finding).collect()
     }
 }

@@ -118,11 +118,16 @@ impl Members {
 
     /// Returns what is wrong with the members.
     pub fn findings(&self) -> Vec<Finding> {
+        self.findings_except(&[])
+    }
+
+    /// Like [`findings`](Self::findings), but omits some members that another finding names.
+    pub(super) fn findings_except(&self, omitted: &[&Member]) -> Vec<Finding> {
         let mut findings = Vec::new();
         if self.leader.is_none() {
             findings.push(Finding::unhealthy(Self::NO_LEADER.to_owned()));
         }
-        for member in &self.all {
+        for member in self.all.iter().filter(|it| omitted.iter().all(|other| other.id != it.id)) {
             let name = format!("metastore member {}", member.address);
             let fault = match &member.report {
                 // Removing a member needs a majority.
@@ -162,4 +167,4 @@ impl Member {
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

@@ -2,14 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use futures::future::try_join4;
-use inkfast::Error;
-use inkfast::placement::Site;
-use inkfast_catalog::Catalog;
 use inkfast_protocol::{LedgerId, LedgerMetadata};
 
 use super::finding::Finding;
-use super::text::{self, NAMED_LEDGERS_MAX};
+use crate::text::Sample;
 use crate::topology::{Misplacement, Topology};
 
 /// The misplaced ledgers among those seen so far.
@@ -21,28 +17,8 @@ pub(super) struct Search {
 #[derive(Default)]
 struct Found {
     ledgers: Vec<LedgerId>,
-    names: Vec<String>,
+    sample: Sample,
     has_open: bool,
-}
-
-/// Reads the topology of all bookies. One that is down counts, because it is expected back.
-pub async fn topology(catalog: &Catalog) -> Result<Topology, Error> {
-    let (mut known, running, drained, read_only) = try_join4(
-        catalog.last_registrations(),
-        catalog.registrations(),
-        catalog.drained_bookies(),
-        catalog.read_only_bookies(),
-    )
-    .await?;
-    // A bookie whose address another one has taken over does not return.
-    let is_succeeded =
-        |addresses: &[String]| running.iter().any(|(_, it)| it.addresses == addresses);
-    let gone: Vec<_> = known.extract_if(.., |_, last| is_succeeded(&last.addresses)).collect();
-    let gone = gone.into_iter().map(|(id, last)| (id, Site::of(&last), false));
-    let others = known.into_iter().chain(running.iter().cloned());
-    let others = others
-        .map(|(id, it)| (id, Site::of(&it), !drained.contains(&id) && !read_only.contains(&id)));
-    Ok(Topology::new(gone.chain(others)))
 }
 
 impl Search {
@@ -55,9 +31,7 @@ impl Search {
         let found = self.found.entry(misplacement).or_default();
         found.ledgers.push(ledger.ledger);
         found.has_open |= ledger.entry_count().is_none();
-        if found.names.len() < NAMED_LEDGERS_MAX {
-            found.names.push(text::ledger(ledger.ledger, ledger.log.as_deref()));
-        }
+        found.sample.add_ledger(ledger.ledger, ledger.log.as_deref());
     }
 
     pub(super) fn ledgers(&self) -> BTreeMap<LedgerId, Misplacement> {
@@ -67,8 +41,8 @@ impl Search {
     }
 
     pub(super) fn findings(&self) -> impl Iterator<Item = Finding> {
-        self.found.iter().map(|(kind, Found { ledgers, names, has_open })| {
-            let ledgers = text::ledgers(ledgers.len(), names);
+        self.found.iter().filter_map(|(kind, Found { sample, has_open, .. })| {
+            let ledgers = sample.describe("ledger")?;
             let open = match has_open {
                 true => "; if an open ledger stays listed, run `inkfast log roll LOG`, or close the ledger",
                 false => "",
@@ -77,10 +51,11 @@ impl Search {
                 "the bookies move the replicas once the missing rack or group has a writable bookie, see \
                  `inkfast ledger list --state misplaced`{open}"
             );
-            match kind {
+            let finding = match kind {
                 Misplacement::Violation => Finding::unhealthy(format!("the placement rule is violated for {ledgers}: {advice}")),
                 Misplacement::Improvable => Finding::warning(format!("a better placement exists for {ledgers}: {advice}")),
-            }
+            };
+            Some(finding.about(sample))
         })
     }
 }

@@ -5,7 +5,8 @@ use inkfast::Client;
 use inkfast_metastore::RemoteMetastore;
 use inkfast_protocol::BookieId;
 
-use super::text::counted;
+use crate::audit::audited_bookies;
+use crate::text::counted;
 
 /// The readiness check of a daemon that has started.
 #[derive(Clone, Debug)]
@@ -54,15 +55,13 @@ impl Readiness {
 }
 
 async fn check_replicas(client: &Client, bookie: BookieId) -> Result<(), String> {
-    let mut status =
-        crate::audit::replication_status(client).await.map_err(|error| error.to_string())?;
-    let under_replicated = status.under_replicated().len();
-    let replicas = status.bookies.remove(&bookie).unwrap_or_default();
-    match replicas.incomplete.len() {
-        _ if !replicas.is_available() => {
-            Err("the bookie's replicas could not be checked".to_owned())
-        }
-        0 if replicas.is_refilling => Err("refilling a data directory".to_owned()),
+    let bookies = audited_bookies(client).await.map_err(|error| error.to_string())?;
+    let under_replicated = bookies.under_replicated().len();
+    let Some(own) = bookies.get(bookie).filter(|own| own.is_available()) else {
+        return Err("the bookie's replicas could not be checked".to_owned());
+    };
+    match own.incomplete.len() {
+        0 if own.is_refilling => Err("refilling a data directory".to_owned()),
         // It may stand in for a bookie that was lost, whose replicas it has yet to get.
         0 if under_replicated > 0 && is_new(client, bookie).await? => Err(format!(
             "the bookie is new, and the cluster has {}",

@@ -1,42 +1,63 @@
-//! Warnings about logs and clocks.
+//! Warnings about logs, retention and clocks.
 
-use inkfast::{Client, Error};
-use inkfast_catalog::Catalog;
+use std::collections::BTreeMap;
+
 use inkfast_catalog::logs::{ROLLED_SEGMENTS_MAX, WARNING_SEGMENTS};
+use inkfast_catalog::retention::expiry::ClockReading;
+use inkfast_protocol::BookieId;
+use inkfast_protocol::messages::Load;
+
+use super::finding::Finding;
+use crate::logs::Logs;
+use crate::text::NAMED_MAX;
 
 /// How far the clocks of bookies may differ. They are read up to a second apart.
 const SKEW_MS_MAX: u64 = 10_000;
 
 /// Returns a warning for each log that approaches the limit of segments.
-pub(super) async fn of_logs(catalog: &Catalog) -> Result<Vec<String>, Error> {
-    let warning = |(log, segments): (String, usize)| {
-        format!(
-            "log {log} has {segments} segments; at {ROLLED_SEGMENTS_MAX} it stops rolling, and its last segment \
-             grows without limit: trim the log, set a retention policy, or check `inkfast log cursors`"
-        )
-    };
-    Ok(catalog.logs_with_segments(WARNING_SEGMENTS).await?.into_iter().map(warning).collect())
+pub(super) fn of_logs(logs: &Logs) -> impl Iterator<Item = Finding> {
+    logs.iter().filter(|(_, log)| log.segments.len() >= WARNING_SEGMENTS).map(|(name, log)| {
+        let text = format!(
+            "log {name} has {} segments; at {ROLLED_SEGMENTS_MAX} it stops rolling, and its last segment \
+             grows without limit: trim the log, set a retention policy, or check `inkfast log cursors`",
+            log.segments.len()
+        );
+        Finding { logs: vec![name.to_owned()], ..Finding::warning(text) }
+    })
 }
 
-/// Returns a warning while retention is paused.
-pub(super) async fn of_retention(catalog: &Catalog) -> Result<Option<String>, Error> {
-    let warning = "retention is paused since the metastore was restored: review the policies with `inkfast log \
-                   list`, then run `inkfast metastore resume-retention`";
-    Ok(catalog.is_retention_paused().await?.then(|| warning.to_owned()))
+/// Returns a warning while retention is paused, or else one for each reason why policies are not enforced.
+pub(super) fn of_retention(is_paused: bool, loads: &BTreeMap<BookieId, Load>) -> Vec<Finding> {
+    if is_paused {
+        let text = "retention is paused since the metastore was restored: review the policies with `inkfast log \
+                    list`, then run `inkfast metastore resume-retention`";
+        return vec![Finding::warning(text.to_owned())];
+    }
+    let mut by_reason = BTreeMap::<_, Vec<_>>::new();
+    for policy in loads.values().flat_map(|load| &load.unenforced_policies) {
+        by_reason.entry(&policy.why).or_default().push(policy.log.clone());
+    }
+    let warning = |(why, mut logs): (&String, Vec<String>)| {
+        let more = if logs.len() > NAMED_MAX { ", ..." } else { "" };
+        logs.truncate(NAMED_MAX);
+        let text =
+            format!("the retention policy of log {}{more} is not enforced: {why}", logs.join(", "));
+        Finding { logs, ..Finding::warning(text) }
+    };
+    by_reason.into_iter().map(warning).collect()
 }
 
 /// Returns a warning if the clocks of the bookies disagree.
-pub(super) async fn of_clocks(client: &Client) -> Result<Option<String>, Error> {
-    let clocks = crate::clocks::read(client).await?;
+pub(super) fn of_clocks(clocks: &BTreeMap<BookieId, ClockReading>) -> Option<Finding> {
     let times =
         || clocks.iter().filter_map(|(bookie, clock)| Some((clock.time_ms?, bookie, &clock.host)));
-    let (Some(slow), Some(fast)) = (times().min(), times().max()) else { return Ok(None) };
-    let ((slow_ms, slow, slow_host), (fast_ms, fast, fast_host)) = (slow, fast);
-    Ok((fast_ms - slow_ms > SKEW_MS_MAX).then(|| {
-        format!(
+    let (slow_ms, slow, slow_host) = times().min()?;
+    let (fast_ms, fast, fast_host) = times().max()?;
+    (fast_ms - slow_ms > SKEW_MS_MAX).then(|| {
+        Finding::warning(format!(
             "the clock of bookie {fast} at {fast_host} is {} s ahead of that of bookie {slow} at {slow_host}, so \
              records expire that much later: synchronize the clocks",
             (fast_ms - slow_ms) / 1000
-        )
-    }))
+        ))
+    })
 }

@@ -1,36 +1,95 @@
-//! Chooses the moves of a ledger's replicas, from the bookies that are running now.
+//! Chooses the moves of a ledger's replicas, from the roster and the ledger's metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use inkfast::Error;
-use inkfast::internal::Registry;
-use inkfast::placement::{self, Purpose, Rule, Vacancies};
+use inkfast::placement::{self, Candidate, Purpose, Rule, Site, Vacancies};
+use inkfast_catalog::roster::{Roster, RosterEntry};
 use inkfast_protocol::repair::LostCopies;
 use inkfast_protocol::{BookieId, EntryId, Fragment, LedgerMetadata};
 
-use crate::rebalance::plan as balance;
+use crate::rebalance::plan::is_harmless;
 
 /// New bookies for some places of a fragment.
-pub(super) struct Move {
-    pub(super) fragment: Fragment,
+pub(crate) struct Move {
+    pub(crate) fragment: Fragment,
     /// The fragment's last entry, unless it is empty.
-    pub(super) last: Option<EntryId>,
-    pub(super) replacements: BTreeMap<usize, BookieId>,
+    pub(crate) last: Option<EntryId>,
+    pub(crate) replacements: BTreeMap<usize, BookieId>,
+}
+
+/// The bookies that replicas can move between.
+pub(crate) struct Targets<'a> {
+    pub(crate) roster: &'a Roster,
+    /// The bookies that have recently failed for this process, each with whether it is still unresponsive.
+    pub(crate) failures: BTreeMap<BookieId, bool>,
+}
+
+impl Move {
+    /// Panics unless the move leaves the ledger with as many replicas of each entry as before.
+    pub(crate) fn assert_safe(&self, ledger: &LedgerMetadata) {
+        let mut fixed = ledger.fixed_fragments();
+        assert!(
+            fixed.any(|(fragment, last)| *fragment == self.fragment && last == self.last),
+            "a move would omit entries of ledger {}",
+            ledger.ledger
+        );
+        let ensemble = self.fragment.ensemble.iter().enumerate();
+        let after: BTreeSet<_> =
+            ensemble.map(|(place, old)| self.replacements.get(&place).unwrap_or(old)).collect();
+        assert!(
+            after.len() >= BTreeSet::from_iter(&self.fragment.ensemble).len(),
+            "a move would put two replicas of ledger {} on one bookie",
+            ledger.ledger
+        );
+    }
+}
+
+impl Targets<'_> {
+    pub(crate) fn is_responsive(&self, bookie: BookieId) -> bool {
+        self.roster.is_running(bookie) && self.failures.get(&bookie) != Some(&true)
+    }
+
+    /// Returns the writable bookies. One that has the address of a bookie in the ensemble may only take its place.
+    /// Otherwise two replicas of an entry would depend on the same machine.
+    fn candidates(&self, ensemble: &[BookieId]) -> Vec<Candidate> {
+        let candidate = |(&bookie, entry): (&BookieId, &RosterEntry)| {
+            let registration = &entry.registration;
+            let is_predecessor = |other: &&BookieId| {
+                let other = self.roster.bookies.get(other);
+                other.is_some_and(|it| {
+                    it.is_replaced && it.registration.addresses == registration.addresses
+                })
+            };
+            (entry.is_writable() && self.is_responsive(bookie)).then(|| Candidate {
+                failed_lately: self.failures.contains_key(&bookie),
+                predecessor: ensemble.iter().find(is_predecessor).copied(),
+                ..Candidate::new(bookie, Site::of(registration), registration.free_bytes)
+            })
+        };
+        self.roster.bookies.iter().filter_map(candidate).collect()
+    }
+
+    fn sites(&self, bookies: &[BookieId]) -> Vec<Option<Site>> {
+        let site = |bookie| Some(Site::of(&self.roster.bookies.get(bookie)?.registration));
+        bookies.iter().map(site).collect()
+    }
 }
 
 /// Replaces lost or drained bookies, as far as there are others. Fails if none can be replaced.
-pub(super) fn replace(
-    registry: &Registry,
+pub(crate) fn replace(
+    bookies: &Targets<'_>,
     metadata: &LedgerMetadata,
     leaving: &BTreeSet<BookieId>,
 ) -> Result<Vec<Move>, Error> {
-    let (rule, lost) = (Rule::of(metadata), metadata.lost_copies(leaving));
+    let rule = Rule::of(metadata);
+    let lost = metadata.lost_copies(leaving);
     let is_needed = !lost.is_empty();
     let choose = |LostCopies { fragment, last, places }| {
         let ensemble = &fragment.ensemble;
-        let mut candidates = registry.candidates(ensemble);
+        let mut candidates = bookies.candidates(ensemble);
         candidates.retain(|it| !ensemble.contains(&it.bookie) && !leaving.contains(&it.bookie));
-        let vacancies = Vacancies { ensemble, sites: &registry.sites(ensemble), places };
+        let vacancies = Vacancies { ensemble, sites: &bookies.sites(ensemble), places };
         let replacements = placement::replacements(&candidates, rule, &vacancies, Purpose::Repair);
         (!replacements.is_empty()).then_some(Move { fragment, last, replacements })
     };
@@ -46,11 +105,12 @@ pub(super) fn replace(
 }
 
 /// Improves the placement of the fragments whose bookies all run. The others need a repair first.
-pub(super) fn improve(registry: &Registry, metadata: &LedgerMetadata) -> Vec<Move> {
+pub(crate) fn improve(bookies: &Targets<'_>, metadata: &LedgerMetadata) -> Vec<Move> {
     let choose = |(fragment, last): (&Fragment, _)| {
         let ensemble = &fragment.ensemble[..];
-        registry.down(&ensemble.iter().copied().collect()).is_empty().then_some(())?;
-        let (candidates, sites) = (registry.candidates(ensemble), registry.sites(ensemble));
+        ensemble.iter().all(|bookie| bookies.is_responsive(*bookie)).then_some(())?;
+        let candidates = bookies.candidates(ensemble);
+        let sites = bookies.sites(ensemble);
         let replacements =
             placement::improvement(&candidates, Rule::of(metadata), (ensemble, &sites));
         (!replacements.is_empty()).then(|| Move { fragment: fragment.clone(), last, replacements })
@@ -59,13 +119,13 @@ pub(super) fn improve(registry: &Registry, metadata: &LedgerMetadata) -> Vec<Mov
 }
 
 /// Moves the replicas that are still on the keys of `targets`. The plan was made earlier, so it is checked again.
-pub(super) fn transfer(
-    registry: &Registry,
+pub(crate) fn transfer(
+    bookies: &Targets<'_>,
     metadata: &LedgerMetadata,
     targets: &BTreeMap<BookieId, BookieId>,
 ) -> Result<Vec<Move>, Error> {
     let involved = Vec::from_iter(metadata.bookies().into_iter().chain(targets.values().copied()));
-    let sites: BTreeMap<_, _> = involved.iter().zip(registry.sites(&involved)).collect();
+    let sites: BTreeMap<_, _> = involved.iter().zip(bookies.sites(&involved)).collect();
     let obstacle = |why: String| {
         Error::NotEnoughBookies(format!("cannot move ledger {}: {why}", metadata.ledger))
     };
@@ -77,13 +137,11 @@ pub(super) fn transfer(
         if replacements.is_empty() {
             continue;
         }
-        let needed = fragment.ensemble.iter().chain(replacements.values()).copied().collect();
-        if let Some(bookie) = registry.down(&needed).first() {
+        let mut needed = fragment.ensemble.iter().chain(replacements.values());
+        if let Some(bookie) = needed.find(|bookie| !bookies.is_responsive(**bookie)) {
             return Err(obstacle(format!("bookie {bookie} is down")));
         }
-        if !balance::is_harmless(Rule::of(metadata), fragment, targets, |it| {
-            sites.get(it)?.as_ref()
-        }) {
+        if !is_harmless(Rule::of(metadata), fragment, targets, |it| sites.get(it)?.as_ref()) {
             return Err(obstacle(
                 "its bookies have changed since the rebalance was planned".to_owned(),
             ));

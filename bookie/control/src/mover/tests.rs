@@ -6,7 +6,7 @@ use inkfast::{Budgets, Client, Deadlines, Error};
 use inkfast_catalog::{Catalog, Registration};
 use inkfast_metastore::{MemoryMetastore, Metastore};
 use inkfast_protocol::log::VersionedLedger;
-use inkfast_protocol::messages::{FenceStatus, kind};
+use inkfast_protocol::messages::kind;
 use inkfast_protocol::{Entry, EntryHeader, EntryId, LedgerMetadata, Refusal, Replication};
 use inkfast_wire::{
     CertificateAuthority, Endpoint, Frame, Identity, Net, Peer, Role, ServerConfig, Service,
@@ -73,35 +73,6 @@ async fn a_repair_does_not_wait_for_an_entry_without_a_copy() {
     let repair = mover.fetch(&ledger, 0, bookie(1), EntryId::FIRST..=EntryId::FIRST);
     let repaired = timeout(PATIENCE, repair).await.expect("others can be repaired");
     assert!(matches!(repaired, Err(Error::Unreadable { .. })), "{repaired:?}");
-}
-
-/// Answers every request with the same frame.
-#[derive(Clone)]
-struct FixedBookie(Frame);
-
-impl Service for FixedBookie {
-    async fn serve(&self, _: Arc<Peer>, mut stream: Stream) {
-        stream.receiver.next().await.unwrap();
-        stream.sender.send(&self.0).await.unwrap();
-        stream.sender.finish();
-    }
-}
-
-/// A ledger without a writer may be recovered, which fences its writer if there is one after all.
-#[tokio::test]
-async fn a_bookie_that_does_not_say_whether_there_is_a_writer_may_have_one() {
-    let default = FenceStatus::default();
-    for (status, expected) in [
-        (FenceStatus { has_no_writer: true, ..default }, false),
-        (FenceStatus { has_writer: true, ..default }, true),
-        (default, true),
-    ] {
-        let (client, ledger) =
-            start(FixedBookie(Frame::message(kind::FENCE_STATUS, &status))).await;
-        client.bookies().connections().registry().until_loaded().await;
-        let may_have_writer = Mover::new(&client).may_have_writer(ledger.value.ledger).await;
-        assert_eq!(may_have_writer.unwrap(), expected, "{status:?}");
-    }
 }
 
 #[tokio::test]

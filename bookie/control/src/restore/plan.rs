@@ -16,6 +16,7 @@ use inkfast_protocol::rebuild::{
 use inkfast_protocol::{BookieId, EntryId, ForcedEnd, LedgerId, LedgerMetadata, LedgerState};
 use prost::Message;
 
+use super::fate::{self, Evidence, Fate};
 use super::report::{InForce, Report};
 
 #[cfg(test)]
@@ -66,6 +67,8 @@ pub struct Plan {
     first_since_restore: Option<LedgerId>,
     inventory: Inventory,
     report: Report,
+    /// Whether the writers are fenced, and the operator has accepted any loss.
+    may_be_written: bool,
 }
 
 /// The links that the bookies have for ledgers that the snapshot lacks, by the name of their log.
@@ -74,10 +77,16 @@ type Links = BTreeMap<String, Vec<Link>>;
 impl Plan {
     /// Rolls a snapshot forward. Afterwards, each of the [`closings`](Self::closings) is to be carried out.
     pub(super) fn new(snapshot: Snapshot, inventory: Inventory) -> Result<Self, CatalogError> {
-        let (ledgers, unclosed, ends, report) = Default::default();
-        let first_since_restore = snapshot.first_ledger_since_restore();
-        let mut plan =
-            Self { snapshot, ledgers, unclosed, ends, first_since_restore, inventory, report };
+        let mut plan = Self {
+            first_since_restore: snapshot.first_ledger_since_restore(),
+            snapshot,
+            ledgers: BTreeMap::new(),
+            unclosed: BTreeMap::new(),
+            ends: BTreeMap::new(),
+            inventory,
+            report: Report::default(),
+            may_be_written: false,
+        };
         plan.take_known_ledgers();
         let (links, unlabelled) = plan.add_new_ledgers();
         let logs = plan.relink_logs(links)?;
@@ -112,6 +121,14 @@ impl Plan {
         self.ledgers.insert(closed.ledger, closed);
     }
 
+    pub(super) fn highest_ledger(&self) -> Option<LedgerId> {
+        self.ledgers.keys().next_back().copied()
+    }
+
+    pub(super) const fn permit_writing(&mut self) {
+        self.may_be_written = true;
+    }
+
     /// Returns what the restore has found.
     pub fn report(&self) -> Report {
         let in_force = InForce::of(&self.snapshot);
@@ -119,7 +136,23 @@ impl Plan {
     }
 
     /// Writes the catalog to the empty state of a new metastore, and fences all earlier writers.
+    ///
+    /// # Panics
+    /// Panics if the plan is that of a dry run, or risks a loss that was not accepted.
     pub fn write(self, rows: &mut impl RowsMut) -> Result<(), StateError> {
+        assert!(self.may_be_written, "the restore is a dry run, or its loss was not accepted");
+        for (id, ledger) in &self.ledgers {
+            assert!(ledger.state != LedgerState::Open, "the writer of ledger {id} could continue");
+            assert!(
+                !self.inventory.can_close || ledger.entry_count().is_some(),
+                "the end of ledger {id} was not determined"
+            );
+        }
+        let is_listed = |id| self.ledgers.contains_key(id);
+        assert!(
+            !self.report.deleted_ledgers.iter().any(is_listed),
+            "a listed ledger would be deleted"
+        );
         let mut snapshot = self.snapshot;
         let named = self.ledgers.values().flat_map(LedgerMetadata::bookies);
         // A bookie that is lost must be known, so that its ledgers are repaired.
@@ -142,7 +175,8 @@ impl Plan {
         let is_everyone_here =
             self.absent_bookies([]).is_empty() && self.incomplete_bookies().count() == 0;
         for mut metadata in known {
-            let (id, holdings) = (metadata.ledger, self.holdings(metadata.ledger));
+            let id = metadata.ledger;
+            let holdings = self.holdings(id);
             let known_from = metadata.last_fragment().first;
             roll_forward(&mut metadata, holdings);
             if !self.inventory.has_mirror {
@@ -151,20 +185,19 @@ impl Plan {
                 // The mirror may be stale. Only a complete bookie proves that its replica is gone.
                 follow_moves_from(&mut metadata, holdings, |bookie| self.is_complete(bookie));
             }
-            // The tombstones may have been lost with replaced disks.
-            let is_gone = !self.inventory.has_mirror
-                && is_everyone_here
-                && holdings.is_empty()
-                && metadata.entry_count() > Some(0);
-            // A mirror has each deletion before its tombstones, unless an earlier restore has undone it.
-            let is_revived = self.inventory.has_mirror
-                && self.precedes_restore(id)
-                && self.may_have_replica(&metadata);
-            let is_deleted = !is_revived && self.has_tombstone(id);
+            let fate = fate::decide(Evidence {
+                is_mirror: self.inventory.has_mirror,
+                has_tombstone: self.has_tombstone(id),
+                precedes_restore: self.precedes_restore(id),
+                may_have_replica: self.may_have_replica(&metadata),
+                has_vanished: is_everyone_here
+                    && holdings.is_empty()
+                    && metadata.entry_count() > Some(0),
+            });
             self.snapshot.keys.remove(&Key::Ledger(id).to_string());
             self.add(metadata, known_from);
-            if is_deleted || is_gone {
-                self.remove(id, is_deleted);
+            if fate != Fate::Keep {
+                self.remove(id, fate == Fate::Delete);
             }
         }
     }
@@ -172,7 +205,9 @@ impl Plan {
     /// Adds the ledgers that only the bookies know. Also returns the highest id of those without a label: a writer
     /// of an earlier release may have appended any of them to any log.
     fn add_new_ledgers(&mut self) -> (Links, Option<LedgerId>) {
-        let (mut links, mut unlabelled, mut new) = (Links::new(), None, Vec::new());
+        let mut links = Links::new();
+        let mut unlabelled = None;
+        let mut new = Vec::new();
         for (id, holdings) in &self.inventory.ledgers {
             let is_known = self.ledgers.contains_key(id) || self.has(Key::Ledger(*id));
             if is_known || self.is_deleted(*id) || holdings.values().all(|it| it.last.is_none()) {
@@ -207,7 +242,8 @@ impl Plan {
         &mut self,
         mut links: Links,
     ) -> Result<Vec<(String, LogMetadata)>, CatalogError> {
-        let (mut known, mut logs) = (BTreeMap::new(), Vec::new());
+        let mut known = BTreeMap::new();
+        let mut logs = Vec::new();
         for (key, value) in self.snapshot.of_kind(Kind::Log) {
             if let Key::Log(name) = key {
                 let log = LogMetadata::decode(value)?;
@@ -271,7 +307,8 @@ impl Plan {
         let uncertain = open.iter().filter(is_uncertain).map(|it| it.ledger).collect();
         let unsure = absent.into_iter().chain(self.incomplete_bookies());
         self.report.unsure_bookies = unsure.map(|id| (id, self.snapshot.address_of(id))).collect();
-        (self.report.unsure_count, self.report.uncertain_ledgers) = (count, uncertain);
+        self.report.unsure_count = count;
+        self.report.uncertain_ledgers = uncertain;
     }
 
     /// Stores the logs. A log whose last records may be missing gets a gap at its next takeover.

@@ -38,7 +38,7 @@ pub struct Report {
     pub uncertain_ledgers: BTreeSet<LedgerId>,
     /// The logs whose last confirmed records may be only on these bookies.
     pub uncertain_logs: Vec<String>,
-    /// Whether a bookie is down although the others cannot tell what depends on it, as in earlier releases.
+    /// Whether a bookie is down although the others cannot tell what depends on it.
     pub needs_all_bookies: bool,
     /// The rules of the restored catalog.
     pub in_force: InForce,

@@ -25,7 +25,7 @@ pub(super) struct Source {
     /// The name in its certificate.
     pub(super) name: String,
     remote: Remote,
-    /// None if the bookie is of an earlier release, or this process is no admin.
+    /// This is `None` if this process is no admin.
     state: Option<SurveyResult>,
 }
 

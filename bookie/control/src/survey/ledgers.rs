@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use inkfast::{BookieId, LedgerId, LedgerMetadata, LedgerState, Replication};
 
+use crate::ends::Size;
 use crate::health::Health;
 
 /// The ledgers of a survey.
@@ -28,17 +29,6 @@ pub struct Ledger {
     /// The payload bytes before the last fragment.
     length_before: u64,
     replicas: Box<[Replica]>,
-}
-
-/// The size of a ledger.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Size {
-    /// The entries that any bookie has stored.
-    pub entries: u64,
-    /// The payload bytes of those entries.
-    pub bytes: u64,
-    /// The entries that are known to be confirmed.
-    pub confirmed: u64,
 }
 
 /// Writes per second.
@@ -98,7 +88,7 @@ impl Ledger {
     }
 
     /// Returns the bookies of the fragment that is being written.
-    pub(super) fn current_bookies(&self) -> impl Iterator<Item = BookieId> {
+    fn current_bookies(&self) -> impl Iterator<Item = BookieId> {
         self.replicas.iter().filter(|replica| replica.is_current).map(|replica| replica.bookie)
     }
 
@@ -149,7 +139,7 @@ pub(super) fn set_rates(
             before.zip(ledger.size).map(|(before, now)| Rate::between(before, now, elapsed));
     }
     // Nobody writes to a ledger whose bookies are all down.
-    let is_up = |bookie| health.bookies.0.iter().any(|it| it.id == bookie && !it.is_down());
+    let is_up = |bookie| health.bookies.get(bookie).is_some_and(|it| !it.is_down());
     let counts = |it: &&Ledger| it.rate.is_some() || it.current_bookies().any(is_up);
     Rate::sum(ledgers.values().filter(counts).map(|ledger| ledger.rate))
 }

@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use super::ledgers::{Ledger, Ledgers, Rate};
 use crate::health::Health;
+use crate::logs::Logs;
 
 /// A log's figures. The field names are part of the JSON output. Null means unknown.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -44,11 +45,13 @@ pub struct LogStats {
     pub under_replicated_segments: usize,
     /// The segments in the wrong racks or group.
     pub misplaced_segments: usize,
+    /// Why the log could not be taken over now. Null if it could, or if it is sealed.
+    pub takeover_obstacle: Option<String>,
 }
 
 /// Returns the figures of all logs, sorted by name.
 pub(super) fn summarize(
-    logs: Vec<(String, LogMetadata)>,
+    logs: &Logs,
     ledgers: &Ledgers,
     cursors: &BTreeMap<LedgerId, u64>,
     health: &Health,
@@ -60,14 +63,14 @@ pub(super) fn summarize(
         *sum = Rate::sum([*sum, rate].into_iter());
     }
     let down: HashSet<_> =
-        health.bookies.0.iter().filter(|it| it.is_down()).map(|it| it.id).collect();
+        health.bookies.iter().filter(|it| it.is_down()).map(|it| it.id).collect();
     let is_unavailable = |ledger: &&Ledger| ledger.bookies().all(|bookie| down.contains(&bookie));
-    let stats = |(name, log): (String, LogMetadata)| {
+    let stats = |(name, log): (&str, &LogMetadata)| {
         let ids = || log.segments.iter().map(|segment| segment.ledger);
         let add = |sum: u64, ledger: &Ledger| Some(sum.saturating_add(ledger.size?.bytes));
         let last = ledgers.get(&log.last().ledger);
         let next = last.and_then(|it| Some(log.last().first.saturating_add(it.size?.confirmed)));
-        let (rate, cursor) = (rates.get(name.as_str()).copied().flatten(), cursors.get(&log.id));
+        let (rate, cursor) = (rates.get(name).copied().flatten(), cursors.get(&log.id));
         LogStats {
             first: log.first(),
             next,
@@ -90,10 +93,9 @@ pub(super) fn summarize(
                 .filter(|id| health.under_replicated.contains_key(id))
                 .count(),
             misplaced_segments: ids().filter(|id| health.misplaced.contains_key(id)).count(),
-            log: name,
+            takeover_obstacle: health.blocked_logs.get(name).map(ToString::to_string),
+            log: name.to_owned(),
         }
     };
-    let mut logs: Vec<_> = logs.into_iter().map(stats).collect();
-    logs.sort_by(|one, other| one.log.cmp(&other.log));
-    logs
+    logs.iter().map(stats).collect()
 }

@@ -1,7 +1,10 @@
 //! Cursors: who may change them, and what the leader adds to the transactions that depend on them.
 
+use std::collections::BTreeMap;
+
 use inkfast_metastore::state::StateError;
 use inkfast_metastore::{Condition, TRANSACTION_OPERATIONS_MAX, Transaction, Write};
+use inkfast_protocol::{LedgerId, LedgerMetadata};
 use inkfast_wire::Role;
 use prost::Message;
 
@@ -9,8 +12,16 @@ use super::logs::LogChange;
 use super::{Change, Objection, value, written};
 use crate::Key;
 use crate::access::{AccessRules, Right};
-use crate::proto::CursorOwner;
+use crate::proto::{CursorOwner, LogRetention};
+use crate::retention::expiry::ClosedSegments;
 use crate::store::at;
+
+/// The positions between which a transaction moves the cursors of a log back. A new cursor comes from the highest one.
+#[derive(Clone, Copy)]
+struct Rewind {
+    from: u64,
+    to: u64,
+}
 
 impl Change<'_> {
     /// Fails unless the client may move, create or delete a cursor.
@@ -49,35 +60,64 @@ impl Change<'_> {
     /// Returns what the leader adds to the transaction.
     pub(super) fn complete(&self) -> Result<Transaction, StateError> {
         let mut added = Transaction::new();
-        let mut rewound = Vec::new();
+        let mut rewinds = BTreeMap::<LedgerId, Rewind>::new();
         for (key, write) in &self.writes {
             if let Key::Log(name) = key {
                 added.conditions.extend(self.policy_in_force(name)?);
             }
             let Some(id) = key.log_id() else { continue };
             if !self.conditions.contains(key) && self.needs_condition(key, write, &added)? {
-                added.conditions.push(at(key.clone(), self.entry(key)?.map(|found| found.version)));
+                added.conditions.push(self.unchanged(key)?);
             }
             let Key::Cursor(..) = key else { continue };
             added = self.with_owner(added, key, write)?;
-            let before = self.stored::<u64>(key)?;
-            let is_rewind =
-                written::<u64>(write).is_some_and(|now| before.is_none_or(|before| now < before));
-            if is_rewind && !rewound.contains(&id) {
-                rewound.push(id);
+            let from = self.stored::<u64>(key)?.unwrap_or(u64::MAX);
+            if let Some(to) = written::<u64>(write).filter(|to| *to < from) {
+                let all = rewinds.entry(id).or_insert(Rewind { from, to });
+                *all = Rewind { from: all.from.max(from), to: all.to.min(to) };
             }
         }
-        // A new version of the policy fails every trim that was decided without these cursors.
-        for key in
-            rewound.into_iter().map(Key::Retention).filter(|key| !self.writes.contains_key(key))
-        {
-            let policy = self.entry(&key)?;
-            added.conditions.push(at(key.clone(), policy.as_ref().map(|policy| policy.version)));
-            if let Some(policy) = policy {
-                added = added.put(key, policy.value);
+        rewinds.retain(|id, _| !self.writes.contains_key(&Key::Retention(*id)));
+        for (id, rewind) in rewinds {
+            let key = Key::Retention(id);
+            added.conditions.push(self.unchanged(&key)?);
+            match (self.leaves_trims_valid(id, rewind)?, self.entry(&key)?) {
+                (Some(conditions), _) => added.conditions.extend(conditions),
+                // A new version of the policy fails every trim that was decided without these cursors.
+                (None, Some(policy)) => added = added.put(key, policy.value),
+                (None, None) => {}
             }
         }
         Ok(added)
+    }
+
+    /// Returns the conditions under which no trim by a log's policy depends on a rewind; none if one may. A consumer
+    /// that often retries would otherwise fail every trim.
+    fn leaves_trims_valid(
+        &self,
+        id: LedgerId,
+        Rewind { from, to }: Rewind,
+    ) -> Result<Option<Vec<Condition>>, StateError> {
+        let Some(policy) = self.stored::<LogRetention>(&Key::Retention(id))? else {
+            return Ok(None);
+        };
+        if policy.ignores_cursors {
+            return Ok(Some(Vec::new()));
+        }
+        let Some(log) = self.log(&policy.log)?.filter(|log| log.id == id) else { return Ok(None) };
+        let last = Key::Ledger(log.last().ledger);
+        let Some(ledger) = self.stored::<LedgerMetadata>(&last)? else { return Ok(None) };
+        let closed = ClosedSegments { log: &log, last_count: ledger.entry_count() };
+        Ok(match from > log.last().first {
+            _ if closed.is_reentered(from, to) => None,
+            // Another segment could end between the two positions before the transaction is applied.
+            true => Some(vec![self.unchanged(&Key::Log(policy.log))?, self.unchanged(&last)?]),
+            false => Some(Vec::new()),
+        })
+    }
+
+    fn unchanged(&self, key: &Key) -> Result<Condition, StateError> {
+        Ok(at(key.clone(), self.entry(key)?.map(|found| found.version)))
     }
 
     /// Returns whether the verdict has depended on a key, which clients of earlier releases write without a

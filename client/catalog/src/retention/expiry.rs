@@ -94,13 +94,19 @@ impl Clocks {
 impl ClosedSegments<'_> {
     /// Returns the position after each closed segment, oldest first.
     fn ends(&self) -> impl DoubleEndedIterator<Item = u64> {
-        let last = self.last_count.map(|count| self.log.last().first + count);
+        let last = self.last_count.map(|count| self.log.last().first.saturating_add(count));
         self.log.segments[1..].iter().map(|next| next.first).chain(last)
     }
 
     /// Returns the position after the last closed segment.
     pub fn end(&self) -> u64 {
         self.ends().next_back().unwrap_or_else(|| self.log.first())
+    }
+
+    /// Returns whether a cursor that moves back from one position to another needs a closed segment that it had passed.
+    /// Otherwise the move cannot change what a policy deletes.
+    pub fn is_reentered(&self, from: u64, to: u64) -> bool {
+        self.ends().any(|end| to < end && end <= from)
     }
 
     /// Returns whether some records in closed segments have no close time yet.
@@ -151,14 +157,21 @@ impl ClosedSegments<'_> {
         let by_size = policy.bytes.and_then(|limit| self.first_to_keep(limit, lengths));
         let expired_before = self.boundary(by_age.max(by_size).unwrap_or_default());
         let slowest = cursors.iter().min_by_key(|(_, position)| **position);
-        match slowest.filter(|(_, position)| !policy.ignores_cursors && **position < expired_before)
+        let expiry = match slowest
+            .filter(|(_, position)| !policy.ignores_cursors && **position < expired_before)
         {
             Some((name, position)) if expired_before > self.log.first() => {
                 let delete_before = self.boundary(*position);
                 Expiry { expired_before, delete_before, held_by: Some(name.clone()) }
             }
             _ => Expiry { expired_before, delete_before: expired_before, held_by: None },
-        }
+        };
+        let is_passed = |position: &u64| expiry.delete_before <= self.log.first().max(*position);
+        assert!(
+            policy.ignores_cursors || cursors.values().all(is_passed),
+            "a cursor needs expired records"
+        );
+        expiry
     }
 
     /// Returns the start of the newest segment from which the closed segments hold at least `limit` bytes.

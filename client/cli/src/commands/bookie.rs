@@ -7,19 +7,22 @@ use std::time::Duration;
 
 use inkfast::BookieId;
 use inkfast::config::parse_duration;
-use inkfast_catalog::{Catalog, Registration};
-use inkfast_control::health::Bookies;
+use inkfast_catalog::Catalog;
+use inkfast_catalog::roster::RosterEntry;
+use inkfast_control::bookies::Bookies;
 use uuid::Uuid;
 
 use crate::config::{self, User};
 use crate::error::CommandError;
 use crate::output::{Output, print_line};
+use checks::{Force, check_read_only};
 use details::BookieDetails;
-use drain::{Force, check_dispensable, decommission, drain};
+use drain::{decommission, drain};
 use impact::ImpactView;
 use rebalance::RebalanceArgs;
 use view::BookiesView;
 
+mod checks;
 mod details;
 mod drain;
 mod impact;
@@ -60,6 +63,7 @@ pub(crate) enum BookieCommand {
     ///
     /// The bookie may be running or down. During the drain, it refuses writes but still serves
     /// reads. The drain continues if you interrupt this command; run it again to see the progress.
+    /// If takeovers need a bookie that is down, its drain begins only when there is a spare bookie.
     Drain(LeavingArgs),
     /// Cancels a drain, so that the bookie accepts writes again
     StopDrain(BookieArgs),
@@ -141,8 +145,7 @@ impl BookieCommand {
         let catalog = Catalog::new(Arc::new(config::metastore(user, config)?));
         match self {
             Self::List(output) => {
-                let status = catalog.replication_status().await?;
-                Ok(output.print(&BookiesView::new(&Bookies::read(&catalog, status).await?))?)
+                Ok(output.print(&BookiesView::new(&Bookies::read(&catalog).await?))?)
             }
             Self::Show(ShowArgs { bookie, output }) => {
                 let bookie = resolve(&catalog, &bookie.bookie).await?;
@@ -168,7 +171,7 @@ impl BookieCommand {
             Self::ReadOnly { bookie, state, force } => {
                 let bookie = resolve(&catalog, &bookie).await?;
                 if state == Switch::On {
-                    check_dispensable(&catalog, bookie, force, config).await?;
+                    check_read_only(&catalog, bookie, force, config).await?;
                 }
                 catalog.set_read_only(bookie, state == Switch::On).await?;
                 let state = if state == Switch::On { "read-only" } else { "no longer read-only" };
@@ -226,27 +229,16 @@ fn milliseconds(duration: Duration) -> u64 {
 pub(super) async fn resolve(catalog: &Catalog, bookie: &str) -> Result<BookieId, CommandError> {
     let unknown =
         || CommandError::Failed(format!("bookie {bookie} not found; see `inkfast status`"));
-    if let Ok(id) = Uuid::parse_str(bookie) {
-        let known = catalog.cookie(BookieId(id)).await?;
-        return known.map(|_| BookieId(id)).ok_or_else(unknown);
+    let roster = catalog.roster().await?;
+    if let Ok(id) = Uuid::parse_str(bookie).map(BookieId) {
+        return roster.bookies.contains_key(&id).then_some(id).ok_or_else(unknown);
     }
-    let running = catalog.registrations().await?;
-    let is_at = |found: &Registration| found.addresses.iter().any(|address| address == bookie);
-    if let Some((id, _)) = running.iter().find(|(_, found)| is_at(found)) {
-        return Ok(*id);
+    let is_at = |entry: &RosterEntry| entry.registration.addresses.iter().any(|it| it == bookie);
+    if let Some(running) = roster.select(|entry| entry.is_running && is_at(entry)).next() {
+        return Ok(running);
     }
-    let mut found = Vec::new();
-    for id in catalog.bookies().await? {
-        let was_there = async || {
-            catalog.last_registration(id).await.map(|last| last.is_some_and(|it| is_at(&it)))
-        };
-        let has_name = async || {
-            catalog.cookie(id).await.map(|found| found.is_some_and(|it| it.name == bookie))
-        };
-        if was_there().await? || has_name().await? {
-            found.push(id);
-        }
-    }
+    let found: Vec<_> =
+        roster.select(|entry| is_at(entry) || entry.cookie.name == bookie).collect();
     match found[..] {
         [] => Err(unknown()),
         [id] => Ok(id),

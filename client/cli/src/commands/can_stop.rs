@@ -7,8 +7,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::future::join_all;
-use inkfast::Client;
-use inkfast_control::health::{Bookie, Daemons, Health, Member};
+use inkfast_catalog::rack_label;
+use inkfast_control::bookies::Bookie;
+use inkfast_control::health::{Daemons, Health, Member, StopCheck};
 use serde::Serialize;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
@@ -28,7 +29,7 @@ pub(crate) struct CanStopArgs {
     daemons: Vec<String>,
     /// Stands for all daemons with this rack label. A daemon without a label is in the rack of the others on its
     /// host, or else counts as part of every rack. Repeat it for several racks
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = |text: &str| rack_label(text).ok_or("the label is empty"))]
     rack: Vec<String>,
     /// Repeats the check until the answer is yes, for at most this long, such as 10m
     #[arg(long, value_name = "DURATION", value_parser = inkfast::config::parse_duration)]
@@ -61,8 +62,8 @@ impl CanStopArgs {
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         let (mut checkup, mut wait) = (Checkup::new(config)?, Wait::new(self.wait));
         loop {
-            let verdict = match checkup.read().await {
-                Ok((health, client)) => self.verdict(&health, client).await?,
+            let verdict = match checkup.read(StopCheck::read).await {
+                Ok(check) => self.verdict(&check).await?,
                 Err(reasons) => Verdict { reasons, ..Verdict::default() },
             };
             if verdict.can_stop || !wait.pause(&verdict.reasons).await {
@@ -75,11 +76,11 @@ impl CanStopArgs {
     }
 
     /// Fails if an argument matches no daemon.
-    async fn verdict(&self, health: &Health, client: &Client) -> Result<Verdict, CommandError> {
+    async fn verdict(&self, check: &StopCheck) -> Result<Verdict, CommandError> {
+        let health = &check.health;
         let stopped = self.find(health).await?;
-        let objections = health.objections(client.catalog(), &stopped).await;
-        let reasons = objections.unwrap_or_else(|error| vec![error.to_string()]);
-        let bookies = health.bookies.0.iter().filter(|it| stopped.bookies.contains(&it.id));
+        let reasons = check.objections(&stopped);
+        let bookies = health.bookies.iter().filter(|it| stopped.bookies.contains(&it.id));
         let members = health.members.all.iter().filter(|it| stopped.members.contains(&it.id));
         Ok(Verdict {
             unverified_bookies: Vec::new(),
@@ -92,8 +93,8 @@ impl CanStopArgs {
 
     /// Returns the daemons that the arguments name. Daemons of one machine may advertise different names for it.
     async fn find(&self, health: &Health) -> Result<Daemons, CommandError> {
-        let (bookies, members) = (&health.bookies.0, &health.members.all);
-        let known = bookies.iter().flat_map(|bookie| &bookie.place.addresses);
+        let (bookies, members) = (&health.bookies, &health.members.all);
+        let known = bookies.iter().flat_map(|bookie| &bookie.entry.registration.addresses);
         let known: BTreeSet<_> = known.chain(members.iter().map(|it| &it.address)).collect();
         let texts = self.daemons.iter().chain(known.iter().copied());
         let resolved = join_all(texts.map(|text| Address::resolve(text))).await;
@@ -102,8 +103,11 @@ impl CanStopArgs {
             self.in_racks(health, &known.iter().map(|it| it.as_str()).zip(resolved).collect())?;
         for (text, wanted) in self.daemons.iter().zip(wanted) {
             let addresses = || known.iter().zip(resolved);
-            let named = bookies.iter().filter(|it| it.place.certificate.as_ref() == Some(text));
-            let named: BTreeSet<_> = named.flat_map(|it| &it.place.addresses).collect();
+            let named = bookies
+                .iter()
+                .filter(|it| it.entry.registration.certificate.as_ref() == Some(text));
+            let named: BTreeSet<_> =
+                named.flat_map(|it| &it.entry.registration.addresses).collect();
             let hosts = addresses().filter(|(text, _)| named.contains(**text));
             let is_on_named_host = |it| hosts.clone().any(|(_, host)| host.has_host_of(it));
             let matching =
@@ -111,7 +115,12 @@ impl CanStopArgs {
             let matching: BTreeSet<_> = matching.map(|(address, _)| *address).collect();
             let bookies = bookies.iter().filter(|it| {
                 it.id.to_string() == *text
-                    || it.place.addresses.iter().any(|address| matching.contains(address))
+                    || it
+                        .entry
+                        .registration
+                        .addresses
+                        .iter()
+                        .any(|address| matching.contains(address))
             });
             let members = members.iter();
             let members =
@@ -135,13 +144,17 @@ impl CanStopArgs {
         health: &Health,
         hosts: &BTreeMap<&str, &Address<'_>>,
     ) -> Result<Daemons, CommandError> {
-        let of_bookie =
-            |it: &'_ Bookie| (it.place.addresses.first().cloned(), it.place.rack.clone());
+        let of_bookie = |it: &'_ Bookie| {
+            (it.entry.registration.addresses.first().cloned(), it.entry.registration.rack.clone())
+        };
         let of_member = |it: &Member| {
-            (Some(it.address.clone()), it.report.as_ref().ok().and_then(|it| it.rack.clone()))
+            (
+                Some(it.address.clone()),
+                it.report.as_ref().ok().and_then(|it| rack_label(it.rack.as_ref()?)),
+            )
         };
         let all =
-            health.bookies.0.iter().map(of_bookie).chain(health.members.all.iter().map(of_member));
+            health.bookies.iter().map(of_bookie).chain(health.members.all.iter().map(of_member));
         let labelled: Vec<_> = all.filter_map(|(address, rack)| address.zip(rack)).collect();
         let racks: BTreeSet<_> = labelled.iter().map(|(_, rack)| rack.as_str()).collect();
         if let Some(unknown) = self.rack.iter().find(|rack| !racks.contains(rack.as_str())) {

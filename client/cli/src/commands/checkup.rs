@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use inkfast::Client;
-use inkfast_control::health::{Health, Members, Severity};
+use inkfast::{Client, Error};
+use inkfast_control::health::{Members, Severity};
 use inkfast_metastore::RemoteMetastore;
 use inkfast_wire::Backoff;
 use tokio::time::Instant;
@@ -16,7 +16,7 @@ use crate::output::note;
 /// The connections to a cluster that may be unavailable at first.
 pub(super) struct Checkup<'a> {
     config: Option<&'a Path>,
-    pub(super) store: RemoteMetastore,
+    store: RemoteMetastore,
     client: Option<Client>,
 }
 
@@ -35,20 +35,23 @@ const NOTE_INTERVAL: Duration = Duration::from_secs(10);
 impl<'a> Checkup<'a> {
     /// Reads the configuration. Sends nothing yet.
     pub(super) fn new(config: Option<&'a Path>) -> Result<Self, CommandError> {
-        Ok(Self { config, store: config::metastore(User::Client, config)?, client: None })
+        Ok(Self { config, store: config::metastore(User::HealthCheck, config)?, client: None })
     }
 
-    /// Evaluates the health. If the metastore is unavailable, returns one message for each cause.
-    pub(super) async fn read(&mut self) -> Result<(Health, &Client), Vec<String>> {
+    /// Runs an evaluation. If the metastore is unavailable, returns one message for each cause.
+    pub(super) async fn read<T>(
+        &mut self,
+        evaluate: impl AsyncFnOnce(&Client, &RemoteMetastore) -> Result<T, Error>,
+    ) -> Result<T, Vec<String>> {
         let client = match self.client.take() {
             Some(client) => Ok(client),
-            None => config::connect(User::Client, self.config).await,
+            None => config::connect(User::HealthCheck, self.config).await,
         };
         let error = match client {
             Ok(client) => {
                 let client = self.client.insert(client);
-                match Health::read(client, &self.store).await {
-                    Ok(health) => return Ok((health, client)),
+                match evaluate(client, &self.store).await {
+                    Ok(found) => return Ok(found),
                     Err(error) => error.into(),
                 }
             }

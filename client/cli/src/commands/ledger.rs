@@ -8,7 +8,8 @@ use futures::future::ready;
 use futures::{Stream, StreamExt, TryStreamExt};
 use inkfast::{Client, EntryId, Error, LedgerId, LedgerMetadata, LedgerState, Remains};
 use inkfast_catalog::CatalogError;
-use inkfast_control::health::topology;
+use inkfast_control::audit::audited_bookies;
+use inkfast_control::topology::Topology;
 
 use crate::config::User;
 use crate::error::{CommandError, ignore_closed_output};
@@ -252,7 +253,11 @@ impl LedgerArgs {
         let reader = client.open_ledger(self.id).await?;
         let metadata = reader.metadata();
         let mut view = LedgerView::new(&metadata);
-        view.misplaced = Some(topology(client.catalog()).await?.misplacement(&metadata).is_some());
+        view.misplaced = Some(
+            Topology::expected(&*client.catalog().roster().await?)
+                .misplacement(&metadata)
+                .is_some(),
+        );
         view.set_addresses(&client.catalog().registrations().await?);
         if metadata.state == LedgerState::Open {
             // If the bookies do not respond, the rest is still worth printing.
@@ -286,12 +291,10 @@ impl ReadArgs {
 impl ListArgs {
     async fn run(self, client: &Client) -> Result<(), CommandError> {
         let under_replicated = match self.state {
-            Some(StateFilter::UnderReplicated) => {
-                inkfast_control::audit::replication_status(&client).await?.under_replicated()
-            }
+            Some(StateFilter::UnderReplicated) => audited_bookies(client).await?.under_replicated(),
             _ => BTreeMap::new(),
         };
-        let topology = topology(client.catalog()).await?;
+        let topology = Topology::expected(&*client.catalog().roster().await?);
         let mut ledgers = Box::pin(ledgers(client, self.namespace.as_deref()));
         let mut stdout = BufWriter::new(io::stdout().lock());
         let json = matches!(self.output.format, Format::Json);

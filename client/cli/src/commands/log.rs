@@ -14,7 +14,7 @@ use crate::output::{Format, Output, note, print_line, say_if_long};
 use print::Printer;
 use takeovers::TakeoversView;
 use trim::Before;
-use view::{ListedLog, LogOrder, LogView, all_logs, log_table};
+use view::{LogOrder, LogView, all_logs, log_table};
 
 pub(crate) mod cursors;
 pub(crate) mod options;
@@ -209,7 +209,12 @@ impl LogCommand {
                 ))?)
             }
             Self::Show { name, output } => {
-                Ok(output.print(&LogView::read(&client.log(&name)).await?)?)
+                let view = LogView::read(&client.log(&name), Duration::MAX).await?;
+                output.print(&view)?;
+                view.error.map_or(Ok(()), |error| {
+                    let why = format!("the end and the size of log {name} are unknown: {error}");
+                    Err(CommandError::Failed(why))
+                })
             }
             Self::Stats(args) => args.run(client, config).await,
             Self::Takeovers { name, output } => {
@@ -273,8 +278,8 @@ impl FormatArgs {
 async fn list(client: &Client, order: LogOrder, output: &Output) -> Result<(), CommandError> {
     let mut views = all_logs(client, output.format).await?;
     for view in &views {
-        if let ListedLog::Unreadable { log, error } = view {
-            note(format_args!("warning: cannot read log {log}: {error}"));
+        if let Some(error) = view.error() {
+            note(format_args!("warning: cannot read log {}: {error}", view.name()));
         }
     }
     order.sort(&mut views);

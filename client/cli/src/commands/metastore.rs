@@ -82,7 +82,7 @@ pub(crate) enum MetastoreCommand {
     /// The same as `restore --bookies` without a backup. The bookies' mirrors of the metadata include ACLs,
     /// policies and cursors.
     Rebuild {
-        /// The addresses of bookies, separated by commas. List all of them if any runs a release before 0.1.3
+        /// The addresses of bookies, separated by commas. List all of them if admin.pem is missing
         #[arg(long, value_delimiter = ',', required = true, value_name = "ADDR")]
         bookies: Vec<String>,
         #[command(flatten)]

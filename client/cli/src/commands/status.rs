@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use inkfast::config::parse_duration;
-use inkfast_control::health::Severity;
+use inkfast_control::health::{Health, Severity};
 use tokio::time::{Instant, sleep};
 
 use super::checkup::{Checkup, Wait, fail_with};
@@ -42,8 +42,11 @@ impl StatusArgs {
         }
         let least = if self.ignore_warnings { Severity::Unhealthy } else { Severity::Certificate };
         loop {
-            let (view, problems) = match checkup.read().await {
-                Ok((health, _)) => {
+            let (view, problems) = match checkup
+                .read(async |client, store| Health::read(client, store).await)
+                .await
+            {
+                Ok(health) => {
                     let problems = health.findings.iter().filter(|it| it.severity <= least);
                     (Some(ClusterView::new(&health)), problems.map(|it| it.text.clone()).collect())
                 }
@@ -62,8 +65,8 @@ impl StatusArgs {
     async fn watch(&self, mut checkup: Checkup<'_>) -> Result<(), CommandError> {
         let mut before: Option<(Instant, usize)> = None;
         loop {
-            match checkup.read().await {
-                Ok((health, _)) => {
+            match checkup.read(async |client, store| Health::read(client, store).await).await {
+                Ok(health) => {
                     let mut view = ClusterView::new(&health);
                     let (now, under_replicated) = (Instant::now(), health.under_replicated.len());
                     view.repaired_per_second =

@@ -19,8 +19,10 @@ pub(super) fn publish(health: Option<&Health>) {
     gauge!("inkfast_cluster_warnings").set(certificate + warning);
     gauge!("inkfast_cluster_problems").set(unhealthy + certificate);
     gauge!("inkfast_cluster_bookies").set(health.bookies.in_use().count() as f64);
-    gauge!("inkfast_cluster_writable_bookies").set(health.bookies.writable().count() as f64);
+    gauge!("inkfast_cluster_writable_bookies")
+        .set(health.bookies.iter().filter(|it| it.is_writable()).count() as f64);
     gauge!("inkfast_cluster_ledgers_lacking_copies").set(health.under_replicated.len() as f64);
     gauge!("inkfast_cluster_misplaced_ledgers").set(health.misplaced.len() as f64);
+    gauge!("inkfast_cluster_blocked_logs").set(health.blocked_logs.len() as f64);
     gauge!("inkfast_cluster_missing_bytes").set(health.incomplete.values().sum::<u64>() as f64);
 }

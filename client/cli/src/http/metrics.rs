@@ -111,6 +111,7 @@ fn describe_cluster() {
         "inkfast_cluster_misplaced_ledgers",
         "Ledgers with replicas in the wrong racks or group"
     );
+    describe_gauge!("inkfast_cluster_blocked_logs", "Logs that could not be taken over now");
     describe_gauge!(
         "inkfast_cluster_missing_bytes",
         "Upper bound on the bytes that bookies must fetch to catch up, excluding open ledgers"

@@ -101,7 +101,7 @@ impl Monitor {
     /// Returns the interval between surveys while a page is open.
     pub(super) fn survey_interval(&self, survey: Option<&Survey>) -> Duration {
         let (bookies, ledgers) =
-            survey.map_or((0, 0), |it| (it.health.bookies.0.len(), it.ledgers.len()));
+            survey.map_or((0, 0), |it| (it.health.bookies.iter().len(), it.ledgers.len()));
         let cost = times(SURVEY_COST_PER_BOOKIE, bookies) + times(SURVEY_COST_PER_LEDGER, ledgers);
         self.pace.limit(cost.max(INTERVAL_MIN))
     }

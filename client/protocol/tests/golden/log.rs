@@ -49,7 +49,7 @@ pub(crate) enum Input {
         before: Option<u64>,
     },
     /// Executes the next requests, one if no number is given.
-    Response(Option<usize>),
+    Respond(Option<usize>),
     /// Executes a transaction without an answer.
     NoAnswer,
     /// Leaves a transaction without an answer. It may take effect later.
@@ -109,7 +109,7 @@ impl goldenscript::Runner for Runner {
             Input::EndSegment => self.end_segment(),
             Input::Remove { before } => self.remove(*before),
             Input::Delete => self.begin(Operation::Delete(Deletion::new())),
-            Input::Response(count) => {
+            Input::Respond(count) => {
                 let responses = (0..count.unwrap_or(1)).map(|_| self.respond());
                 responses.collect::<Result<String, _>>()?
             }

@@ -60,33 +60,42 @@ async fn a_cursor_belongs_to_the_first_client_that_writes_it() {
     }
 }
 
+/// The closed segment ends before position 6.
 #[tokio::test]
 async fn a_cursor_that_needs_more_records_fails_the_trims_in_flight() {
     let policy = || Key::Retention(id(1));
-    for (name, position, needs_more) in [
-        ("new", Some(9), true),
-        ("own", Some(3), true),
-        ("own", Some(4), false),
-        ("own", None, false),
+    let last_segment = [Key::Log("app".into()), Key::Ledger(id(3))];
+    // For each move, what must stay unchanged besides the policy; none if the policy must get a new version.
+    for (from, to, also_unchanged) in [
+        (None, 5, None),
+        (Some(6), 5, None),
+        (Some(9), 3, None),
+        (Some(5), 3, Some(&[][..])),
+        (Some(9), 6, Some(&last_segment)),
+        (None, 6, Some(&last_segment)),
     ] {
-        for (earlier, role) in [
-            (&[Step::Retain][..], Role::Client),
-            (&[Step::Retain], Role::Admin),
-            (&[], Role::Client),
-        ] {
-            let request = Step::Cursor(name, position).last_after(earlier).await;
+        let earlier = [Step::Retain, Step::Cursor("moved", from)];
+        let request = Step::Cursor("moved", Some(to)).last_after(&earlier).await;
+        let found = request.keys.get(&policy()).unwrap();
+        let expected = match also_unchanged {
+            None => Transaction::new().replace(policy(), found.version, found.value.clone()),
+            Some(keys) => {
+                provided([policy()].iter().chain(keys).map(|key| request.unchanged(key.clone())))
+            }
+        };
+        for role in [Role::Client, Role::Admin] {
             let mut added = request.complete(role);
             added.writes.retain(|write| write.key() == policy().to_string());
-            let expected = match request.keys.get(&policy()) {
-                _ if !needs_more => Transaction::new(),
-                Some(found) => {
-                    Transaction::new().replace(policy(), found.version, found.value.clone())
-                }
-                None => provided([at(policy(), None)]),
-            };
-            assert_eq!(added, expected, "{name} to {position:?} after {earlier:?}");
+            assert_eq!(added, expected, "from {from:?} to {to}");
         }
     }
+    for position in [Some(4), Some(9), None] {
+        let request = Step::Cursor("own", position).last_after(&[Step::Retain]).await;
+        assert_eq!(request.complete(Role::Admin).conditions, [], "{position:?}");
+    }
+    // A policy may be set before the rewind is applied.
+    let request = Step::Cursor("own", Some(3)).last_after(&[]).await;
+    assert_eq!(request.complete(Role::Admin), provided([at(policy(), None)]));
 }
 
 #[tokio::test]

@@ -4,7 +4,8 @@ use std::fmt;
 
 use inkfast::{BookieId, Error};
 use inkfast_catalog::Catalog;
-use inkfast_control::health::megabytes;
+use inkfast_control::bookies::Bookies;
+use inkfast_control::text::megabytes;
 use serde::Serialize;
 
 use crate::output::counted;
@@ -42,10 +43,11 @@ struct DirectoryView {
 
 impl BookieDetails {
     pub(super) async fn read(catalog: &Catalog, bookie: BookieId) -> Result<Self, Error> {
-        let cookie = catalog.cookie(bookie).await?.unwrap_or_default();
-        let replicas =
-            catalog.replication_status().await?.bookies.remove(&bookie).unwrap_or_default();
-        let registration = replicas.registration.as_ref();
+        let bookies = Bookies::read(catalog).await?;
+        let missing = || Error::Invalid(format!("bookie {bookie} was decommissioned"));
+        let found = bookies.get(bookie).ok_or_else(missing)?;
+        let cookie = found.entry.cookie.clone();
+        let registration = found.registration();
         let directories = catalog.directories_of(bookie).await?.into_iter();
         let directories = directories.map(|(log, _, state)| DirectoryView {
             log: log.to_string(),
@@ -62,9 +64,9 @@ impl BookieDetails {
             capacity_bytes: registration.map(|found| found.capacity_bytes),
             free_bytes: registration.map(|found| found.free_bytes),
             addresses: registration.map(|found| found.addresses.clone()).unwrap_or_default(),
-            ledgers: replicas.ledgers.len(),
-            incomplete_ledgers: replicas.incomplete.len(),
-            missing_bytes: replicas.missing_bytes(),
+            ledgers: found.ledgers.len(),
+            incomplete_ledgers: found.incomplete.len(),
+            missing_bytes: found.missing_bytes(),
             directories: directories.collect(),
         })
     }

@@ -6,6 +6,7 @@ use std::fmt;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast::{BookieId, Client, Error, Impact, LedgerId};
 use inkfast_catalog::CatalogError;
+use inkfast_control::audit::audited_bookies;
 use serde::Serialize;
 
 use crate::output::counted;
@@ -38,11 +39,11 @@ impl ImpactView {
     /// Determines the impact of losing these bookies, in addition to those that are already down.
     /// An incomplete replica counts as missing.
     pub(super) async fn read(client: &Client, bookies: &BTreeSet<BookieId>) -> Result<Self, Error> {
-        let (catalog, status) =
-            (client.catalog(), inkfast_control::audit::replication_status(&client).await?);
-        let mut under_replicated = status.under_replicated();
-        let named = bookies.iter().filter_map(|bookie| status.bookies.get(bookie));
-        let ledgers: BTreeSet<_> = named.flat_map(|replicas| replicas.ledgers.clone()).collect();
+        let catalog = client.catalog();
+        let audited = audited_bookies(client).await?;
+        let mut under_replicated = audited.under_replicated();
+        let named = bookies.iter().filter_map(|bookie| audited.get(*bookie));
+        let ledgers: BTreeSet<_> = named.flat_map(|bookie| bookie.ledgers.clone()).collect();
         let read = |ledger: LedgerId| async move {
             match catalog.ledger(ledger).await {
                 Err(CatalogError::LedgerDeleted(_) | CatalogError::LedgerNotFound(_)) => Ok(None),

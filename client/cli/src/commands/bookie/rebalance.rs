@@ -8,8 +8,10 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt};
 use inkfast::Client;
 use inkfast_catalog::rebalances::{RebalanceProgress, RebalanceReporter};
-use inkfast_control::health::{Bookies, counted, megabytes};
-use inkfast_control::rebalance::Plan;
+use inkfast_control::bookies::Bookies;
+use inkfast_control::mover::Mover;
+use inkfast_control::rebalance::{self, Plan};
+use inkfast_control::text::{counted, megabytes};
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -56,7 +58,7 @@ struct UsageView {
 
 impl RebalanceArgs {
     pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let (plan, bookies) = inkfast_control::rebalance::prepare(&client).await?;
+        let (plan, bookies) = rebalance::prepare(client).await?;
         if let Some(down) = bookies.describe_down() {
             note(format_args!("warning: {down}: under-replicated ledgers are not moved"));
         }
@@ -81,7 +83,8 @@ impl RebalanceArgs {
         plan: &Plan,
         finished_bytes: &AtomicU64,
     ) -> Result<(), CommandError> {
-        let (mover, ledgers) = (inkfast_control::mover::Mover::new(&client), plan.moves.len());
+        let mover = Mover::new(client);
+        let ledgers = plan.moves.len();
         mover.set_rate(client.catalog().repair_settings().await?.rate());
         let transfers = stream::iter(&plan.moves).map(async |(ledger, planned)| {
             let moved = mover.transfer(*ledger, &planned.targets).await;
@@ -140,13 +143,13 @@ async fn report(
 
 impl PlanView {
     fn new(plan: &Plan, bookies: &Bookies) -> Self {
-        let usage = bookies.0.iter().filter_map(|bookie| {
+        let usage = bookies.iter().filter_map(|bookie| {
             Some(UsageView {
                 id: bookie.id.to_string(),
                 address: bookie.name(),
-                rack: bookie.place.rack.clone(),
-                group: bookie.place.group.clone(),
-                capacity_bytes: bookie.place.capacity_bytes,
+                rack: bookie.entry.registration.rack.clone(),
+                group: bookie.entry.registration.group.clone(),
+                capacity_bytes: bookie.entry.registration.capacity_bytes,
                 bytes_before: *plan.before.get(&bookie.id)?,
                 bytes_after: *plan.after.get(&bookie.id)?,
             })

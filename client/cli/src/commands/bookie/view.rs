@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use inkfast_control::health::{Bookie, Bookies, counted, up_to};
+use inkfast_control::bookies::{Bookie, Bookies};
+use inkfast_control::text::{counted, up_to};
 use serde::Serialize;
 
 /// All bookies that are running or have ledgers.
@@ -26,9 +27,9 @@ pub(crate) struct BookieView {
     /// How many of these replicas are incomplete, and an upper bound on the missing bytes.
     incomplete_ledgers: usize,
     missing_bytes: u64,
-    /// Null if the bookie is down, or runs an earlier release.
+    /// Null if the bookie is down.
     certificate_ends_at_ms: Option<u64>,
-    /// Null if the bookie is down, or runs a release before 0.1.3.
+    /// Null if the bookie is down.
     version: Option<String>,
     /// Problems that the bookie reports.
     warnings: Vec<String>,
@@ -48,29 +49,29 @@ impl BookiesView {
 
 impl BookieView {
     pub(crate) fn new(bookie: &Bookie) -> Self {
-        let Bookie { id, replicas, place, .. } = bookie;
-        let registration = replicas.registration.as_ref();
+        let registration = bookie.registration();
+        let last = &bookie.entry.registration;
         let reason = registration.and_then(|found| found.read_only.clone());
         let mut warnings = registration.map(|found| found.warnings.clone()).unwrap_or_default();
-        warnings.retain(|warning| !replicas.faults.contains(warning));
-        warnings.extend(replicas.faults.iter().cloned());
+        warnings.retain(|warning| !bookie.faults.contains(warning));
+        warnings.extend(bookie.faults.iter().cloned());
         Self {
-            id: id.to_string(),
+            id: bookie.id.to_string(),
             state: match reason {
-                _ if bookie.is_drained && replicas.ledgers.is_empty() => "drained",
-                _ if bookie.is_drained => "draining",
+                _ if bookie.entry.is_drained && bookie.ledgers.is_empty() => "drained",
+                _ if bookie.entry.is_drained => "draining",
                 _ if bookie.is_down() => "away",
                 Some(_) => "read-only",
                 None => "running",
             },
             reason,
-            address: place.addresses.first().cloned(),
-            rack: place.rack.clone(),
-            group: place.group.clone(),
+            address: last.addresses.first().cloned(),
+            rack: last.rack.clone(),
+            group: last.group.clone(),
             free_bytes: registration.map(|found| found.free_bytes),
-            ledgers: replicas.ledgers.len(),
-            incomplete_ledgers: replicas.incomplete.len(),
-            missing_bytes: replicas.missing_bytes(),
+            ledgers: bookie.ledgers.len(),
+            incomplete_ledgers: bookie.incomplete.len(),
+            missing_bytes: bookie.missing_bytes(),
             certificate_ends_at_ms: registration.and_then(|found| found.certificate_ends_at_ms),
             version: registration.and_then(|found| found.release.clone()),
             warnings,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use inkfast::{BookieId, Client};
 use inkfast_catalog::Catalog;
+use inkfast_control::bookies::Bookies;
 use inkfast_control::health::Readiness;
 use inkfast_testing::{Cluster, Options};
 use tokio::sync::Notify;
@@ -92,8 +93,8 @@ async fn cause_failures(
         say(format_args!("killed the writer of log {}: a standby takes over", workload.log))?;
         sleep(PAUSE).await;
 
-        let status = catalog.replication_status().await?;
-        let ledgers = |id: &BookieId| status.bookies.get(id).map(|it| it.ledgers.len());
+        let bookies = Bookies::read(catalog).await?;
+        let ledgers = |id: &BookieId| bookies.get(*id).map(|it| it.ledgers.len());
         let fullest = cluster.bookies().enumerate().max_by_key(|(_, (id, _))| ledgers(id));
         let Some((index, (bookie, address))) = fullest else { continue };
         cluster.kill_bookie(index).await;

@@ -1,10 +1,12 @@
 //! `inkfast log options`, and the same options of `inkfast log write`.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use inkfast::config::parse_duration;
-use inkfast::{Client, Group, LogOptions, Replication};
+use inkfast::{Client, Group, LedgerMetadata, LogOptions, Replication};
+use inkfast_control::failover::{Failover, Takeover};
 use inkfast_disk::parse_bytes;
 use serde::Serialize;
 
@@ -67,19 +69,23 @@ pub(crate) struct OptionsView {
     ack_quorum: usize,
     strict_racks: bool,
     survive_rack_loss: bool,
+    /// Whether the last segment was created with `survive_rack_loss`.
+    last_segment_survives_rack_loss: bool,
     group: Option<String>,
     segment_bytes: u64,
     segment_age_ms: u128,
 }
 
 impl OptionsView {
-    pub(crate) fn new(options: &LogOptions) -> Self {
+    pub(crate) fn new(options: &LogOptions, last: Option<&LedgerMetadata>) -> Self {
         Self {
             ensemble: options.replication.ensemble(),
             write_quorum: options.replication.write_quorum(),
             ack_quorum: options.replication.ack_quorum(),
             strict_racks: options.strict_racks,
             survive_rack_loss: options.survive_rack_loss,
+            last_segment_survives_rack_loss: last
+                .is_some_and(|it| it.placement().survive_rack_loss),
             group: options.group.map(|group| group.to_string()),
             segment_bytes: options.segment_bytes,
             segment_age_ms: options.segment_age.as_millis(),
@@ -93,20 +99,24 @@ impl OptionsArgs {
         let options = self.changes.apply(log.options().await?)?;
         if !self.changes.is_empty() {
             log.set_options(options).await?;
-            if let Some(group) = self.changes.group.map(|group| group.to_string())
-                && client
-                    .catalog()
-                    .registrations()
-                    .await?
-                    .iter()
-                    .all(|(_, it)| it.group.as_ref() != Some(&group))
-            {
-                note(format_args!(
-                    "warning: no running bookie has the group {group}, so the next takeover would fail"
-                ));
-            }
         }
-        Ok(self.output.print(&OptionsView::new(&options))?)
+        let catalog = client.catalog();
+        let last = match catalog.log(&self.name).await? {
+            Some(known) => {
+                catalog.existing_ledger(known.value.last().ledger).await?.map(|it| it.value)
+            }
+            None => None,
+        };
+        let mut failover = Failover::new(Arc::unwrap_or_clone(catalog.roster().await?));
+        if let Some(why) =
+            failover.obstacle(Takeover { rule: options.rule(), open: None, is_full: false })
+        {
+            note(format_args!(
+                "warning: the cluster cannot meet these options, so the next takeover of log {} would fail: {why}",
+                self.name
+            ));
+        }
+        Ok(self.output.print(&OptionsView::new(&options, last.as_ref()))?)
     }
 }
 
@@ -127,6 +137,7 @@ impl OptionChanges {
             )
             .map_err(CommandError::Usage)?,
         };
+        self.warn_if_lowered(stored.replication, replication);
         Ok(stored
             .with_replication(replication)
             .with_strict_racks(self.strict_racks || (stored.strict_racks && !self.no_strict_racks))
@@ -137,6 +148,22 @@ impl OptionChanges {
             .with_segment_bytes(self.segment_bytes.unwrap_or(stored.segment_bytes))
             .with_segment_age(self.segment_age.unwrap_or(stored.segment_age)))
     }
+
+    /// Warns if a number that was not given has fallen to its default.
+    fn warn_if_lowered(&self, before: Replication, after: Replication) {
+        let is_lowered = |given: Option<usize>, number: fn(&Replication) -> usize| {
+            given.is_none() && number(&after) < number(&before)
+        };
+        if is_lowered(self.ensemble, Replication::ensemble)
+            || is_lowered(self.write_quorum, Replication::write_quorum)
+            || is_lowered(self.ack_quorum, Replication::ack_quorum)
+        {
+            note(format_args!(
+                "warning: the replication falls from {before} to {after}, because the numbers that are not given \
+                 get their defaults: to keep them, pass --ensemble, --write-quorum and --ack-quorum together"
+            ));
+        }
+    }
 }
 
 impl fmt::Display for OptionsView {
@@ -145,11 +172,14 @@ impl fmt::Display for OptionsView {
         writeln!(f, "write quorum   {}", self.write_quorum)?;
         writeln!(f, "ack quorum     {}", self.ack_quorum)?;
         writeln!(f, "strict racks   {}", if self.strict_racks { "yes" } else { "no" })?;
-        writeln!(
-            f,
-            "rack loss      {}",
-            if self.survive_rack_loss { "survived" } else { "best effort" }
-        )?;
+        let rack_loss = match (self.survive_rack_loss, self.last_segment_survives_rack_loss) {
+            (true, true) => "survived",
+            (true, false) => {
+                "required from the next takeover on; the last segment does not have the rule"
+            }
+            (false, _) => "best effort",
+        };
+        writeln!(f, "rack loss      {rack_loss}")?;
         writeln!(f, "group          {}", self.group.as_deref().unwrap_or("-"))?;
         writeln!(f, "segment bytes  {}", self.segment_bytes)?;
         write!(f, "segment age    {} ms", self.segment_age_ms)

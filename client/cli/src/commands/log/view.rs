@@ -6,6 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use futures::stream::{self, StreamExt};
 use inkfast::{Client, Error, Log, LogInfo, Retention};
+use inkfast_control::listing::scan_logs;
 use serde::Serialize;
 use tokio::time::timeout;
 
@@ -17,18 +18,22 @@ const READS_MAX: usize = 16;
 /// How long a list waits for one log.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a list or a page waits for the end of a log, before it shows the rest.
+pub(crate) const END_TIMEOUT: Duration = Duration::from_secs(8);
+
 /// The printed log. The field names are part of the JSON output.
 #[derive(Serialize)]
 pub(crate) struct LogView {
     log: String,
     /// The first position that is left.
     first: u64,
-    /// The position of the next record.
-    pub(crate) next: u64,
+    /// The position of the next record. Null if the bookies of the open segment cannot tell.
+    pub(crate) next: Option<u64>,
     segments: usize,
     /// Segments whose ledgers were deleted, with all of their records.
     deleted_segments: usize,
-    bytes: u64,
+    /// Null if `next` is.
+    bytes: Option<u64>,
     epoch: u64,
     writer: String,
     /// The writer's announcement, such as its address.
@@ -39,6 +44,9 @@ pub(crate) struct LogView {
     segment_created_at_ms: u64,
     /// Null if the log keeps its records forever.
     retention: Option<PolicyView>,
+    /// Why `next` and `bytes` are null.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) error: Option<String>,
 }
 
 /// A log in a list. The field names are part of the JSON output.
@@ -46,7 +54,7 @@ pub(crate) struct LogView {
 #[serde(untagged)]
 pub(crate) enum ListedLog {
     Read(Box<LogView>),
-    /// The caller has no permission, or the log's bookies are unreachable.
+    /// The caller has no permission, or the metadata cannot be read.
     Unreadable {
         log: String,
         error: String,
@@ -67,9 +75,7 @@ pub(crate) enum LogOrder {
 /// Reads all logs, as far as a format shows them: a table has no announcements.
 pub(super) async fn all_logs(client: &Client, format: Format) -> Result<Vec<ListedLog>, Error> {
     let (mut logs, mut others) = (Vec::new(), Vec::new());
-    for (name, info) in
-        inkfast_control::listing::scan_logs(&client, matches!(format, Format::Json)).await?
-    {
+    for (name, info) in scan_logs(client, matches!(format, Format::Json)).await? {
         match info {
             Some(info) => logs.push(ListedLog::Read(Box::new(LogView::new(&name, &info, None)))),
             None => others.push(name),
@@ -85,7 +91,7 @@ pub(crate) async fn read_logs(client: &Client, names: Vec<String>) -> Vec<Listed
     let read = |name: String| {
         let log = client.log(&name);
         async move {
-            let error = match timeout(READ_TIMEOUT, LogView::read(&log)).await {
+            let error = match timeout(READ_TIMEOUT, LogView::read(&log, END_TIMEOUT)).await {
                 Ok(Ok(view)) => return Some(ListedLog::Read(Box::new(view))),
                 Ok(Err(Error::LogNotFound(_) | Error::LogDeleted(_))) => return None,
                 Ok(Err(error)) => error.to_string(),
@@ -127,7 +133,15 @@ fn without_retention<T>(row: [T; 10]) -> [T; 8] {
 }
 
 impl ListedLog {
-    fn name(&self) -> &str {
+    /// Returns why some or all figures are unknown.
+    pub(super) fn error(&self) -> Option<&str> {
+        match self {
+            Self::Read(view) => view.error.as_deref(),
+            Self::Unreadable { error, .. } => Some(error),
+        }
+    }
+
+    pub(super) fn name(&self) -> &str {
         match self {
             Self::Read(view) => &view.log,
             Self::Unreadable { log, .. } => log,
@@ -150,9 +164,9 @@ impl ListedLog {
         };
         [
             log.first.to_string(),
-            log.next.to_string(),
+            figure(log.next),
             log.segments.to_string(),
-            log.bytes.to_string(),
+            figure(log.bytes),
             log.epoch.to_string(),
             date(log.segment_created_at_ms),
             log.writer.clone(),
@@ -169,13 +183,23 @@ impl LogView {
         self.retention.as_ref()?.held_by.as_deref()
     }
 
-    pub(crate) async fn read(log: &Log) -> Result<Self, Error> {
-        let (info, retention) = tokio::try_join!(log.info(), log.retention())?;
+    /// Reads a log. Its end and its size stay unknown if the bookies fail, or do not respond in time.
+    pub(crate) async fn read(log: &Log, patience: Duration) -> Result<Self, Error> {
+        let (info, retention) = tokio::join!(timeout(patience, log.info()), log.retention());
+        let retention = retention?;
         let retention = match retention == Retention::default() {
             true => None,
             false => PolicyView::new(&log.retention_status(retention).await?),
         };
-        Ok(Self::new(log.name(), &info, retention))
+        let error = match info {
+            Ok(Err(error @ (Error::NotEnoughBookies(_) | Error::Unreadable { .. }))) => {
+                error.to_string()
+            }
+            Ok(info) => return Ok(Self::new(log.name(), &info?, retention)),
+            Err(_) => format!("the bookies have not reported the end within {patience:?}"),
+        };
+        let known = Self::new(log.name(), &log.info_of_metadata().await?, retention);
+        Ok(Self { next: None, bytes: None, error: Some(error), ..known })
     }
 
     fn new(name: &str, info: &LogInfo, retention: Option<PolicyView>) -> Self {
@@ -183,10 +207,10 @@ impl LogView {
         Self {
             log: name.to_owned(),
             first: info.first,
-            next: info.end,
+            next: Some(info.end),
             segments: info.segments,
             deleted_segments: info.deleted_segments,
-            bytes: info.bytes,
+            bytes: Some(info.bytes),
             epoch: info.epoch,
             writer: info.writer.clone(),
             announcement: info.announcement.as_deref().map(printable),
@@ -194,6 +218,7 @@ impl LogView {
             sealed: info.is_sealed,
             segment_created_at_ms: u64::try_from(created.as_millis()).unwrap_or(u64::MAX),
             retention,
+            error: None,
         }
     }
 }
@@ -203,7 +228,7 @@ impl LogOrder {
     pub(super) fn sort(self, logs: &mut [ListedLog]) {
         match self {
             Self::Name => {}
-            Self::Size => logs.sort_by_key(|log| Reverse(log.view().map(|log| log.bytes))),
+            Self::Size => logs.sort_by_key(|log| Reverse(log.view().and_then(|log| log.bytes))),
             Self::Time => {
                 logs.sort_by_key(|log| Reverse(log.view().map(|log| log.segment_created_at_ms)))
             }
@@ -215,9 +240,14 @@ impl fmt::Display for LogView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "log       {}", self.log)?;
         writeln!(f, "first     {}", self.first)?;
-        writeln!(f, "next      {}{}", self.next, if self.sealed { ", sealed" } else { "" })?;
+        writeln!(
+            f,
+            "next      {}{}",
+            figure(self.next),
+            if self.sealed { ", sealed" } else { "" }
+        )?;
         let created = date(self.segment_created_at_ms);
-        writeln!(f, "segments  {}, {} bytes", self.segments, self.bytes)?;
+        writeln!(f, "segments  {}, {} bytes", self.segments, figure(self.bytes))?;
         writeln!(f, "          the last one was created {created} UTC")?;
         if self.deleted_segments > 0 {
             writeln!(
@@ -241,6 +271,10 @@ impl fmt::Display for LogView {
             None => Ok(()),
         }
     }
+}
+
+fn figure(known: Option<u64>) -> String {
+    known.map_or_else(|| "?".to_owned(), |figure| figure.to_string())
 }
 
 /// Returns text without control characters, which could change the terminal.

@@ -15,7 +15,7 @@ use serde::{Deserialize, Deserializer};
 
 use super::rejoin::LostBookie;
 use super::{StopSignals, http_config, name_or_names, print_ready, required, serve_http};
-use crate::commands::{addresses, check_text};
+use crate::commands::{addresses, rack};
 use crate::config::{load_identity, read};
 use crate::error::CommandError;
 use crate::http::Sampling;
@@ -194,7 +194,6 @@ impl BookieSettings {
     fn config(self) -> Result<Config, CommandError> {
         let certs = required(self.certs, "certs")?;
         self.dir.iter().try_for_each(|dir| check_dir(dir))?;
-        check_text("--rack", self.rack.as_ref())?;
         let usable = crate::config::skip_invalid(&self.metastore);
         let metastore = addresses("--metastore", usable.unwrap_or(self.metastore))?;
         let metastore = (!metastore.is_empty()).then_some(metastore);
@@ -208,7 +207,7 @@ impl BookieSettings {
             advertise: addresses("--advertise", self.advertise)?,
             metastore: required(metastore, "metastore")?,
             identity: load_identity(&certs, Role::Bookie, self.identity.as_deref())?,
-            rack: self.rack,
+            rack: rack(self.rack.as_deref())?,
             net: Net::Os,
             disks: if self.buffered_io { Disks::buffered() } else { Disks::Os },
         })

@@ -19,7 +19,7 @@ use uuid::Uuid;
 use super::backups::{self, Schedule};
 use super::bookie::bytes_or_percent;
 use super::{StopSignals, http_config, name_or_names, print_ready, required, serve_http};
-use crate::commands::{addresses, check_text};
+use crate::commands::{addresses, rack};
 use crate::config::{load_identity, read};
 use crate::error::CommandError;
 use crate::http::Sampling;
@@ -120,8 +120,8 @@ impl MetastoreSettings {
 
     pub(super) async fn run(self) -> Result<(), CommandError> {
         let options = Options::default().with_guard(&CatalogGuard);
-        check_text("--rack", self.rack.as_ref())?;
-        let options = self.rack.clone().map_or(options, |rack| options.with_rack(rack.leak()));
+        let options =
+            rack(self.rack.as_deref())?.map_or(options, |rack| options.with_rack(rack.leak()));
         let options = self.round_trip.map_or(options, |longest| options.with_round_trip(longest));
         let options = self.min_free.map_or(options, |min_free| options.with_min_free(min_free));
         let options = match self.max_clients {

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use inkfast_control::health::{Health, Severity, counted, up_to};
+use inkfast_control::health::{Health, Severity};
+use inkfast_control::text::{counted, up_to};
 use serde::Serialize;
 
 use crate::commands::bookie::view::BookiesView;
@@ -22,6 +23,8 @@ pub(crate) struct ClusterView {
     incomplete_ledgers: IncompleteLedgers,
     /// How many ledgers have replicas in the wrong racks or group.
     misplaced_ledgers: usize,
+    /// How many logs could not be taken over now.
+    blocked_logs: usize,
     /// The ids of the bookies that have not registered since the metastore was restored from a backup.
     missing_since_restore: Vec<String>,
     /// How many bookies keep a mirror of the metadata, from which a lost metastore can be restored.
@@ -53,7 +56,7 @@ struct DegradedLedgers {
 
 impl ClusterView {
     pub(crate) fn new(health: &Health) -> Self {
-        let down = health.bookies.0.iter().filter(|bookie| bookie.is_down());
+        let down = health.bookies.iter().filter(|bookie| bookie.is_down());
         let down: BTreeSet<_> = down.map(|bookie| bookie.id).collect();
         let mut counts = BTreeMap::<usize, usize>::new();
         for under_replicated in health.under_replicated.values() {
@@ -80,12 +83,13 @@ impl ClusterView {
                 missing_bytes: health.incomplete.values().sum(),
             },
             misplaced_ledgers: health.misplaced.len(),
+            blocked_logs: health.blocked_logs.len(),
             missing_since_restore: health
                 .missing_since_restore
                 .iter()
                 .map(|it| it.to_string())
                 .collect(),
-            metadata_mirrors: health.bookies.0.iter().filter(|it| it.replicas.has_mirror).count(),
+            metadata_mirrors: health.bookies.iter().filter(|it| it.has_mirror).count(),
             problems: all_except(Severity::Warning),
             warnings: all_except(Severity::Unhealthy),
             repaired_per_second: None,
@@ -102,7 +106,7 @@ impl fmt::Display for ClusterView {
         let members = self.metastore.versions().map(|daemon| ("metastore", daemon));
         let bookies = self.bookies.versions().map(|daemon| ("bookie", daemon));
         for (kind, (name, version)) in members.chain(bookies) {
-            write!(f, "\n{:<7}  {kind} {name}", version.unwrap_or("<0.1.3"))?;
+            write!(f, "\n{:<7}  {kind} {name}", version.unwrap_or("-"))?;
         }
         for DegradedLedgers { bookies_away, ledgers } in &self.degraded_ledgers {
             let (ledgers, down) = (counted(*ledgers, "ledger"), counted(*bookies_away, "bookie"));
@@ -110,6 +114,9 @@ impl fmt::Display for ClusterView {
         }
         if let Some(down) = &self.down {
             write!(f, "\n\n{down}")?;
+        }
+        if self.blocked_logs > 0 {
+            write!(f, "\n\n{} cannot be taken over", counted(self.blocked_logs, "log"))?;
         }
         let IncompleteLedgers { count, missing_bytes } = self.incomplete_ledgers;
         if count > 0 {

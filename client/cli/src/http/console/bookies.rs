@@ -57,7 +57,7 @@ pub(super) fn bookie(monitor: &Monitor, parameters: &Parameters) -> Json {
             "the cluster has no bookie {id}: it may have been decommissioned"
         ))
     };
-    let bookie = health.bookies.0.iter().find(|it| it.id == id).ok_or_else(unknown)?;
+    let bookie = health.bookies.get(id).ok_or_else(unknown)?;
     let replica = |ledger: &LedgerId| {
         let (known, under_replicated) =
             (survey.ledgers.get(ledger)?, health.under_replicated.get(ledger));
@@ -71,13 +71,13 @@ pub(super) fn bookie(monitor: &Monitor, parameters: &Parameters) -> Json {
             misplaced: health.misplaced.contains_key(ledger),
         })
     };
-    let page = bookie.replicas.ledgers.iter().rev().skip(parameters.from()).take(PAGE);
+    let page = bookie.ledgers.iter().rev().skip(parameters.from()).take(PAGE);
     let load = monitor.state().loads.bookies.get(&id).cloned();
     json(&BookieDetails {
-        certificate: bookie.place.certificate.as_deref(),
-        certificate_renew_at_ms: bookie.place.certificate_renew_at_ms,
+        certificate: bookie.entry.registration.certificate.as_deref(),
+        certificate_renew_at_ms: bookie.entry.registration.certificate_renew_at_ms,
         load,
-        ledger_count: bookie.replicas.ledgers.len(),
+        ledger_count: bookie.ledgers.len(),
         ledgers: page.filter_map(replica).collect(),
     })
 }

@@ -15,7 +15,7 @@ use crate::commands::log::options::OptionsView;
 use crate::commands::log::order::StatsOrder;
 use crate::commands::log::print::RecordView;
 use crate::commands::log::takeovers::TakeoversView;
-use crate::commands::log::view::{LogView, read_logs};
+use crate::commands::log::view::{END_TIMEOUT, LogView, read_logs};
 use crate::http::monitor::Monitor;
 use crate::output::to_unix_ms;
 
@@ -103,15 +103,18 @@ pub(super) async fn list(client: &Client, parameters: &Parameters) -> Json {
 pub(super) async fn log(client: &Client, monitor: &Monitor, parameters: &Parameters) -> Json {
     let log = client.log(name(parameters)?);
     let (view, segments, options) =
-        tokio::try_join!(LogView::read(&log), log.segments(), log.options())?;
-    let cursors = CursorsView::read(client, &log, Some(view.next), view.held_by()).await?;
+        tokio::try_join!(LogView::read(&log, END_TIMEOUT), log.segments(), log.options())?;
+    let cursors = CursorsView::read(client, &log, view.next, view.held_by()).await?;
     let survey = monitor.state().survey.clone();
     let earlier_segments = segments.len().saturating_sub(SEGMENTS_MAX);
     let shown = segments[earlier_segments..].iter();
     json(&LogDetails {
         log: view,
         stats: survey.as_ref().and_then(|survey| survey.log(log.name())),
-        options: OptionsView::new(&options),
+        options: OptionsView::new(
+            &options,
+            segments.last().and_then(|last| last.metadata.as_ref()),
+        ),
         cursors,
         takeovers: TakeoversView::new(&segments),
         earlier_segments,

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
-use inkfast::{BookieId, LedgerId};
-use inkfast_control::health::{Bookie, Finding, Severity};
-use inkfast_control::survey::{Survey, Totals};
+use inkfast::BookieId;
+use inkfast_control::bookies::Bookie;
+use inkfast_control::health::{Finding, Severity};
+use inkfast_control::survey::Totals;
 use serde::Serialize;
 
 use super::{Json, Parameters, json};
@@ -74,7 +75,7 @@ pub(super) fn overview(monitor: &Monitor) -> Json {
         view: BookieView::new(bookie),
         down: bookie.is_down(),
         unresponsive: state.loads.unresponsive.contains(&bookie.id),
-        capacity_bytes: bookie.replicas.registration.as_ref().map(|it| it.capacity_bytes),
+        capacity_bytes: bookie.registration().map(|it| it.capacity_bytes),
         stored_bytes: survey.map_or(0, |survey| survey.totals.stored_bytes(bookie.id)),
         load: state.loads.bookies.get(&bookie.id).map(|load| load.rates),
     };
@@ -84,10 +85,10 @@ pub(super) fn overview(monitor: &Monitor) -> Json {
         survey_interval_ms: monitor.survey_interval(survey).as_millis(),
         continuous: monitor.is_continuous(),
         error: state.failure.as_ref().map(|failure| failure.error.as_str()),
-        findings: findings.into_iter().map(|it| FindingView::new(it, survey)).collect(),
+        findings: findings.into_iter().map(FindingView::new).collect(),
         metastore: members.map(StatusView::new),
         member_loads: state.member_loads.iter().map(|(id, load)| (id.to_string(), *load)).collect(),
-        bookies: survey.into_iter().flat_map(expected_bookies).map(summary).collect(),
+        bookies: survey.into_iter().flat_map(|it| it.health.bookies.iter()).map(summary).collect(),
         totals: survey.map(|survey| &survey.totals),
         tasks: state.tasks.views(),
         events: &state.events,
@@ -104,29 +105,9 @@ pub(super) fn history(monitor: &Monitor, parameters: &Parameters) -> Json {
     json(&series)
 }
 
-/// Returns all bookies, except those that are down, have no ledgers, and have a successor at their address.
-fn expected_bookies(survey: &Survey) -> impl Iterator<Item = &Bookie> {
-    let bookies = &survey.health.bookies;
-    bookies.0.iter().filter(|bookie| {
-        let at_address = |it: &&Bookie| it.place.addresses == bookie.place.addresses;
-        let mut in_use = bookies.in_use().filter(at_address).peekable();
-        in_use.peek().is_none() || in_use.any(|it| it.id == bookie.id)
-    })
-}
-
 impl FindingView {
-    fn new(Finding { severity, text }: Finding, survey: Option<&Survey>) -> Self {
-        // A finding names a log as `ledger ID of log NAME`, or begins with `log NAME has`.
-        let of_ledger = |rest: &str| {
-            let id = LedgerId::new(rest.split_once(" of log ")?.0.parse().ok()?)?;
-            survey?.ledgers.get(&id)?.log.as_deref().map(str::to_owned)
-        };
-        let mut logs: BTreeSet<_> = text.split("ledger ").filter_map(of_ledger).collect();
-        if let Some((rest, survey)) = text.strip_prefix("log ").zip(survey) {
-            let named = rest.match_indices(" has ").filter_map(|(end, _)| survey.log(&rest[..end]));
-            logs.extend(named.map(|it| it.log.clone()));
-        }
+    fn new(Finding { severity, text, logs }: Finding) -> Self {
         let severity = if severity == Severity::Unhealthy { "unhealthy" } else { "warning" };
-        Self { severity, text, logs }
+        Self { severity, text, logs: logs.into_iter().collect() }
     }
 }

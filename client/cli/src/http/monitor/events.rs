@@ -2,7 +2,8 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use inkfast_control::health::{Bookie, Member};
+use inkfast_control::bookies::Bookie;
+use inkfast_control::health::Member;
 use inkfast_control::survey::Survey;
 use serde::Serialize;
 
@@ -81,9 +82,8 @@ impl Events {
 fn of_bookies(previous: &Survey, survey: &Survey) -> Vec<Change> {
     let state = |bookie: &Bookie| BookieView::new(bookie).state;
     let before: HashMap<_, _> =
-        previous.health.bookies.0.iter().map(|it| (it.id, state(it))).collect();
-    let changed =
-        survey.health.bookies.0.iter().filter(|it| before.get(&it.id) != Some(&state(it)));
+        previous.health.bookies.iter().map(|it| (it.id, state(it))).collect();
+    let changed = survey.health.bookies.iter().filter(|it| before.get(&it.id) != Some(&state(it)));
     changed
         .map(|it| Change::Bookie { id: it.id.to_string(), name: it.name(), state: state(it) })
         .collect()

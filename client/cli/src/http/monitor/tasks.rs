@@ -102,9 +102,8 @@ fn remaining(survey: &Survey, counts: impl Fn(&LedgerId) -> bool) -> Vec<(Kind, 
         find(id).map(|ledger| bookies.iter().map(|bookie| ledger.bytes_on(*bookie)).sum())
     });
     let mut all = vec![(Kind::Repair, Work::of_ledgers(missing))];
-    for bookie in health.bookies.0.iter().filter(|bookie| bookie.is_drained) {
-        let stored =
-            bookie.replicas.ledgers.iter().filter_map(find).map(|it| it.bytes_on(bookie.id));
+    for bookie in health.bookies.iter().filter(|bookie| bookie.entry.is_drained) {
+        let stored = bookie.ledgers.iter().filter_map(find).map(|it| it.bytes_on(bookie.id));
         all.push((Kind::Drain(bookie.id), Work::of_ledgers(stored)));
     }
     let misplaced = health.misplaced.keys().filter_map(find).map(|ledger| ledger.bytes_min());

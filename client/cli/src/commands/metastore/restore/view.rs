@@ -23,8 +23,8 @@ pub(super) fn print_prepared(
     }
     if !prepared.is_exact {
         note(format_args!(
-            "warning: the bookies cannot fence the writers, because admin.pem is missing or a bookie runs a \
-             release before 0.1.3: every log gets a gap, and `inkfast ledger recover --all` must close the ledgers"
+            "warning: the bookies cannot fence the writers, because admin.pem is missing: every log gets a gap, \
+             and `inkfast ledger recover --all` must close the ledgers"
         ));
     }
     match (&prepared.mirror, backup) {

@@ -28,6 +28,8 @@ export function logPage(name) {
       const {details} = known;
       update(top,
         html('div', {class: 'title'}, html('h1', {}, name), details.log.sealed && tag('plain', 'sealed'), ...replicaTags(details.stats)),
+        details.stats?.takeover_obstacle ? note(`This log cannot be taken over: ${details.stats.takeover_obstacle}`) : null,
+        details.log.error ? note(`The end and the size are unknown: ${details.log.error}`) : null,
         summary(details),
         html('div', {class: 'columns'}, cursors(details), policy(details)),
         takeoverCard(details.takeovers, overview.now_ms, details.log.open),
@@ -43,7 +45,8 @@ function summary({log, stats}) {
   const writer = `${log.open ? '' : 'last '}written by ${log.writer}`;
   return figures([
     ['Leader', html('span', {title: leader}, leader), `epoch ${log.epoch}${DOT}${writer}`],
-    ['Records', whole(log.next - log.first), log.next > log.first && `positions ${whole(log.first)} to ${whole(log.next - 1)}`],
+    log.next === null ? ['Records', whole(null), `from position ${whole(log.first)}`]
+      : ['Records', whole(log.next - log.first), log.next > log.first && `positions ${whole(log.first)} to ${whole(log.next - 1)}`],
     ['Size', bytes(log.bytes), counted(log.segments, 'segment')],
     ['Records written/s', short(stats?.records_per_second), byteRate(stats?.bytes_per_second)],
   ]);
@@ -56,7 +59,7 @@ function cursors({cursors: all, log}) {
   return card('Cursors', 'slowest first', table('Cursors', [
     {head: 'Cursor', kind: 'name', cell: (it) => [it.cursor, it.holds_retention && tag('warn', 'holds retention')]},
     {head: 'Owner', kind: 'wide quiet clipped', cell: (it) => it.owner},
-    {head: 'Consumed', kind: 'wide gauge', cell: (it) => bar(Math.max(0, it.position - log.first) / (log.next - log.first))},
+    {head: 'Consumed', kind: 'wide gauge', cell: (it) => log.next !== null && bar(Math.max(0, it.position - log.first) / (log.next - log.first))},
     {head: 'Position', kind: 'number', cell: (it) => whole(it.position)},
     {head: 'Lag', kind: 'number', cell: (it) => whole(it.lag)},
   ], slowestFirst));
@@ -68,7 +71,8 @@ function policy({log: {retention}, options}) {
     retention.age_ms !== null && `for ${duration(retention.age_ms)}`,
     retention.bytes !== null && `up to ${bytes(retention.bytes)}`,
   ].filter(Boolean).join(' and ');
-  const rules = [options.strict_racks && 'strict racks', options.survive_rack_loss && 'survives the loss of a rack',
+  const rackLoss = `survives the loss of a rack${options.last_segment_survives_rack_loss ? '' : ' from the next takeover on'}`;
+  const rules = [options.strict_racks && 'strict racks', options.survive_rack_loss && rackLoss,
     options.group && `group ${options.group}`];
   return card('Policy', null, facts([
     ['Retention', retention ? `${limits}, ${retention.ignores_cursors ? 'ignores cursors' : 'waits for cursors'}` : 'forever'],

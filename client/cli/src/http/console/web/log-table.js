@@ -9,6 +9,7 @@ import {table, tag} from './widgets.js';
 /** @param {LogStats | null} log */
 export const replicaTags = (log) => [
   Boolean(log?.under_replicated_segments) && tag('bad', log?.unavailable_segments ? 'unavailable' : 'under-replicated'),
+  Boolean(log?.takeover_obstacle) && tag('bad', 'no failover'),
   Boolean(log?.misplaced_segments) && tag('warn', 'misplaced'),
 ];
 

@@ -27,15 +27,17 @@ export function recordBrowser(name) {
   let shown = null;
 
   /**
-   * @param {Log} log
+   * @param {Log} known
    * @param {boolean} isUnavailable Whether a segment has no running bookie.
    * @param {AbortSignal} signal
    */
-  async function refresh(log, isUnavailable, signal) {
+  async function refresh(known, isUnavailable, signal) {
+    element.hidden = known.next === null;
+    if (known.next === null) return;
+    const log = {first: known.first, next: known.next};
     const [at, time] = [numberInRoute('at'), numberInRoute('time')];
     const selection = `${at} ${time}`;
     const hasMoved = shown !== null && shown.selection !== selection;
-    element.hidden = false;
     try {
       // A full page does not change.
       if (!shown || hasMoved || isFollowing() || (shown.records.length < PAGE && (shown.records.at(-1)?.position ?? -1) + 1 < log.next)) {
@@ -76,7 +78,7 @@ function jumpForm(label, attributes, target) {
 }
 
 /**
- * @param {Log} log
+ * @param {{first: number, next: number}} log
  * @param {LogRecord[]} records
  */
 function navigation(log, records) {

@@ -137,13 +137,15 @@ export interface LogStats {
   unavailable_segments: number;
   under_replicated_segments: number;
   misplaced_segments: number;
+  takeover_obstacle: string | null;
 }
 
 export interface Log {
   log: string;
   first: number;
-  next: number;
-  bytes: number;
+  next: number | null;
+  bytes: number | null;
+  error?: string;
   segments: number;
   epoch: number;
   writer: string;
@@ -190,7 +192,7 @@ export interface Takeover {
 export interface LogDetails {
   log: Log;
   stats: LogStats | null;
-  options: Replication & {segment_bytes: number; segment_age_ms: number};
+  options: Replication & {last_segment_survives_rack_loss: boolean; segment_bytes: number; segment_age_ms: number};
   cursors: {cursor: string; position: number; lag: number | null; owner: string | null; holds_retention: boolean}[];
   takeovers: Takeover[];
   earlier_segments: number;

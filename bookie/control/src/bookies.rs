@@ -1,0 +1,205 @@
+//! The bookies with their replicas: what the metastore knows, and what an [audit](crate::audit) has found.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::stream::{self, StreamExt, TryStreamExt};
+use indexmap::IndexMap;
+use inkfast::Error;
+use inkfast_catalog::incomplete::{
+    IncompleteReplicas, MissingEntries, ReplicaRecord, replica_bytes,
+};
+use inkfast_catalog::repair::RepairSettings;
+use inkfast_catalog::roster::{Roster, RosterEntry};
+use inkfast_catalog::{Catalog, Registration};
+use inkfast_protocol::log::VersionedLedger;
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, Refusal};
+
+use crate::text::subject;
+
+/// How many bookies' replicas are read concurrently.
+const BOOKIES_IN_FLIGHT_MAX: usize = 16;
+
+/// All bookies that were not decommissioned, sorted by address.
+#[derive(Debug)]
+pub struct Bookies {
+    all: IndexMap<BookieId, Bookie>,
+    repair: RepairSettings,
+}
+
+/// A bookie and its replicas.
+#[derive(Debug)]
+pub struct Bookie {
+    /// The bookie's id.
+    pub id: BookieId,
+    /// The bookie's entry in the roster.
+    pub entry: RosterEntry,
+    /// The ledgers that name the bookie, in ascending order.
+    pub ledgers: Vec<LedgerId>,
+    /// Those of them that are missing entries.
+    pub incomplete: IncompleteReplicas,
+    /// Why a registered bookie did not respond, if it was asked.
+    pub unresponsive: Option<Refusal>,
+    /// The faults of its data directories that the bookie has reported, if it was asked.
+    pub faults: Vec<String>,
+    /// Whether the bookie has responded that it keeps a mirror of the catalog.
+    pub has_mirror: bool,
+    /// Whether the bookie has responded that it still refills a data directory.
+    pub is_refilling: bool,
+    records: BTreeMap<LedgerId, ReplicaRecord>,
+}
+
+impl Bookies {
+    /// Reads the roster and the records of all replicas. Only replicas with a mark count as incomplete.
+    pub async fn read(catalog: &Catalog) -> Result<Self, Error> {
+        let roster = catalog.roster().await?;
+        let read = |(id, entry)| async move {
+            Ok::<_, Error>(Bookie::new(id, entry, catalog.replica_records(id).await?))
+        };
+        let bookies = stream::iter(roster.bookies.clone()).map(read);
+        let bookies = bookies.buffer_unordered(BOOKIES_IN_FLIGHT_MAX).try_collect().await?;
+        Ok(Self::new(bookies, roster.repair))
+    }
+
+    pub(crate) fn new(mut bookies: Vec<Bookie>, repair: RepairSettings) -> Self {
+        bookies.sort_by_cached_key(|bookie| (bookie.name(), bookie.id));
+        Self { all: bookies.into_iter().map(|bookie| (bookie.id, bookie)).collect(), repair }
+    }
+
+    /// Notes that a bookie has not shown that its replica of a ledger is complete.
+    pub(crate) fn note_incomplete(&mut self, id: BookieId, ledger: &LedgerMetadata) {
+        let unknown = || Bookie::new(id, RosterEntry::default(), BTreeMap::new());
+        let bookie = self.all.entry(id).or_insert_with(unknown);
+        if let Err(index) = bookie.ledgers.binary_search(&ledger.ledger) {
+            bookie.ledgers.insert(index, ledger.ledger);
+        }
+        // All replicas of a bookie that is down count as unavailable anyway.
+        if !bookie.is_down() {
+            let missing = MissingEntries { bytes_max: replica_bytes(ledger, id) };
+            bookie.incomplete.entry(ledger.ledger).or_insert(missing);
+        }
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Bookie> {
+        self.all.values_mut()
+    }
+
+    /// Returns all bookies.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Bookie> + Clone {
+        self.all.values()
+    }
+
+    /// Returns a bookie.
+    pub fn get(&self, id: BookieId) -> Option<&Bookie> {
+        self.all.get(&id)
+    }
+
+    /// Returns the bookies that are registered or have ledgers.
+    pub fn in_use(&self) -> impl Iterator<Item = &Bookie> {
+        self.iter().filter(|bookie| bookie.is_in_use())
+    }
+
+    /// Returns the roster as the responses correct it: a bookie that has not responded is down, and one with a fault
+    /// is read-only.
+    pub fn roster(&self) -> Roster {
+        let corrected = |bookie: &Bookie| {
+            let mut entry = RosterEntry { is_running: !bookie.is_down(), ..bookie.entry.clone() };
+            let read_only = &mut entry.registration.read_only;
+            *read_only = read_only.take().or_else(|| bookie.faults.first().cloned());
+            (bookie.id, entry)
+        };
+        Roster { bookies: self.iter().map(corrected).collect(), repair: self.repair }
+    }
+
+    /// Returns the under-replicated ledgers, each with the bookies that are not available or are missing entries.
+    pub fn under_replicated(&self) -> BTreeMap<LedgerId, BTreeSet<BookieId>> {
+        let mut ledgers = BTreeMap::<_, BTreeSet<_>>::new();
+        for bookie in self.iter() {
+            let is_affected = |ledger: &&LedgerId| {
+                !bookie.is_available() || bookie.incomplete.contains_key(*ledger)
+            };
+            for ledger in bookie.ledgers.iter().filter(is_affected) {
+                ledgers.entry(*ledger).or_default().insert(bookie.id);
+            }
+        }
+        ledgers
+    }
+
+    /// Returns the ledgers whose replicas on some of the bookies are missing entries, each with an upper bound on the
+    /// missing payload bytes.
+    pub fn incomplete(&self, is_included: fn(&Bookie) -> bool) -> BTreeMap<LedgerId, u64> {
+        let mut bytes = BTreeMap::<_, u64>::new();
+        for (ledger, missing) in
+            self.iter().filter(|it| is_included(it)).flat_map(|it| &it.incomplete)
+        {
+            *bytes.entry(*ledger).or_default() += missing.bytes_max;
+        }
+        bytes
+    }
+
+    /// Names the bookies in use that are down, as in `bookie a:1 is down`. Returns `None` if all are up.
+    pub fn describe_down(&self) -> Option<String> {
+        let down: Vec<_> = self.in_use().filter(|it| it.is_down()).map(Bookie::name).collect();
+        (!down.is_empty()).then(|| format!("{} down", subject("bookie", &down)))
+    }
+}
+
+impl Bookie {
+    pub(crate) fn new(
+        id: BookieId,
+        entry: RosterEntry,
+        records: BTreeMap<LedgerId, ReplicaRecord>,
+    ) -> Self {
+        Self {
+            id,
+            entry,
+            ledgers: records.keys().copied().collect(),
+            incomplete: records.iter().filter_map(|(id, it)| Some((*id, it.missing?))).collect(),
+            unresponsive: None,
+            faults: Vec::new(),
+            has_mirror: false,
+            is_refilling: false,
+            records,
+        }
+    }
+
+    /// Returns how messages refer to the bookie: by its address if known, otherwise by its id.
+    pub fn name(&self) -> String {
+        self.entry.registration.addresses.first().cloned().unwrap_or_else(|| self.id.to_string())
+    }
+
+    /// Returns the bookie's registration, unless that has expired.
+    pub fn registration(&self) -> Option<&Registration> {
+        self.entry.is_running.then_some(&self.entry.registration)
+    }
+
+    /// Returns whether the bookie is not registered, or has not responded.
+    pub const fn is_down(&self) -> bool {
+        !self.entry.is_running || self.unresponsive.is_some()
+    }
+
+    /// Returns whether the bookie is up, and has reported no fault.
+    pub const fn is_available(&self) -> bool {
+        !self.is_down() && self.faults.is_empty()
+    }
+
+    /// Returns whether the bookie can be chosen for new ledgers.
+    pub const fn is_writable(&self) -> bool {
+        self.is_available() && self.entry.is_writable()
+    }
+
+    /// Returns an upper bound on the missing payload bytes.
+    pub fn missing_bytes(&self) -> u64 {
+        self.incomplete.values().map(|missing| missing.bytes_max).sum()
+    }
+
+    pub(crate) const fn is_in_use(&self) -> bool {
+        self.entry.is_running || !self.ledgers.is_empty()
+    }
+
+    /// Returns whether the metastore knows if the bookie's replica of a closed ledger is complete.
+    pub(crate) fn has_verdict_on(&self, known: &VersionedLedger) -> bool {
+        self.records
+            .get(&known.value.ledger)
+            .is_some_and(|it| it.missing.is_some() || it.proves(known))
+    }
+}

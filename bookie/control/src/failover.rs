@@ -1,0 +1,155 @@
+//! Decides whether a log could be taken over with a given roster: whether its open segment could be recovered, and
+//! whether it could get a new one.
+//!
+//! The health check asks this about the roster as it is. A command asks it about the roster that it is about to make.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
+
+use inkfast::placement::{self, Candidate, Purpose, Rule, Site, Vacancies};
+use inkfast_catalog::roster::{Roster, RosterEntry};
+use inkfast_protocol::log::SEGMENTS_MAX;
+use inkfast_protocol::{BookieId, Placement, Places, Replication};
+
+use crate::ends::OpenLedger;
+
+/// What the takeover of a log needs.
+#[derive(Clone, Copy, Debug)]
+pub struct Takeover<'a> {
+    /// The rule of the new segment.
+    pub rule: Rule,
+    /// The segment that must be recovered first.
+    pub open: Option<&'a OpenLedger>,
+    /// Whether the log has reached the limit of segments.
+    pub is_full: bool,
+}
+
+/// Why a takeover would fail.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Obstacle {
+    /// The log has reached the limit of segments.
+    Full,
+    /// No ensemble satisfies the log's rule, for this reason.
+    Ensemble(Arc<str>),
+    /// Too few bookies of the open segment are running.
+    Recovery,
+}
+
+/// Judges takeovers with one roster. It searches for an ensemble only once for each distinct rule.
+pub struct Failover {
+    roster: Roster,
+    candidates: Vec<Candidate>,
+    ensembles: HashMap<Rule, Option<Obstacle>>,
+}
+
+impl Takeover<'_> {
+    /// Returns the creation of a log with the default options, or with as many replicas as a smaller cluster has bookies.
+    pub(crate) fn of_new_log(bookies: usize) -> Option<Self> {
+        let size = bookies.min(Replication::DEFAULT.ensemble());
+        let replication =
+            Replication::new(size, size, size.min(Replication::DEFAULT.ack_quorum())).ok()?;
+        let rule = Rule { replication, placement: Placement::default() };
+        Some(Self { rule, open: None, is_full: false })
+    }
+
+    /// Returns the creation of a log with the default options.
+    pub(crate) fn of_default_log() -> Self {
+        let rule = Rule { replication: Replication::DEFAULT, placement: Placement::default() };
+        Self { rule, open: None, is_full: false }
+    }
+}
+
+impl Failover {
+    /// Prepares to judge takeovers with a roster.
+    pub fn new(roster: Roster) -> Self {
+        let writable = roster.bookies.iter().filter(|(_, entry)| entry.is_writable());
+        let candidates =
+            writable.map(|(id, it)| Candidate::new(*id, Site::of(&it.registration), 1)).collect();
+        Self { roster, candidates, ensembles: HashMap::new() }
+    }
+
+    /// Returns why a takeover would fail, or `None` if it would succeed.
+    pub fn obstacle(&mut self, takeover: Takeover<'_>) -> Option<Obstacle> {
+        let Takeover { rule, open, is_full } = takeover;
+        if is_full {
+            return Some(Obstacle::Full);
+        }
+        // This is the function that a writer chooses its bookies with.
+        let search = || placement::first_ensemble(&self.candidates, &self.roster, rule).err();
+        let describe = |error| match error {
+            inkfast::Error::NotEnoughBookies(why) => Obstacle::Ensemble(why.into()),
+            other => Obstacle::Ensemble(other.to_string().into()),
+        };
+        let no_ensemble =
+            self.ensembles.entry(rule).or_insert_with(|| search().map(describe)).clone();
+        no_ensemble
+            .or_else(|| open.filter(|open| !self.can_recover(open)).map(|_| Obstacle::Recovery))
+    }
+
+    /// Returns whether the writer of a ledger has an ack quorum, after it has replaced what it can.
+    pub(crate) fn can_write(&self, open: &OpenLedger) -> bool {
+        self.has_ack_quorum(open, self.places(open, RosterEntry::is_writable), Purpose::Write)
+    }
+
+    /// A recovery must fence the writer, and write the last entries back. Read-only bookies accept both.
+    fn can_recover(&self, open: &OpenLedger) -> bool {
+        let running = self.places(open, |entry| entry.is_running);
+        open.rule.replication.is_fenced_by(running)
+            && self.has_ack_quorum(open, running, Purpose::Repair)
+    }
+
+    /// Returns whether every write set has an ack quorum among the `kept` places and the spare bookies.
+    fn has_ack_quorum(&self, open: &OpenLedger, kept: Places, purpose: Purpose) -> bool {
+        let replication = open.rule.replication;
+        if replication.is_writable_on(kept) {
+            return true;
+        }
+        let ensemble = &open.fragment.ensemble;
+        let mut spares = self.candidates.clone();
+        spares.retain(|spare| !ensemble.contains(&spare.bookie));
+        let site = |id: &BookieId| Some(Site::of(&self.roster.bookies.get(id)?.registration));
+        let sites: Vec<_> = ensemble.iter().map(site).collect();
+        let places = (0..ensemble.len()).filter(|place| !kept.contains(*place)).collect();
+        let vacancies = Vacancies { ensemble, sites: &sites, places };
+        let filled = placement::replacements(&spares, open.rule, &vacancies, purpose);
+        replication.is_writable_on(kept.iter().chain(filled.into_keys()).collect())
+    }
+
+    fn places(&self, open: &OpenLedger, is_included: fn(&RosterEntry) -> bool) -> Places {
+        let ensemble = open.fragment.ensemble.iter().enumerate();
+        let included =
+            ensemble.filter(|(_, id)| self.roster.bookies.get(id).is_some_and(is_included));
+        included.map(|(place, _)| place).collect()
+    }
+}
+
+/// Changes a roster entry as if the bookie had returned from an outage.
+pub(crate) fn restart(_: BookieId, entry: &mut RosterEntry) {
+    if !entry.is_running && !entry.is_replaced {
+        entry.is_running = true;
+        entry.registration.read_only = None;
+    }
+}
+
+/// Changes a roster entry as if the bookie had returned, and an operator had undone its withdrawal.
+pub(crate) fn reinstate(bookie: BookieId, entry: &mut RosterEntry) {
+    restart(bookie, entry);
+    if entry.is_withdrawn() {
+        entry.is_drained = false;
+        entry.is_read_only = false;
+        entry.registration.read_only = None;
+    }
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Full => write!(f, "the limit of {SEGMENTS_MAX} segments is reached"),
+            Self::Ensemble(why) => f.write_str(why),
+            Self::Recovery => {
+                f.write_str("too few bookies of the open segment are running to recover it")
+            }
+        }
+    }
+}

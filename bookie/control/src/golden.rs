@@ -1,0 +1,212 @@
+//! Golden scripts: the decisions of the control plane, as recorded input and output. The name of a script states the
+//! behaviour that it shows. `UPDATE_GOLDENFILES=1` records the output again.
+//!
+//! The commands of [`cluster`] describe a cluster. Those here print a decision about it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error;
+use std::path::Path;
+use std::time::Duration;
+
+use goldenscript::{Command, Context};
+use inkfast_catalog::retention::LogRetention;
+use inkfast_protocol::messages::FenceStatus;
+use inkfast_protocol::{BookieId, Refusal};
+use test_each_file::test_each_path;
+use tokio::time::Instant;
+
+use crate::health::{Severity, causes, stop};
+use crate::mover::plans::{self, Move, Targets};
+use crate::placement::Due;
+use crate::repair::due::Outages;
+use crate::restore::fate::{self, Evidence};
+use crate::retention::decision::{self, LogState};
+use crate::topology::Topology;
+use crate::withdrawal::Assessment;
+use crate::writers;
+
+use cluster::{Cluster, first, option, positional};
+
+mod cluster;
+
+test_each_path! { in "./bookie/control/testscripts" as control_does => run }
+
+fn run(script: &Path) {
+    fastrand::seed(0);
+    let mut runner =
+        Runner { cluster: Cluster::default(), outages: Outages::default(), now: Instant::now() };
+    goldenscript::run(&mut runner, script).unwrap();
+}
+
+struct Runner {
+    cluster: Cluster,
+    outages: Outages,
+    now: Instant,
+}
+
+impl goldenscript::Runner for Runner {
+    type Command = Command;
+
+    fn run(&mut self, command: &Command, _: &Context) -> Result<String, Box<dyn Error>> {
+        let lines = match command.name.as_str() {
+            "status" => self.status(command),
+            "can-stop" => self.can_stop(command),
+            "withdraw" => self.withdraw(command),
+            "repairs" => self.repairs(command),
+            "corrections" => self.corrections(),
+            "housekeeping" => self.housekeeping(command),
+            "writer" => self.writer(command),
+            "fates" => fates(),
+            _ => return self.cluster.change(command).map(|()| String::new()),
+        };
+        Ok(self.cluster.with_names(&lines.join("\n")))
+    }
+}
+
+impl Runner {
+    /// `status [now=MS]`
+    fn status(&self, command: &Command) -> Vec<String> {
+        let cluster = &self.cluster;
+        let now_ms = option(command, "now").unwrap_or(0);
+        let (findings, _) =
+            causes::find(&cluster.members, &cluster.bookies(), &cluster.logs(), now_ms);
+        let line = |severity: Severity, text| format!("{severity:?}: {text}");
+        or("healthy", findings.into_iter().map(|it| line(it.severity, it.text)).collect())
+    }
+
+    /// `can-stop BOOKIE...`
+    fn can_stop(&self, command: &Command) -> Vec<String> {
+        let cluster = &self.cluster;
+        let stopped = positional(command).map(|name| cluster.id(name)).collect();
+        or("yes", stop::of_bookies(&cluster.bookies(), &cluster.logs(), &cluster.ledgers, &stopped))
+    }
+
+    /// `withdraw BOOKIE`
+    fn withdraw(&self, command: &Command) -> Vec<String> {
+        let cluster = &self.cluster;
+        let roster = cluster.bookies().roster();
+        let mut assessment = Assessment::new(&roster, cluster.id(first(command)), cluster.logs());
+        cluster.ledgers.iter().for_each(|ledger| assessment.observe(ledger));
+        let found = assessment.finish();
+        let flags = [
+            (found.is_needed_for_its_rack, "needed for its rack"),
+            (found.violates_strict_rule, "violates a strict rule"),
+            (found.has_no_target, "no target"),
+        ];
+        let flags =
+            flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, text)| text.to_owned());
+        or("harmless", found.blocked.into_iter().chain(found.misplaced).chain(flags).collect())
+    }
+
+    /// `repairs [after=SECONDS] [returned=BOOKIE]`: what each running bookie repairs, in order. The watched roster does
+    /// not know yet that a bookie has returned.
+    fn repairs(&mut self, command: &Command) -> Vec<String> {
+        self.now += Duration::from_secs(option(command, "after").unwrap_or(0));
+        let watched = self.outages.on_roster(&self.cluster.bookies().roster(), self.now);
+        if let Some(name) = option::<String>(command, "returned") {
+            self.cluster.set("up", &name);
+        }
+        let bookies = self.cluster.bookies();
+        let roster = bookies.roster();
+        let roles = watched.confirmed_by(&roster);
+        let leaving: BTreeSet<_> = roles.leaving().collect();
+        let targets = Targets { roster: &roster, failures: BTreeMap::new() };
+        let mut lines = Vec::new();
+        for own in &roles.running {
+            for id in roles.due(*own, &bookies) {
+                let ledger = self.cluster.ledgers.iter().find(|it| it.ledger == id).unwrap();
+                let plan = match plans::replace(&targets, ledger, &leaving) {
+                    Ok(moves) => moves
+                        .iter()
+                        .inspect(|it| it.assert_safe(ledger))
+                        .flat_map(describe)
+                        .collect(),
+                    Err(error) => vec![error.to_string()],
+                };
+                lines.push(format!(
+                    "{own} repairs ledger {id}: {}",
+                    or("awaits its recovery", plan).join(", ")
+                ));
+            }
+        }
+        or("nothing", lines)
+    }
+
+    /// `corrections`: what the bookies do about misplaced ledgers.
+    fn corrections(&self) -> Vec<String> {
+        let roster = self.cluster.bookies().roster();
+        let topology = Topology::running(&roster);
+        let targets = Targets { roster: &roster, failures: BTreeMap::new() };
+        let mut due = Due::default();
+        self.cluster.ledgers.iter().for_each(|ledger| due.observe(&topology, ledger, |_| true));
+        let moved =
+            self.cluster.ledgers.iter().filter(|it| due.moves.contains(&it.ledger)).map(|ledger| {
+                let moves: Vec<_> =
+                    plans::improve(&targets, ledger).iter().flat_map(describe).collect();
+                format!("move ledger {}: {}", ledger.ledger, moves.join(", "))
+            });
+        let rolled = due.rolls.iter().map(|(log, (_, why))| format!("roll log {log}: {why:?}"));
+        or("nothing", moved.chain(rolled).collect())
+    }
+
+    /// `housekeeping LOG [age=SECONDS] [expired=POSITION] [roll=LEDGER] [paused] [restored] [deleting]`
+    fn housekeeping(&self, command: &Command) -> Vec<String> {
+        let has = |flag| positional(command).any(|it| it == flag);
+        let mut log = self.cluster.log(first(command));
+        log.restored = has("restored");
+        log.deleting = has("deleting");
+        let policy = option::<u64>(command, "age")
+            .map(|age| LogRetention { age_ms: Some(age * 1000), ..Default::default() });
+        let actions = decision::decide(LogState {
+            log: &log,
+            last: self.cluster.ledgers.iter().find(|it| it.ledger == log.last().ledger),
+            policy: policy.as_ref(),
+            roll: option(command, "roll"),
+            delete_before: option(command, "expired").unwrap_or(0),
+            is_paused: has("paused"),
+        });
+        or("nothing", actions.iter().map(|action| format!("{action:?}")).collect())
+    }
+
+    /// `writer RESPONSE...`: judges the writer of the newest ledger.
+    fn writer(&self, command: &Command) -> Vec<String> {
+        let response = |name| match name {
+            "gone" => {
+                Ok(FenceStatus { has_no_writer: true, last_entry: Some(0), ..Default::default() })
+            }
+            "empty" => Ok(FenceStatus { has_no_writer: true, ..Default::default() }),
+            "connected" => Ok(FenceStatus { has_writer: true, ..Default::default() }),
+            "unsure" => Ok(FenceStatus::default()),
+            "timeout" => Err(Refusal::Unknown("timed out".to_owned())),
+            other => panic!("unknown response {other}"),
+        };
+        let responses: Vec<_> = positional(command).map(response).collect();
+        vec![format!("{:?}", writers::judge(self.cluster.ledgers.last().unwrap(), &responses))]
+    }
+}
+
+/// `fates`: the decision of a restore for each possible combination of evidence.
+fn fates() -> Vec<String> {
+    const NAMES: [&str; 5] = ["mirror", "older-than-a-restore", "tombstone", "replica", "vanished"];
+    let line = |bits: u8| {
+        let flags = [4, 3, 2, 1, 0].map(|bit| bits >> bit & 1 == 1);
+        let [is_mirror, precedes_restore, has_tombstone, may_have_replica, has_vanished] = flags;
+        let evidence =
+            Evidence { is_mirror, has_tombstone, precedes_restore, may_have_replica, has_vanished };
+        let names: Vec<_> =
+            NAMES.into_iter().zip(flags).filter(|(_, is_set)| *is_set).map(|it| it.0).collect();
+        let is_possible = !has_vanished || !has_tombstone && !may_have_replica;
+        is_possible.then(|| format!("{:?}: [{}]", fate::decide(evidence), names.join(" ")))
+    };
+    (0..32).filter_map(line).collect()
+}
+
+fn describe(Move { fragment, replacements, .. }: &Move) -> Vec<String> {
+    let describe =
+        |(place, new): (&usize, &BookieId)| format!("{} to {new}", fragment.ensemble[*place]);
+    replacements.iter().map(describe).collect()
+}
+
+fn or(default: &str, lines: Vec<String>) -> Vec<String> {
+    if lines.is_empty() { vec![default.to_owned()] } else { lines }
+}

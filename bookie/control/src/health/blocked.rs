@@ -1,0 +1,117 @@
+//! Finds the logs that could not be taken over, and groups them by the cause.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use inkfast_catalog::roster::Roster;
+use inkfast_protocol::Group;
+
+use super::finding::Finding;
+use crate::bookies::{Bookie, Bookies};
+use crate::failover::{Failover, Obstacle, Takeover, reinstate, restart};
+use crate::logs::Logs;
+use crate::text::{Sample, subject};
+
+/// How many findings describe options that the cluster cannot meet. Clients choose these, so there may be many.
+const FINDINGS_MAX: usize = 10;
+
+/// The takeovers that would fail.
+#[derive(Default)]
+pub(super) struct Blocked {
+    pub(super) logs: BTreeMap<String, Obstacle>,
+    /// Those that would succeed if all bookies were up.
+    pub(super) by_outage: Affected,
+    /// Those that would succeed if, in addition, no bookie were withdrawn.
+    by_withdrawal: Affected,
+    others: BTreeMap<Obstacle, Affected>,
+}
+
+/// The takeovers that one cause prevents.
+#[derive(Default)]
+pub(super) struct Affected {
+    pub(super) logs: Sample,
+    includes_new_logs: bool,
+    /// The groups of bookies that they need.
+    groups: BTreeSet<Option<String>>,
+}
+
+impl Blocked {
+    pub(super) fn find(bookies: &Bookies, roster: &Roster, logs: &Logs) -> Self {
+        let mut now = Failover::new(roster.clone());
+        let mut all_up = Failover::new(roster.with(restart));
+        let mut ideal = Failover::new(roster.with(reinstate));
+        let ungrouped = bookies.in_use().filter(|it| it.entry.registration.group.is_none());
+        let new_log = Takeover::of_new_log(ungrouped.count()).map(|takeover| (None, takeover));
+        let mut blocked = Self::default();
+        for (name, takeover) in logs.takeovers().map(|(name, it)| (Some(name), it)).chain(new_log) {
+            let Some(obstacle) = now.obstacle(takeover) else { continue };
+            blocked.logs.extend(name.map(|name| (name.to_owned(), obstacle.clone())));
+            let affected = if all_up.obstacle(takeover).is_none() {
+                &mut blocked.by_outage
+            } else if ideal.obstacle(takeover).is_none() {
+                &mut blocked.by_withdrawal
+            } else if name.is_some() {
+                blocked.others.entry(obstacle).or_default()
+            } else {
+                // Only faults are left as a cause, and these have findings of their own.
+                continue;
+            };
+            match name {
+                Some(name) => affected.logs.add_log(name),
+                None => affected.includes_new_logs = true,
+            }
+            affected.groups.insert(takeover.rule.placement.group.as_ref().map(Group::to_string));
+        }
+        blocked
+    }
+
+    /// Returns a finding for each cause, except for an outage.
+    pub(super) fn findings(&self, bookies: &Bookies) -> impl Iterator<Item = Finding> {
+        let others = self.others.iter().take(FINDINGS_MAX).filter_map(|(obstacle, affected)| {
+            let advice = match obstacle {
+                Obstacle::Full => "run `inkfast log trim`",
+                Obstacle::Ensemble(_) => {
+                    "add bookies, or change the options with `inkfast log options`"
+                }
+                Obstacle::Recovery => "see \"Unrecoverable ledger\" in the manual",
+            };
+            let text = format!("{}: {obstacle}; {advice}", affected.describe()?);
+            Some(Finding::unhealthy(text).about(&affected.logs))
+        });
+        self.of_withdrawal(bookies).into_iter().chain(others)
+    }
+
+    fn of_withdrawal(&self, bookies: &Bookies) -> Option<Finding> {
+        let affected = &self.by_withdrawal;
+        let effects = affected.describe()?;
+        let needed =
+            || bookies.iter().filter(|it| affected.groups.contains(&it.entry.registration.group));
+        let drained = Vec::from_iter(needed().filter(|it| it.entry.is_drained).map(Bookie::name));
+        let read_only =
+            Vec::from_iter(needed().filter(|it| it.entry.is_read_only).map(Bookie::name));
+        let mut causes = Vec::new();
+        let mut remedies = Vec::new();
+        if let Some(first) = drained.first() {
+            causes.push(format!("{} being drained", subject("bookie", &drained)));
+            remedies.push(format!("`inkfast bookie stop-drain {first}`"));
+        }
+        if let Some(first) = read_only.first() {
+            causes.push(format!("{} read-only", subject("bookie", &read_only)));
+            remedies.push(format!("`inkfast bookie read-only {first} off`"));
+        }
+        let text = format!(
+            "{}, so {effects}: start another bookie with the same rack and group, or run {}",
+            causes.join(" and "),
+            remedies.join(" or ")
+        );
+        Some(Finding::unhealthy(text).about(&affected.logs))
+    }
+}
+
+impl Affected {
+    /// Describes what cannot be done, unless there is nothing.
+    pub(super) fn describe(&self) -> Option<String> {
+        let logs = self.logs.describe("log").map(|logs| format!("{logs} cannot be taken over"));
+        let new_logs = self.includes_new_logs.then(|| "new logs cannot be created".to_owned());
+        logs.into_iter().chain(new_logs).reduce(|logs, new_logs| format!("{logs}, and {new_logs}"))
+    }
+}

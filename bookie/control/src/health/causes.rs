@@ -1,0 +1,110 @@
+//! Judges the daemons and the takeovers. Each cause gets one finding, which lists its symptoms.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use inkfast_catalog::rack_label;
+use inkfast_wire::CertificateState;
+
+use super::blocked::Blocked;
+use super::finding::Finding;
+use super::members::Members;
+use super::outage::Outage;
+use crate::bookies::{Bookie, Bookies};
+use crate::failover::Obstacle;
+use crate::logs::Logs;
+use crate::text::counted;
+
+/// Returns what is wrong with the daemons, and the logs that could not be taken over.
+pub(crate) fn find(
+    members: &Members,
+    bookies: &Bookies,
+    logs: &Logs,
+    now_ms: u64,
+) -> (Vec<Finding>, BTreeMap<String, Obstacle>) {
+    let roster = bookies.roster();
+    let blocked = Blocked::find(bookies, &roster, logs);
+    let outage = Outage::find(members, bookies, &blocked.by_outage);
+    let mut findings = members.findings_except(&outage.members);
+    findings.extend(outage.findings(roster.repair.delay()));
+    for bookie in bookies.iter() {
+        findings.extend(problems(bookie).into_iter().map(Finding::unhealthy));
+        findings.extend(of_certificate(bookie, now_ms));
+        findings.extend(of_replacement(bookie));
+    }
+    findings.extend(blocked.findings(bookies));
+    if bookies.iter().len() == 0 {
+        let text = "the cluster has no bookies: run `inkfast start bookie`; if it had some, check that this is \
+                    the right metastore, and see \"Disaster recovery\" in the manual";
+        findings.push(Finding::warning(text.to_owned()));
+    }
+    findings.extend(of_rack_labels(members, bookies));
+    (findings, blocked.logs)
+}
+
+/// Returns why a bookie that responds is unhealthy, apart from its incomplete replicas.
+fn problems(bookie: &Bookie) -> Vec<String> {
+    let Some(registration) = bookie.registration().filter(|_| !bookie.is_down()) else {
+        return Vec::new();
+    };
+    let name = bookie.name();
+    let reported: BTreeSet<_> = registration.warnings.iter().chain(&bookie.faults).collect();
+    let mut problems: Vec<_> = reported.iter().map(|it| format!("bookie {name}: {it}")).collect();
+    if let Some(reason) = &registration.read_only
+        && problems.is_empty()
+        && !bookie.entry.is_withdrawn()
+    {
+        problems.push(format!("bookie {name} is read-only: {reason}"));
+    }
+    if bookie.is_refilling && bookie.incomplete.is_empty() {
+        problems.push(format!(
+            "bookie {name} is still refilling a data directory: wait for it to finish"
+        ));
+    }
+    problems
+}
+
+fn of_certificate(bookie: &Bookie, now_ms: u64) -> Vec<Finding> {
+    let state = bookie.registration().and_then(|found| {
+        Some(CertificateState {
+            ends_at_ms: found.certificate_ends_at_ms?,
+            renew_at_ms: found.certificate_renew_at_ms,
+            rejected: found.certificate_rejected.clone(),
+        })
+    });
+    let name = format!("bookie {}", bookie.name());
+    state.map(|state| Finding::of_certificate(&name, &state, now_ms)).unwrap_or_default()
+}
+
+/// Reports a bookie whose address another one has taken, until it is decommissioned.
+fn of_replacement(bookie: &Bookie) -> Option<Finding> {
+    let id = bookie.entry.is_replaced.then_some(bookie.id)?;
+    let cause = format!("bookie {id} was replaced by another one at {}", bookie.name());
+    let advice = format!("run `inkfast bookie decommission {id}`, or start it at another address");
+    Some(match bookie.ledgers.len() {
+        0 => Finding::warning(format!(
+            "{cause}, and a restore of the metastore would count it as missing: {advice}"
+        )),
+        count => {
+            let ledgers = counted(count, "under-replicated ledger");
+            Finding::unhealthy(format!("{cause}, and has {ledgers}: {advice}"))
+        }
+    })
+}
+
+/// Warns of labels that differ only in case, because replicas in these racks may fail together.
+fn of_rack_labels(members: &Members, bookies: &Bookies) -> impl Iterator<Item = Finding> {
+    let reports = members.all.iter().filter_map(|member| member.report.as_ref().ok());
+    let of_members = reports.filter_map(|report| rack_label(report.rack.as_ref()?));
+    let of_bookies = bookies.in_use().filter_map(|bookie| bookie.entry.registration.rack.clone());
+    let mut spellings = BTreeMap::<_, BTreeSet<_>>::new();
+    for label in of_bookies.chain(of_members) {
+        spellings.entry(label.to_lowercase()).or_default().insert(label);
+    }
+    spellings.into_values().filter(|labels| labels.len() > 1).map(|labels| {
+        Finding::warning(format!(
+            "the rack labels {} differ only in case, and count as different racks: if they are one rack, \
+             restart its daemons with the same --rack",
+            Vec::from_iter(labels).join(", ")
+        ))
+    })
+}

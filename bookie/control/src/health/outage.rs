@@ -1,0 +1,144 @@
+//! Describes the bookies that are down as one outage, by rack where whole racks are down.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::blocked::Affected;
+use super::finding::Finding;
+use super::members::{Member, Members};
+use crate::bookies::{Bookie, Bookies};
+use crate::clocks::host_of;
+use crate::text::{NAMED_MAX, counted, subject};
+
+/// The daemons that are down.
+pub(super) struct Outage<'a> {
+    /// The bookies whose absence has an effect, and the others of their racks.
+    bookies: Vec<&'a Bookie>,
+    /// The other bookies, which have no ledgers.
+    idle: Vec<&'a Bookie>,
+    /// The racks in which no bookie is up.
+    racks: BTreeSet<&'a str>,
+    /// The unreachable members on the machines of these racks.
+    pub(super) members: Vec<&'a Member>,
+    blocked: &'a Affected,
+}
+
+impl<'a> Outage<'a> {
+    pub(super) fn find(members: &'a Members, all: &'a Bookies, blocked: &'a Affected) -> Self {
+        let up = || all.iter().filter(|bookie| !bookie.is_down());
+        let down = || all.iter().filter(|bookie| bookie.is_down() && !bookie.entry.is_replaced);
+        let racks: BTreeSet<_> = down()
+            .filter_map(rack)
+            .filter(|it| up().all(|bookie| rack(bookie) != Some(it)))
+            .collect();
+        let racks_in_use: BTreeSet<_> = down()
+            .filter(|it| it.is_in_use())
+            .filter_map(rack)
+            .filter(|it| racks.contains(it))
+            .collect();
+        let is_in_lost_rack =
+            |bookie: &Bookie| rack(bookie).is_some_and(|it| racks_in_use.contains(it));
+        let blocks_logs = blocked.describe().is_some();
+        let (bookies, idle) =
+            down().partition(|it| it.is_in_use() || is_in_lost_rack(it) || blocks_logs);
+        let is_in_outage = |member: &&Member| {
+            let is_neighbour =
+                |bookie: &Bookie| host_of(&bookie.name()) == host_of(&member.address);
+            // Without a leader, the member needs other advice.
+            members.leader.is_some()
+                && member.report.is_err()
+                && down().any(|bookie| is_in_lost_rack(bookie) && is_neighbour(bookie))
+                && !up().any(is_neighbour)
+        };
+        let members = members.all.iter().filter(is_in_outage).collect();
+        Self { bookies, idle, racks, members, blocked }
+    }
+
+    pub(super) fn findings(&self, repair_delay: Duration) -> impl Iterator<Item = Finding> {
+        self.of_bookies(repair_delay).into_iter().chain(self.of_idle_bookies())
+    }
+
+    fn of_bookies(&self, repair_delay: Duration) -> Option<Finding> {
+        let cause = self.describe(&self.bookies, &self.members)?;
+        let ledgers: BTreeSet<_> = self.bookies.iter().flat_map(|bookie| &bookie.ledgers).collect();
+        let mut symptoms = Vec::new();
+        let mut advice =
+            "restart each bookie that is down, with `--rejoin-empty ADDR` if its disk is lost"
+                .to_owned();
+        if !ledgers.is_empty() {
+            symptoms.push(counted(ledgers.len(), "under-replicated ledger"));
+            advice += &format!(
+                ", or wait for re-replication, which starts after {} s if there is a spare bookie",
+                repair_delay.as_secs()
+            );
+        }
+        symptoms.extend(self.blocked.describe());
+        let mut unresponsive = self
+            .bookies
+            .iter()
+            .filter_map(|bookie| {
+                let why = bookie.unresponsive.as_ref()?;
+                Some(format!("bookie {} is registered but does not respond ({why})", bookie.name()))
+            })
+            .peekable();
+        if unresponsive.peek().is_some() {
+            advice += "; if one is running, check its certificate and that it is reachable at its address";
+        }
+        symptoms.extend(unresponsive.take(NAMED_MAX));
+        for Member { id, address, .. } in &self.members {
+            advice += &format!(
+                "; if member {address} will not return, run `inkfast metastore remove-member {id}`"
+            );
+        }
+        let text = format!("{cause}: {}; {advice}", symptoms.join("; "));
+        Some(Finding::unhealthy(text).about(&self.blocked.logs))
+    }
+
+    fn of_idle_bookies(&self) -> Option<Finding> {
+        let cause = self.describe(&self.idle, &[])?;
+        let replace = match self.idle.iter().any(|bookie| self.is_in_a_rack_that_is_down(bookie)) {
+            true => "replace the rack and ",
+            false => "",
+        };
+        let ids: Vec<_> = self.idle.iter().map(|bookie| bookie.id.to_string()).collect();
+        Some(Finding::warning(match &ids[..] {
+            [id] => format!(
+                "{cause}, and has no ledgers: start it, or {replace}run `inkfast bookie decommission {id}`"
+            ),
+            ids => format!(
+                "{cause}, without any ledgers: start the bookies, or {replace}run `inkfast bookie \
+                 decommission ID` for {}",
+                ids.join(", ")
+            ),
+        }))
+    }
+
+    /// Names some daemons, as in `rack c is down (c1:7001, c2:7001), and bookie a1:7001 is down`.
+    fn describe(&self, bookies: &[&Bookie], members: &[&Member]) -> Option<String> {
+        let (in_racks, others): (Vec<&Bookie>, Vec<_>) =
+            bookies.iter().partition(|bookie| self.is_in_a_rack_that_is_down(bookie));
+        let racks: BTreeSet<_> =
+            in_racks.iter().filter_map(|it| rack(it)).map(str::to_owned).collect();
+        let mut causes = Vec::new();
+        if !racks.is_empty() {
+            let members =
+                members.iter().map(|member| format!("metastore member {}", member.address));
+            let bookies = in_racks.iter().map(|bookie| format!("bookie {}", bookie.name()));
+            let daemons = Vec::from_iter(bookies.chain(members)).join(", ");
+            causes.push(format!("{} down ({daemons})", subject("rack", &Vec::from_iter(racks))));
+        }
+        if !others.is_empty() {
+            let names: Vec<_> = others.into_iter().map(Bookie::name).collect();
+            causes.push(format!("{} down", subject("bookie", &names)));
+        }
+        (!causes.is_empty()).then(|| causes.join(", and "))
+    }
+
+    fn is_in_a_rack_that_is_down(&self, bookie: &Bookie) -> bool {
+        rack(bookie).is_some_and(|rack| self.racks.contains(rack))
+    }
+}
+
+fn rack(bookie: &Bookie) -> Option<&str> {
+    bookie.entry.registration.rack.as_deref()
+}

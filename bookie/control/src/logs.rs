@@ -1,0 +1,74 @@
+//! The logs of a cluster, each with what its takeover would need.
+
+use std::collections::{BTreeMap, HashMap};
+
+use futures::future::try_join;
+use futures::stream::TryStreamExt;
+use inkfast::Error;
+use inkfast::placement::Rule;
+use inkfast_catalog::Catalog;
+use inkfast_catalog::settings::StoredOptions;
+use inkfast_protocol::log::{LogMetadata, SEGMENTS_MAX};
+use inkfast_protocol::{LedgerId, LedgerMetadata};
+
+use crate::ends::OpenLedger;
+use crate::failover::Takeover;
+
+/// All logs that are not being deleted, by name.
+#[derive(Debug, Default)]
+pub struct Logs(BTreeMap<String, LiveLog>);
+
+#[derive(Debug)]
+struct LiveLog {
+    metadata: LogMetadata,
+    /// The rule of its stored options, if it has any.
+    stored: Option<Rule>,
+    /// The rule of its last segment, once a scan has reached that ledger.
+    last: Option<Rule>,
+    open: Option<OpenLedger>,
+}
+
+impl Logs {
+    /// Scans the logs and their options. Afterwards, [`observe`](Self::observe) must see all ledgers in the order of
+    /// their ids.
+    pub(crate) async fn read(catalog: &Catalog) -> Result<Self, Error> {
+        let logs = catalog.live_logs().try_collect::<Vec<_>>();
+        let options = catalog.scan_options().try_collect::<HashMap<LedgerId, StoredOptions>>();
+        let (logs, options) = try_join(logs, options).await?;
+        let with_rule = |(name, log): (String, LogMetadata)| {
+            let stored = options.get(&log.id).filter(|it| it.log == name).and_then(Rule::of_stored);
+            (name, log, stored)
+        };
+        Ok(Self::new(logs.into_iter().map(with_rule)))
+    }
+
+    /// Collects logs, each with its name and the rule of its stored options.
+    pub(crate) fn new(logs: impl Iterator<Item = (String, LogMetadata, Option<Rule>)>) -> Self {
+        let live =
+            |(name, metadata, stored)| (name, LiveLog { metadata, stored, last: None, open: None });
+        Self(logs.map(live).collect())
+    }
+
+    /// Notes a ledger if it is the last segment of its log. That may have begun after the log was read.
+    pub(crate) fn observe(&mut self, ledger: &LedgerMetadata) {
+        let log = ledger.log.as_ref().and_then(|name| self.0.get_mut(name));
+        if let Some(log) = log.filter(|log| ledger.ledger >= log.metadata.last().ledger) {
+            log.last = Some(Rule::of(ledger));
+            log.open = OpenLedger::of(ledger);
+        }
+    }
+
+    /// Returns the name and the metadata of each log.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &LogMetadata)> {
+        self.0.iter().map(|(name, log)| (name.as_str(), &log.metadata))
+    }
+
+    /// Returns the takeover of each log that is not sealed. A log without options has the rule of its last segment.
+    pub(crate) fn takeovers(&self) -> impl Iterator<Item = (&str, Takeover<'_>)> {
+        self.0.iter().filter(|(_, log)| !log.metadata.sealed).filter_map(|(name, log)| {
+            let rule = log.stored.or(log.last)?;
+            let is_full = log.metadata.segments.len() >= SEGMENTS_MAX;
+            Some((name.as_str(), Takeover { rule, open: log.open.as_ref(), is_full }))
+        })
+    }
+}

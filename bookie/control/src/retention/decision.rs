@@ -1,0 +1,85 @@
+//! Decides what the housekeeping does to a log. [`expiry`](inkfast_catalog::retention::expiry) has decided before which
+//! records have expired.
+
+use std::time::Duration;
+
+use inkfast_catalog::retention::LogRetention;
+use inkfast_catalog::retention::expiry::ClosedSegments;
+use inkfast_protocol::LedgerMetadata;
+use inkfast_protocol::log::LogMetadata;
+
+/// The range of the time for which a writer must be gone before its segment is recovered. Within it, this is a
+/// quarter of the policy's age. A deletion is taken as interrupted after the minimum.
+const GRACE_MIN: Duration = Duration::from_secs(10);
+const GRACE_MAX: Duration = Duration::from_secs(600);
+
+/// A log as it was read.
+#[derive(Clone, Copy)]
+pub(crate) struct LogState<'a> {
+    pub(crate) log: &'a LogMetadata,
+    /// The ledger of the last segment, unless it was deleted.
+    pub(crate) last: Option<&'a LedgerMetadata>,
+    pub(crate) policy: Option<&'a LogRetention>,
+    /// The ledger whose segment is requested to end.
+    pub(crate) roll: Option<u64>,
+    /// The position before which the policy deletes the records.
+    pub(crate) delete_before: u64,
+    /// Whether retention is paused after a restore.
+    pub(crate) is_paused: bool,
+}
+
+/// A step of the housekeeping.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    /// Appends an empty segment after the closed last one, which can then be trimmed.
+    EndSegment,
+    /// Deletes the segments before this position.
+    Trim { before: u64 },
+    /// Removes the request to roll, because nothing is left to do for it.
+    RemoveRollRequest,
+    /// Recovers the last segment, if its writer stays gone for this long.
+    Recover { grace: Duration, even_if_empty: bool },
+    /// Finishes the deletion of the log, if that stays unfinished for this long.
+    FinishDeletion { grace: Duration },
+}
+
+/// Returns the actions in the order in which they must be taken.
+pub(crate) fn decide(state: LogState<'_>) -> Vec<Action> {
+    let LogState { log, last, policy, roll, delete_before, is_paused } = state;
+    if log.deleting {
+        return vec![Action::FinishDeletion { grace: GRACE_MIN }];
+    }
+    if log.restored {
+        // The policy and the cursors may be older than those that were in force.
+        return Vec::new();
+    }
+    let last_count = last.and_then(LedgerMetadata::entry_count);
+    let trims = delete_before > log.first() && !is_paused;
+    // A request for a later ledger was made after the log was read.
+    let roll = roll.filter(|ledger| *ledger <= log.last().ledger.get());
+    let must_end = roll.is_some() && roll == last.map(|last| last.ledger.get());
+    let mut actions = Vec::new();
+    if trims && delete_before > log.last().first || must_end && last_count > Some(0) {
+        actions.push(Action::EndSegment);
+    }
+    if trims {
+        assert!(policy.is_some(), "a log without a policy would be trimmed");
+        let closed_end = ClosedSegments { log, last_count }.end();
+        assert!(delete_before <= closed_end, "a trim would delete records of an open segment");
+        actions.push(Action::Trim { before: delete_before });
+    }
+    if roll.is_some() && (!must_end || last_count == Some(0)) {
+        actions.push(Action::RemoveRollRequest);
+    }
+    let grace = match must_end {
+        true => Some(GRACE_MIN),
+        false => policy.map(|policy| policy.segment_limits().age.unwrap_or(GRACE_MAX)),
+    };
+    if let Some(grace) = grace.filter(|_| last.is_some() && last_count.is_none()) {
+        actions.push(Action::Recover {
+            grace: grace.clamp(GRACE_MIN, GRACE_MAX),
+            even_if_empty: must_end,
+        });
+    }
+    actions
+}

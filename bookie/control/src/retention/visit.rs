@@ -1,0 +1,203 @@
+//! Reads one log, and carries out what is [decided](super::decision) for it.
+
+use std::time::Duration;
+
+use inkfast::internal::Segments;
+use inkfast::{Client, Error, Log};
+use inkfast_catalog::retention::expiry::Clocks;
+use inkfast_catalog::retention::{CloseTimes, StoredPolicy};
+use inkfast_catalog::rolls::RollRequest;
+use inkfast_catalog::roster::Roster;
+use inkfast_metastore::Version;
+use inkfast_protocol::LedgerId;
+
+use super::decision::{Action, LogState, decide};
+use crate::writers::{self, Writer};
+
+/// How often a trim is decided again at once, after a cursor or the policy has changed under it.
+const TRIM_TRIES_MAX: usize = 8;
+
+/// A log as it was read.
+pub(super) struct Visit {
+    client: Client,
+    log: Log,
+    segments: Segments,
+    policy: Option<StoredPolicy>,
+    roll: Option<(Version, RollRequest)>,
+    /// Whether this visit has ended the last segment.
+    has_ended: bool,
+}
+
+/// What a visit has found.
+#[derive(Default)]
+pub(super) struct Findings {
+    /// The cursor that keeps expired records.
+    pub(super) held_by: Option<String>,
+    /// What to do if the log stays as it is, and after how long.
+    pub(super) abandoned: Option<(Cleanup, Duration)>,
+    pub(super) is_unfinished: bool,
+    /// Why the policy cannot be enforced.
+    pub(super) obstacle: Option<String>,
+}
+
+/// Work that may take long, and so runs beside the visits.
+#[derive(Clone, Copy)]
+pub(super) enum Cleanup {
+    Recover(LedgerId),
+    FinishDeletion { log: LedgerId, last: LedgerId },
+}
+
+impl Visit {
+    pub(super) async fn read(client: &Client, name: &str) -> Result<Option<Self>, Error> {
+        let catalog = client.catalog();
+        let log = client.log(name);
+        let Some(known) = catalog.log(name).await? else { return Ok(None) };
+        let policy = catalog.retention(name, known.value.id).await?;
+        let roll = catalog.roll_request(known.value.id).await?;
+        let segments = Segments::read(&log, known).await?;
+        Ok(Some(Self { client: client.clone(), log, segments, policy, roll, has_ended: false }))
+    }
+
+    pub(super) fn needs_clocks(&self) -> bool {
+        self.segments.needs_times() || self.has_age_limit() && !self.segments.times.is_empty()
+    }
+
+    fn has_age_limit(&self) -> bool {
+        self.policy.as_ref().is_some_and(|it| it.policy.age_ms.is_some())
+    }
+
+    /// `clocks` must have been read after the log, so that its segments were closed before these times.
+    pub(super) async fn act(
+        mut self,
+        roster: &Roster,
+        clocks: Option<Clocks>,
+    ) -> Result<Findings, Error> {
+        let known = &self.segments.log.value;
+        let id = known.id;
+        let is_active = !known.deleting && !known.restored;
+        let obstacle = match self.policy.is_some() && known.restored {
+            true => Some("the log has not been taken over since the metastore was restored"),
+            false => (self.has_age_limit() && self.needs_clocks() && clocks.is_none())
+                .then_some("too few bookies report their clocks; restart those that are down"),
+        };
+        let recorded = self.record_close_times(clocks.filter(|_| is_active)).await;
+        let mut tries = 1;
+        let mut findings = loop {
+            match self.decide_and_act(roster, clocks).await {
+                Err(error) if error.is_conflict() && tries < TRIM_TRIES_MAX => tries += 1,
+                outcome => break outcome?,
+            }
+            self.policy = self.client.catalog().retention(self.log.name(), id).await?;
+        };
+        recorded?;
+        findings.is_unfinished = is_active && (self.segments.needs_times() || self.roll.is_some());
+        findings.obstacle = obstacle.map(str::to_owned);
+        Ok(findings)
+    }
+
+    async fn record_close_times(&mut self, clocks: Option<Clocks>) -> Result<(), Error> {
+        let Some(clocks) = clocks.filter(|_| self.segments.needs_times()) else { return Ok(()) };
+        let catalog = self.client.catalog();
+        let segments = &mut self.segments;
+        let from = catalog.begin_close_times().await?;
+        segments.times = segments.closed().with_times(&segments.times, from, clocks);
+        let times = CloseTimes { log: self.log.name().to_owned(), times: segments.times.clone() };
+        Ok(catalog.set_close_times(segments.log.value.id, segments.times_version, &times).await?)
+    }
+
+    async fn decide_and_act(
+        &mut self,
+        roster: &Roster,
+        clocks: Option<Clocks>,
+    ) -> Result<Findings, Error> {
+        let log = &self.segments.log.value;
+        let policy = self.policy.as_ref().map(|stored| &stored.policy);
+        let mut findings = Findings::default();
+        let mut delete_before = log.first();
+        if let Some(policy) = policy.filter(|_| !log.deleting && !log.restored) {
+            // The cursors and the pause are read after the policy. The trim is conditional on the policy's version,
+            // which a rewind of a cursor and a restore both change.
+            let expiry = self.segments.expiry(&self.log, policy, clocks).await?;
+            delete_before = expiry.delete_before;
+            findings.held_by = expiry.held_by;
+        }
+        let is_paused =
+            delete_before > log.first() && self.client.catalog().is_retention_paused().await?;
+        let last = self.segments.last.as_ref().map(|last| &last.value);
+        let roll = self.roll.as_ref().map(|(_, request)| request.ledger);
+        for action in decide(LogState { log, last, policy, roll, delete_before, is_paused }) {
+            findings.abandoned = self.take(action, roster).await?;
+        }
+        Ok(findings)
+    }
+
+    /// Takes an action, or returns it as a cleanup if it has a grace period.
+    async fn take(
+        &mut self,
+        action: Action,
+        roster: &Roster,
+    ) -> Result<Option<(Cleanup, Duration)>, Error> {
+        let Segments { log: known, last, .. } = &self.segments;
+        let id = known.value.id;
+        match action {
+            Action::EndSegment if self.has_ended => {}
+            Action::EndSegment => {
+                let last = last.as_ref().expect("only a closed segment is ended");
+                self.log.end_closed_segment(known, last).await?;
+                self.has_ended = true;
+            }
+            Action::Trim { before } => {
+                let premise = self.policy.as_ref().expect("only a policy trims").unchanged.clone();
+                if let Some(first) = self.log.trim_provided(id, before, premise).await? {
+                    tracing::info!(log = %self.log.name(), first, "log trimmed by its retention policy");
+                }
+            }
+            Action::RemoveRollRequest => {
+                let (version, _) =
+                    self.roll.as_ref().expect("only a request that exists is removed");
+                self.client.catalog().remove_roll_request(id, *version).await?;
+            }
+            Action::Recover { grace, even_if_empty } => {
+                let last = &last.as_ref().expect("only an open segment is recovered").value;
+                // A withdrawn bookie ends the sessions of live writers too.
+                let is_witness = |bookie| {
+                    roster
+                        .bookies
+                        .get(&bookie)
+                        .is_some_and(|it| it.is_running && !it.is_withdrawn())
+                };
+                if let Writer::Gone { may_have_entries } =
+                    writers::find(&self.client, last, is_witness).await
+                    && (may_have_entries || even_if_empty)
+                {
+                    return Ok(Some((Cleanup::Recover(last.ledger), grace)));
+                }
+            }
+            Action::FinishDeletion { grace } => {
+                return Ok(Some((
+                    Cleanup::FinishDeletion { log: id, last: known.value.last().ledger },
+                    grace,
+                )));
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl Cleanup {
+    pub(super) async fn run(self, client: Client, log: String) {
+        let done = match self {
+            Self::Recover(ledger) => {
+                tracing::info!(log, %ledger, "recovering a segment that has no writer");
+                client.recover_ledger(ledger).await.map(drop)
+            }
+            Self::FinishDeletion { log: id, .. } => {
+                tracing::info!(log, "finishing an interrupted deletion");
+                client.log(&log).finish_deletion(id).await
+            }
+        };
+        if let Err(error) = done {
+            tracing::warn!(log, %error, "log housekeeping failed, retrying later");
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Determines what would break if an operator made a bookie read-only, or drained it.
+
+use std::collections::BTreeMap;
+
+use inkfast::Error;
+use inkfast::placement::Site;
+use inkfast_catalog::Catalog;
+use inkfast_catalog::roster::{Roster, RosterEntry};
+use inkfast_protocol::log::VersionedLedger;
+use inkfast_protocol::{BookieId, LedgerMetadata};
+
+use crate::failover::{Failover, Takeover, reinstate, restart};
+use crate::logs::Logs;
+use crate::text::Sample;
+use crate::topology::{Misplacement, Topology};
+
+/// The consequences of withdrawing a bookie. Each message can be followed by advice.
+#[derive(Debug, Default)]
+pub struct Withdrawal {
+    /// The logs that could not be taken over any more.
+    pub blocked: Option<String>,
+    /// Whether one of them must survive the loss of a rack, and needs the bookie even while all others are up.
+    pub is_needed_for_its_rack: bool,
+    /// The ledgers that a drain would place worse.
+    pub misplaced: Option<String>,
+    /// Whether one of them would violate `--survive-rack-loss` or `--group`.
+    pub violates_strict_rule: bool,
+    /// Whether a drain could not finish now, because a replica has no bookie to move to.
+    pub has_no_target: bool,
+}
+
+/// Judges the withdrawal of a bookie while the ledgers are scanned.
+pub(crate) struct Assessment<'a> {
+    roster: &'a Roster,
+    bookie: BookieId,
+    logs: Logs,
+    topology: Topology,
+    misplaced: BTreeMap<Misplacement, Sample>,
+    found: Withdrawal,
+}
+
+impl Withdrawal {
+    /// Scans the logs and the ledgers, and judges the withdrawal of a bookie from a roster.
+    pub async fn assess(
+        catalog: &Catalog,
+        roster: &Roster,
+        bookie: BookieId,
+    ) -> Result<Self, Error> {
+        let mut assessment = Assessment::new(roster, bookie, Logs::read(catalog).await?);
+        catalog
+            .for_each_ledger(&mut |known: VersionedLedger| assessment.observe(&known.value))
+            .await?;
+        Ok(assessment.finish())
+    }
+}
+
+impl<'a> Assessment<'a> {
+    pub(crate) fn new(roster: &'a Roster, bookie: BookieId, logs: Logs) -> Self {
+        let topology = Topology::writable(roster);
+        Self {
+            roster,
+            bookie,
+            logs,
+            topology,
+            misplaced: BTreeMap::new(),
+            found: Withdrawal::default(),
+        }
+    }
+
+    pub(crate) fn observe(&mut self, ledger: &LedgerMetadata) {
+        self.logs.observe(ledger);
+        self.found.has_no_target |= self.topology.has_no_target(ledger, self.bookie);
+        let Some(harm) = self.topology.without(ledger, self.bookie) else { return };
+        let placement = ledger.placement();
+        self.found.violates_strict_rule |= harm == Misplacement::Violation
+            && (placement.survive_rack_loss || placement.group.is_some());
+        self.misplaced.entry(harm).or_default().add_ledger(ledger.ledger, ledger.log.as_deref());
+    }
+
+    pub(crate) fn finish(mut self) -> Withdrawal {
+        let bookie = self.bookie;
+        self.found.misplaced = self.misplaced.pop_first().and_then(|(harm, ledgers)| {
+            let effect = match harm {
+                Misplacement::Violation => "violate the placement rule",
+                Misplacement::Improvable => "worsen the spread over racks",
+            };
+            Some(format!(
+                "draining bookie {bookie} would {effect} of {}",
+                ledgers.describe("ledger")?
+            ))
+        });
+        if let Some(entry) = self.roster.bookies.get(&bookie).filter(|it| !it.is_withdrawn()) {
+            self.judge_takeovers(&Site::of(&entry.registration));
+        }
+        self.found
+    }
+
+    fn judge_takeovers(&mut self, site: &Site) {
+        let bookie = self.bookie;
+        let withdraw = |id, entry: &mut RosterEntry| entry.is_read_only |= id == bookie;
+        let all_up = self.roster.with(restart);
+        let mut after = Failover::new(self.roster.with(withdraw));
+        let mut ideal = Failover::new(self.roster.with(reinstate));
+        let mut all_up_after = Failover::new(all_up.with(withdraw));
+        let mut all_up_before = Failover::new(all_up);
+        // Options that the cluster could not meet even at its best are no reason against this bookie's withdrawal.
+        let mut harm = |takeover: Takeover<'_>| {
+            let new_segment = Takeover { open: None, ..takeover };
+            let is_possible = takeover.rule.admits(site) && ideal.obstacle(new_segment).is_none();
+            after.obstacle(new_segment).filter(|_| is_possible)
+        };
+        let for_new_logs = harm(Takeover::of_default_log());
+        let mut logs = Sample::default();
+        let mut reason = None;
+        for (name, takeover) in self.logs.takeovers() {
+            let Some(obstacle) = harm(takeover) else { continue };
+            logs.add_log(name);
+            reason.get_or_insert(obstacle);
+            self.found.is_needed_for_its_rack |= takeover.rule.placement.survive_rack_loss
+                && all_up_before.obstacle(takeover).is_none()
+                && all_up_after.obstacle(takeover).is_some();
+        }
+        let effects = [
+            logs.describe("log").map(|logs| format!("{logs} could not be taken over")),
+            for_new_logs.as_ref().map(|_| "new logs could not be created".to_owned()),
+        ];
+        let effects = Vec::from_iter(effects.into_iter().flatten()).join(", and ");
+        self.found.blocked = reason
+            .or(for_new_logs)
+            .map(|why| format!("without bookie {bookie}, {effects} ({why})"));
+    }
+}

@@ -1,0 +1,47 @@
+//! Decides whether a ledger's writer is gone, so that a bookie may recover the ledger, which fences that writer.
+
+use futures::future::join_all;
+use inkfast::Client;
+use inkfast_protocol::messages::FenceStatus;
+use inkfast_protocol::{BookieId, LedgerMetadata, LedgerState, Refusal};
+
+/// What is known about the writer of a ledger.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Writer {
+    /// The writer is connected, or the bookies cannot tell.
+    MayBeAlive,
+    /// No bookie has a session with the writer, or the writer is already fenced.
+    Gone { may_have_entries: bool },
+}
+
+/// Asks those bookies of a ledger's last fragment that can be witnesses.
+pub(crate) async fn find(
+    client: &Client,
+    ledger: &LedgerMetadata,
+    is_witness: impl Fn(BookieId) -> bool,
+) -> Writer {
+    let connections = client.bookies().connections();
+    let deadline = connections.deadlines().add;
+    let ensemble = ledger.last_fragment().ensemble.iter().copied();
+    let witnesses =
+        ensemble.filter(|bookie| ledger.state == LedgerState::Open && is_witness(*bookie));
+    let asking: Vec<_> = witnesses
+        .map(|bookie| connections.status(bookie, ledger.ledger, false, deadline))
+        .collect();
+    judge(ledger, &join_all(asking).await)
+}
+
+/// An error or a timeout is no evidence, so every witness must state that it has no session with the writer.
+pub(crate) fn judge(ledger: &LedgerMetadata, responses: &[Result<FenceStatus, Refusal>]) -> Writer {
+    if ledger.state != LedgerState::Open {
+        // An idle writer stays connected after it was fenced.
+        return Writer::Gone { may_have_entries: true };
+    }
+    let has_no_writer =
+        |response: &Result<FenceStatus, _>| response.as_ref().is_ok_and(|it| it.has_no_writer);
+    if responses.is_empty() || !responses.iter().all(has_no_writer) {
+        return Writer::MayBeAlive;
+    }
+    let has_entry = responses.iter().flatten().any(|status| status.last_entry.is_some());
+    Writer::Gone { may_have_entries: has_entry || ledger.fragments.len() > 1 }
+}
