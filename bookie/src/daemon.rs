@@ -105,16 +105,8 @@ impl Bookie {
         let catalog = Catalog::new(Arc::clone(&remote) as Arc<dyn Metastore>);
         let (claimed, predecessor) =
             claim_directories(&config, options, &metastore, &remote, &catalog).await?;
-        let ClaimedDirectories { bookie, usable, unavailable, .. } = claimed;
-        let OpenedDirectories { directories, store_tasks, monitor } = LedgerDirectories::open(
-            usable,
-            unavailable,
-            config.min_free,
-            config.memory_bytes.unwrap_or(DEFAULT_BYTES).max(MIN_BYTES),
-            config.disks.executor(),
-            new_ledger_ids(catalog.clone()),
-        )
-        .await?;
+        let (bookie, OpenedDirectories { directories, store_tasks, monitor }) =
+            open_directories(&config, &catalog, claimed).await?;
         let endpoint = listen(&config, &bookie).await?;
         // Before the first stream is served.
         let (states, writers) = check_history(&remote, predecessor, process, &directories).await?;
@@ -123,14 +115,8 @@ impl Bookie {
             start_maintenance(&directories, catalog.clone(), bookie.id, config.scrub_rate);
         let client = repair_client(&metastore, &catalog, &config);
         let (failures, unenforced) = watch::channel(Vec::new());
-        maintenance.extend(start_repairs(
-            &directories,
-            client,
-            &writers,
-            bookie.id,
-            process,
-            failures,
-        ));
+        let repairs = start_repairs(&directories, client, &writers, bookie.id, process, failures);
+        maintenance.extend(repairs);
         let parts = (directories.clone(), writers, unenforced);
         let service = serve_clients(
             endpoint.clone(),
@@ -319,6 +305,19 @@ impl Newer {
         };
         Task::new(name, tokio::spawn(task))
     }
+}
+
+async fn open_directories(
+    config: &Config,
+    catalog: &Catalog,
+    ClaimedDirectories { bookie, usable, unavailable, .. }: ClaimedDirectories,
+) -> Result<(BookieIdentity, OpenedDirectories), Error> {
+    let memory = config.memory_bytes.unwrap_or(DEFAULT_BYTES).max(MIN_BYTES);
+    let executor = config.disks.executor();
+    let ids = new_ledger_ids(catalog.clone());
+    let opening =
+        LedgerDirectories::open(usable, unavailable, config.min_free, memory, executor, ids);
+    Ok((bookie, opening.await?))
 }
 
 /// Gets ledger ids from the metastore, and retries until it has one: a store that needs an id

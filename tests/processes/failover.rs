@@ -62,6 +62,11 @@ fn takeovers_continue_while_a_decommission_waits_for_a_fourth_bookie() {
 
     let mut waiting = cluster.cli.start(&["bookie", "decommission", &id]);
     waiting.wait_for_log("have no bookie to move to");
+    // The return of the bookie gives its ledgers no target.
+    cluster.bookies[0].restart();
+    write(&cluster, "orders", &[]).expect_success();
+    assert_eq!(json(&cluster, &["status", "--wait", "1m"])["health"], "healthy");
+    cluster.bookies[0].kill();
     cluster.add_bookie();
     waiting.wait().expect_success();
     assert_eq!(json(&cluster, &["status", "--wait", "1m"])["health"], "healthy");

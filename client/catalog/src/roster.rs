@@ -64,7 +64,8 @@ impl Catalog {
         let catalog = self.clone();
         let read = |count: usize| async move {
             let (keys, _) = catalog.roster_keys().await?;
-            Ok(vec![Arc::new(Roster::of(keys.iter())?); count])
+            let roster = Arc::new(Roster::of(keys.iter())?);
+            Ok(vec![roster; count])
         };
         self.rosters.call(read).await
     }

@@ -52,7 +52,7 @@ impl Client {
         let roster = self.runtime().run(self.catalog.roster().err_into()).await?;
         let bookies = roster.bookies.iter().map(|(&id, entry)| {
             let is_running = entry.is_running;
-            let found = is_running.then(|| entry.registration.clone()).unwrap_or_default();
+            let found = if is_running { entry.registration.clone() } else { Default::default() };
             BookieInfo {
                 id,
                 is_running,

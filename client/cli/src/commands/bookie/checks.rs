@@ -96,13 +96,9 @@ pub(super) async fn check_drain(
         force.refuse(
             found.misplaced.as_deref().filter(|_| found.violates_strict_rule || is_terminal),
         )?;
-        if found.blocked.is_none() || is_up || !found.has_no_target {
-            found
-                .blocked
-                .filter(|_| !force.force)
-                .into_iter()
-                .chain(found.misplaced)
-                .for_each(warn);
+        // A bookie that returns during the wait does not end it.
+        if found.blocked.is_none() || is_up && !is_waiting || !found.has_no_target {
+            found.blocked.into_iter().chain(found.misplaced).for_each(warn);
             return Ok(());
         }
         if !std::mem::replace(&mut is_waiting, true) {

@@ -101,16 +101,17 @@ impl OptionsArgs {
             log.set_options(options).await?;
         }
         let catalog = client.catalog();
-        let last = match catalog.log(&self.name).await? {
+        let known = catalog.log(&self.name).await?;
+        let last = match &known {
             Some(known) => {
                 catalog.existing_ledger(known.value.last().ledger).await?.map(|it| it.value)
             }
             None => None,
         };
         let mut failover = Failover::new(Arc::unwrap_or_clone(catalog.roster().await?));
-        if let Some(why) =
-            failover.obstacle(Takeover { rule: options.rule(), open: None, is_full: false })
-        {
+        let takeover = Takeover { rule: options.rule(), open: None, is_full: false };
+        let is_sealed = known.is_some_and(|it| it.value.sealed);
+        if let Some(why) = failover.obstacle(takeover).filter(|_| !is_sealed) {
             note(format_args!(
                 "warning: the cluster cannot meet these options, so the next takeover of log {} would fail: {why}",
                 self.name
