@@ -96,7 +96,7 @@ pub(super) async fn check_drain(
         force.refuse(
             found.misplaced.as_deref().filter(|_| found.violates_strict_rule || is_terminal),
         )?;
-        // A bookie that returns during the wait does not end it.
+        // If the bookie returns during the wait, the command has refused above, or keeps waiting.
         if found.blocked.is_none() || is_up && !is_waiting || !found.has_no_target {
             found.blocked.into_iter().chain(found.misplaced).for_each(warn);
             return Ok(());
