@@ -29,7 +29,7 @@ pub(crate) struct CanStopArgs {
     daemons: Vec<String>,
     /// Stands for all daemons with this rack label. A daemon without a label is in the rack of the others on its
     /// host, or else counts as part of every rack. Repeat it for several racks
-    #[arg(long, value_name = "NAME", value_parser = |text: &str| rack_label(text).ok_or("the label is empty"))]
+    #[arg(long, value_name = "NAME")]
     rack: Vec<String>,
     /// Repeats the check until the answer is yes, for at most this long, such as 10m
     #[arg(long, value_name = "DURATION", value_parser = inkfast::config::parse_duration)]
@@ -157,7 +157,8 @@ impl CanStopArgs {
             health.bookies.iter().map(of_bookie).chain(health.members.all.iter().map(of_member));
         let labelled: Vec<_> = all.filter_map(|(address, rack)| address.zip(rack)).collect();
         let racks: BTreeSet<_> = labelled.iter().map(|(_, rack)| rack.as_str()).collect();
-        if let Some(unknown) = self.rack.iter().find(|rack| !racks.contains(rack.as_str())) {
+        let wanted = Vec::from_iter(self.rack.iter().map(|it| rack_label(it).unwrap_or_default()));
+        if let Some(unknown) = wanted.iter().find(|rack| !racks.contains(rack.as_str())) {
             return Err(CommandError::Failed(match racks.is_empty() {
                 true => "no daemon has a rack label: start the daemons with --rack".to_owned(),
                 false => format!(
@@ -174,7 +175,7 @@ impl CanStopArgs {
             let racks: Vec<_> = rack
                 .as_ref()
                 .map_or_else(|| neighbours.map(|(_, it)| it).collect(), |own| vec![own]);
-            self.rack.iter().any(|wanted| racks.is_empty() || racks.contains(&wanted))
+            wanted.iter().any(|wanted| racks.is_empty() || racks.contains(&wanted))
         };
         Ok(Daemons {
             bookies: health
