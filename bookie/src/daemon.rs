@@ -10,7 +10,7 @@ use futures::future::{BoxFuture, FutureExt, select_all};
 use inkfast::placement::Site;
 use inkfast::{Budgets, Client, Deadlines};
 use inkfast_catalog::{Catalog, rack_label};
-use inkfast_control::mover::Mover;
+use inkfast_control::planner::Planner;
 use inkfast_control::{placement, repair, retention};
 use inkfast_metastore::{DEFAULT_TIMEOUT, Metastore, RemoteMetastore};
 use inkfast_protocol::BookieId;
@@ -24,7 +24,10 @@ use tokio::time::timeout;
 use uuid::Uuid;
 
 use crate::Error;
+use crate::cluster::fetch::Fetcher;
+use crate::cluster::moved_replicas::Claims;
 use crate::cluster::own_replicas::OwnReplicas;
+use crate::cluster::pulls;
 use crate::cluster::registration::Registrar;
 use crate::cluster::{
     garbage_collection, mirror, moved_replicas, read_only, replica_checks, stale_directories,
@@ -47,6 +50,8 @@ mod config;
 mod rejoin;
 mod standby;
 
+/// How many pulls that were not published may wait until their entries are judged.
+const ABANDONED_PULLS_MAX: usize = 1 << 16;
 /// The roles whose processes may open streams to a bookie. Metastore members may only read.
 const ROLES: &[Role] = &[Role::Client, Role::Bookie, Role::Metastore, Role::Admin];
 /// How fast the journal of each directory is verified, unless it is configured.
@@ -395,12 +400,11 @@ fn start_repairs(
     bookie: BookieId,
     process: Uuid,
     unenforced: watch::Sender<Vec<UnenforcedPolicy>>,
-) -> [Task; 7] {
-    let mover = Mover::new(&client);
-    let catalog = client.catalog().clone();
+) -> [Task; 8] {
+    let planner = Planner::new(&client);
     let replicas = OwnReplicas {
         client: client.clone(),
-        mover: mover.clone(),
+        fetcher: Fetcher::new(client.clone(), bookie),
         bookie,
         process,
         directories: directories.clone(),
@@ -408,16 +412,19 @@ fn start_repairs(
     };
     let (awaiting, awaiting_end) = watch::channel(BTreeSet::new());
     let checks = replica_checks::run(replicas.clone(), awaiting);
-    let retention = retention::run(client, mover.roster().clone(), bookie, unenforced);
-    let placement = placement::run(mover.clone(), bookie);
-    let removal = moved_replicas::run(catalog, bookie, directories.clone(), writers.clone());
-    let operator = read_only::run(mover.roster().clone(), bookie, directories.clone());
-    let repairs = repair::run(mover, bookie, awaiting_end);
+    let retention = retention::run(client, planner.roster.clone(), bookie, unenforced);
+    let placement = placement::run(planner.clone(), bookie);
+    let (claims, (abandon, abandoned)) = (Claims::default(), mpsc::channel(ABANDONED_PULLS_MAX));
+    let pulls = pulls::run(replicas.clone(), planner.clone(), claims.clone(), abandon);
+    let removal = moved_replicas::run(replicas.clone(), claims, abandoned);
+    let operator = read_only::run(planner.roster.clone(), bookie, directories.clone());
+    let repairs = repair::run(planner, bookie, awaiting_end);
     [
         Task::new("read-only setting", tokio::spawn(operator)),
         Task::new("replica checks", tokio::spawn(checks)),
         Task::new("corrupt entry repair", tokio::spawn(replicas.replace_corrupt())),
         Task::new("repairs", tokio::spawn(repairs)),
+        Task::new("pulls", tokio::spawn(pulls)),
         Task::new("placement", tokio::spawn(placement)),
         Task::new("removal of moved replicas", tokio::spawn(removal)),
         Task::new("log retention", tokio::spawn(retention)),

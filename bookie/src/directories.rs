@@ -220,13 +220,13 @@ impl LedgerDirectories {
 
     /// Returns the first ledger of which no directory can have lost entries; none if no directory is in limbo.
     pub(crate) fn limbo_end(&self) -> Option<LedgerId> {
-        self.stores().filter_map(Store::limbo_end).max()
+        self.stores().filter_map(|store| store.limbo().end()).max()
     }
 
     /// Returns whether entries of a ledger may be missing, because of a lost disk or a gap in an index.
     pub(crate) fn may_miss_entries(&self, ledger: LedgerId) -> bool {
         let has_gap = |store: &Store| store.gap().borrow().is_some_and(|gap| gap.concerns(ledger));
-        self.stores().any(|store| store.is_in_limbo(ledger) || has_gap(store))
+        self.stores().any(|store| store.limbo().contains(ledger) || has_gap(store))
     }
 
     /// Returns all stores, each with the free space of its directory.
@@ -331,6 +331,12 @@ impl LedgerDirectories {
     /// Watches the disk space of all file systems together.
     pub(crate) fn space(&self) -> watch::Receiver<Space> {
         self.0.space.clone()
+    }
+
+    /// Returns how many bytes the bookie can store before it comes near its minimum of free space.
+    pub(crate) fn room_bytes(&self) -> u64 {
+        let reserved = self.0.open.iter().map(|directory| directory.gauge.reserved_bytes());
+        reserved.fold(self.0.space.borrow().free_bytes, u64::saturating_sub)
     }
 
     /// Returns whether all ledgers are in the same directory.

@@ -25,6 +25,7 @@ use crate::metrics::DirectoryMetrics;
 
 use commands::{Command, REOPENING, StatusSender};
 use inventory::Prefixes;
+use limbo::Limbo;
 use maintenance::scrub::CorruptSegments;
 use supervisor::Supervisor;
 
@@ -43,6 +44,7 @@ mod gate_actions;
 mod holdings;
 mod inventory;
 mod ledgers;
+mod limbo;
 mod locations;
 pub(crate) mod maintenance;
 mod pending_write;
@@ -85,7 +87,7 @@ pub(crate) struct Store {
     gap: watch::Receiver<Option<IndexGap>>,
     /// Writers of all ledgers below this id are refused as fenced.
     writers_fenced_below: Arc<AtomicU64>,
-    limbo_below: Arc<AtomicU64>,
+    limbo: Arc<Limbo>,
     durable_batch: Arc<AtomicU64>,
     /// The damage that the scrub has found.
     corruption: Arc<CorruptSegments>,
@@ -138,7 +140,8 @@ impl Store {
         let (index_sender, index) = watch::channel(Some(opened.index.clone()));
         let (gap_sender, gap) = watch::channel(opened.gap());
         let (read_only_sender, read_only) = watch::channel(refuses_all);
-        let [writers_fenced_below, limbo_below, durable_batch] = <[Arc<AtomicU64>; 3]>::default();
+        let [writers_fenced_below, durable_batch] = <[Arc<AtomicU64>; 2]>::default();
+        let limbo = Arc::<Limbo>::default();
         durable_batch.store(opened.durable.last_batch(), Ordering::Relaxed);
         let supervisor = Supervisor {
             disk,
@@ -151,7 +154,7 @@ impl Store {
                 read_only: read_only_sender,
                 gap: gap_sender,
                 writers_fenced_below: Arc::clone(&writers_fenced_below),
-                limbo_below: Arc::clone(&limbo_below),
+                limbo: Arc::clone(&limbo),
                 durable_batch: Arc::clone(&durable_batch),
                 metrics: metrics.clone(),
             },
@@ -169,7 +172,7 @@ impl Store {
             read_only,
             gap,
             writers_fenced_below,
-            limbo_below,
+            limbo,
             durable_batch,
             queries: Arc::new(Semaphore::new(QUERIES_MAX)),
             corruption: Arc::default(),
@@ -266,25 +269,9 @@ impl Store {
         let _ = self.commands.send(Command::Refilled { ledger, confirmed }).await;
     }
 
-    /// Notes that the store may lack records of all ledgers below this id: entries that are not found
-    /// are unknown.
-    pub(crate) fn enter_limbo(&self, complete_from: LedgerId) {
-        self.limbo_below.store(complete_from.get(), Ordering::Relaxed);
-    }
-
-    /// Notes that the store has all records again.
-    pub(crate) fn leave_limbo(&self) {
-        self.limbo_below.store(0, Ordering::Relaxed);
-    }
-
-    /// Returns the first ledger that cannot have lost records; none if the store is not in limbo.
-    pub(crate) fn limbo_end(&self) -> Option<LedgerId> {
-        LedgerId::new(self.limbo_below.load(Ordering::Relaxed)).filter(|end| end.get() > 0)
-    }
-
-    /// Returns whether the store may have lost records of a ledger.
-    pub(crate) fn is_in_limbo(&self, ledger: LedgerId) -> bool {
-        Some(ledger) < self.limbo_end()
+    /// Returns the ledgers of which the store may have lost records.
+    pub(crate) fn limbo(&self) -> &Limbo {
+        &self.limbo
     }
 
     /// Returns the sequence number of the last batch of the journal that is on disk.

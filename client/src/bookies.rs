@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
 use inkfast_catalog::Catalog;
+use inkfast_protocol::BookieId;
 use inkfast_protocol::messages::OpenSession;
-use inkfast_protocol::{BookieId, LedgerId};
 use inkfast_wire::Endpoint;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -121,12 +121,11 @@ impl Bookies {
     pub fn write_back(
         &self,
         bookie: BookieId,
-        ledger: LedgerId,
+        request: OpenSession,
         on_event: impl Fn(AddEvent) + Send + Sync + 'static,
     ) -> SendQueue {
+        assert!(request.writer.is_none(), "the bookie would take the session for the writer's");
         let queue = SendQueue::new(1);
-        // Without a writer's id the bookie takes it for a recovery.
-        let request = OpenSession { ledger: ledger.get(), ..OpenSession::default() };
         self.open_session(bookie, AddSession::single(request, &queue, Arc::new(on_event)));
         queue
     }

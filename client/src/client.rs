@@ -210,10 +210,13 @@ impl Client {
         let prepared =
             self.prepare_ledger(writer, Rule { replication: options.replication, placement });
         let PreparedLedger { metadata, unwritable } = prepared.await?;
+        // The caller may have copied the custom metadata of another ledger.
+        let mut custom = options.custom_metadata;
+        custom.remove(inkfast_protocol::lost::KEY);
         let metadata = LedgerMetadata {
             namespace: options.namespace,
             request,
-            custom: placement.added_to(options.custom_metadata),
+            custom: placement.added_to(custom),
             ..metadata
         };
         let created = match (self.catalog.create_without(&unwritable, &metadata).await?, request) {
@@ -294,19 +297,33 @@ impl Client {
     }
 
     /// Determines what is left of a ledger whose recovery fails because replicas are permanently lost. Fences
-    /// the writer on all bookies that respond.
+    /// the writer on all bookies that respond, and reads the whole ledger.
     pub async fn examine_remains(&self, ledger: LedgerId) -> Result<Remains, Error> {
         let examination = forced_end::examine(self.bookies.connections(), &self.catalog, ledger);
         self.runtime().run(examination).await
     }
 
-    /// Force-closes a ledger at its last readable entry, without recovery. **Confirmed entries may be lost.**
+    /// Force-closes a ledger at its last readable entry, without recovery, and gives up the [lost](Remains::lost)
+    /// entries before it. **Confirmed entries may be lost.**
     /// Use it only if the missing bookies will never return. Requires an admin certificate.
     ///
     /// `doubt` describes the reason and what may be missing. It is stored in the metadata
     /// ([`LedgerMetadata::forced_end`]) with the time and this client's name.
     pub async fn force_end(&self, remains: &Remains, doubt: String) -> Result<LedgerReader, Error> {
-        let close = forced_end::close(&self.catalog, remains, &self.name, doubt);
+        let close = forced_end::close(&self.catalog, remains, &self.name, Some(doubt));
+        Ok(self.reader(self.runtime().run(close).await?))
+    }
+
+    /// Finds the entries of a closed ledger that no bookie has any more. An entry counts only if each of its bookies
+    /// has responded or is decommissioned. This reads the whole ledger.
+    pub async fn examine_losses(&self, ledger: LedgerId) -> Result<Remains, Error> {
+        let connections = self.bookies.connections();
+        self.runtime().run(forced_end::examine_closed(connections, &self.catalog, ledger)).await
+    }
+
+    /// Permanently gives up the lost entries of a closed ledger. Requires an admin certificate.
+    pub async fn accept_losses(&self, remains: &Remains) -> Result<LedgerReader, Error> {
+        let close = forced_end::close(&self.catalog, remains, &self.name, None);
         Ok(self.reader(self.runtime().run(close).await?))
     }
 

@@ -40,8 +40,8 @@ pub enum Error {
         /// The first remaining position.
         first: u64,
     },
-    /// Records may have been lost, for example because an operator force-closed a ledger of the log or restored
-    /// the metastore. Resume reading at `to` if you can skip them.
+    /// Records may have been lost, because an admin has accepted their loss, force-closed a ledger of the log or
+    /// restored the metastore. Resume reading at `to` if you can skip them.
     #[error("log {log} may have lost records starting at position {from}; it continues at {to}")]
     Lost {
         /// The name of the log.
@@ -179,6 +179,19 @@ pub enum Error {
     /// Another client has changed the log's properties. Read them again.
     #[error("another client has changed the properties of log {0}; read them again")]
     PropertiesChanged(String),
+    /// An admin has accepted the loss of entries of a ledger. Resume reading at `to` if you can skip them. Readers of
+    /// a log get [`Lost`](Self::Lost) instead.
+    #[error(
+        "ledger {ledger}: entry {from} cannot be read: an admin has accepted its loss; the ledger continues at {to}"
+    )]
+    EntriesLost {
+        /// The ledger.
+        ledger: LedgerId,
+        /// The first lost entry.
+        from: EntryId,
+        /// The first entry after it that is not lost, or the end of the ledger.
+        to: EntryId,
+    },
 }
 
 /// The category of an [`Error`], by what the caller can do about it.
@@ -269,6 +282,7 @@ impl Error {
             | Self::Closed(_)
             | Self::RuntimeEnded { .. }
             | Self::Trimmed { .. }
+            | Self::EntriesLost { .. }
             | Self::Lost { .. } => ErrorKind::Ended,
             Self::Fenced(_) | Self::CursorMoved(_) | Self::PropertiesChanged(_) => {
                 ErrorKind::Fenced
@@ -323,6 +337,7 @@ impl Error {
             Self::PermissionDenied { .. } => 27,
             Self::Sealed { .. } => 28,
             Self::PropertiesChanged { .. } => 29,
+            Self::EntriesLost { .. } => 30,
         }
     }
 

@@ -84,7 +84,7 @@
 //! | [`Metastore`](Error::Metastore), [`Network`](Error::Network) | Retry if the error [is retryable](Error::is_retryable); otherwise check addresses and certificates. |
 //! | [`WriterEnded`](Error::WriterEnded) | Take the log over again. |
 //! | [`RuntimeEnded`](Error::RuntimeEnded) | Connect a new client. |
-//! | [`Trimmed`](Error::Trimmed), [`Lost`](Error::Lost) | Resume at the position given in the error, if you can skip the missing records. |
+//! | [`Trimmed`](Error::Trimmed), [`Lost`](Error::Lost), [`EntriesLost`](Error::EntriesLost) | Resume at the position given in the error, if you can skip the missing records. |
 //! | [`LogNotFound`](Error::LogNotFound), [`LogDeleted`](Error::LogDeleted), [`LogFull`](Error::LogFull), [`Sealed`](Error::Sealed), [`CursorMoved`](Error::CursorMoved), [`PropertiesChanged`](Error::PropertiesChanged), [`BudgetFull`](Error::BudgetFull), [`Invalid`](Error::Invalid) | Follow the error message. |
 //! | [`PermissionDenied`](Error::PermissionDenied) | Stop: an admin must grant the permission or unblock the client. |
 //! | [`EntryTooLarge`](Error::EntryTooLarge), [`Closed`](Error::Closed) | Fix the calling code. |
@@ -145,9 +145,11 @@ pub mod ledger {
 /// Disaster recovery after the permanent loss of bookies.
 ///
 /// [`Client::examine_remains`](crate::Client::examine_remains) reports what is left of an unrecoverable ledger,
-/// and [`Client::force_end`](crate::Client::force_end) closes the ledger at that point.
+/// and [`Client::force_end`](crate::Client::force_end) closes the ledger at that point. For a closed ledger, use
+/// [`Client::examine_losses`](crate::Client::examine_losses) and [`Client::accept_losses`](crate::Client::accept_losses).
 pub mod admin {
     pub use inkfast_protocol::ForcedEnd;
+    pub use inkfast_protocol::lost::{LostEntries, LostRange};
     pub use inkfast_protocol::repair::Impact;
 
     pub use crate::recover::forced_end::Remains;

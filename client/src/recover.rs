@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use inkfast_catalog::access::{Right, Subject};
 use inkfast_catalog::{Catalog, METASTORE_BACKOFF};
 use inkfast_protocol::log::VersionedLedger;
+use inkfast_protocol::messages::OpenSession;
 use inkfast_protocol::recovery::{Recovery, RecoveryAction, Round};
 use inkfast_protocol::{
     BookieId, Entry, EntryId, LedgerId, LedgerMetadata, LedgerState, Refusal, Tenure,
@@ -21,6 +22,7 @@ use crate::bookies::{AddEvent, Bookies, Connections, SendQueue, denial, unconfir
 use crate::placement::{self, Purpose, Rule, Vacancies};
 
 pub(crate) mod forced_end;
+mod losses;
 
 /// How many requests may wait for one bookie, and how many events for the driver. The protocol
 /// reads or writes back at most 1024 entries at once, each at 64 bookies or fewer.
@@ -373,7 +375,8 @@ impl Streams {
     fn write(&mut self, target: WriteTarget, bookie: BookieId, entry: &Entry) {
         let queue = self.writes.entry(target).or_insert_with(|| {
             let events = self.events.clone();
-            self.bookies.write_back(bookie, self.ledger, move |event| {
+            let request = OpenSession { ledger: self.ledger.get(), ..OpenSession::default() };
+            self.bookies.write_back(bookie, request, move |event| {
                 // The channel has room for as many events as there are entries under way.
                 let _ = events.try_send(match event {
                     AddEvent::Added { first, last, .. } => {

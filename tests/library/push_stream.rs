@@ -53,7 +53,7 @@ impl TestBookie {
     async fn writer(&self) -> AddStream {
         let writer = Some(Uuid::from_u128(1).as_bytes().to_vec());
         let fragment = Some(FragmentDescriptor::default());
-        let open = OpenSession { session: 0, ledger: LEDGER, writer, fragment, resumes_at: None };
+        let open = OpenSession { ledger: LEDGER, writer, fragment, ..OpenSession::default() };
         let session = Bytes::copy_from_slice(&encode_session(0));
         let frames = [
             Frame::message(kind::OPEN_SESSION, &open),

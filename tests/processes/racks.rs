@@ -133,6 +133,26 @@ fn a_rack_may_stop_only_if_the_others_can_do_without_it() {
 }
 
 #[test]
+fn a_rebalance_can_be_left_to_the_bookies_and_cancelled() {
+    let mut cluster = Cluster::start(3);
+    cluster.cli.run(&["bookie", "repairs", "--rate", "1"]).expect_success();
+    let content = [&[b'x'; 9999][..], b"\n"].concat().repeat(400);
+    (0..8).for_each(|_| drop(cluster.cli.write(&[], content.clone())));
+    cluster.add_bookie();
+    cluster.cli.run(&["status", "--wait", "1m"]).expect_success();
+    let progress = || json(&cluster, &["status"])["rebalance"].clone();
+    let plan = rebalance(&cluster, &["--no-wait"]);
+    assert_eq!(progress()["planned_bytes"], plan["bytes"]);
+    cluster.cli.run(&["bookie", "rebalance", "--cancel"]).expect_success();
+    assert_eq!(progress(), Value::Null);
+
+    assert_ne!(rebalance(&cluster, &["--no-wait"])["ledgers"], 0);
+    cluster.cli.run(&["bookie", "repairs", "--rate", "100"]).expect_success();
+    wait_until("the bookies finish the rebalance", || progress().is_null());
+    assert_eq!(rebalance(&cluster, &["--dry-run"])["ledgers"], 0);
+}
+
+#[test]
 fn a_rebalance_fills_new_bookies_within_their_group() {
     let mut cluster = Cluster::start(3);
     let ledgers: Vec<_> =

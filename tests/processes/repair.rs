@@ -182,6 +182,27 @@ fn a_ledger_without_enough_copies_can_be_closed_by_force() {
 }
 
 #[test]
+fn a_destroyed_bookie_with_the_only_replica_can_be_given_up() {
+    let mut cluster = Cluster::start_with_short_leases(2);
+    let alone = ["--ensemble", "1", "--write-quorum", "1", "--ack-quorum", "1"];
+    let ledger = cluster.cli.write(&alone, lines(0..100));
+    let holder = cluster.ensemble(&ledger)[0];
+    let id = cluster.bookies[holder].id.clone().unwrap();
+    let give_up = ["bookie", "decommission", &id, "--accept-loss", "--yes"];
+    assert!(cluster.cli.run(&give_up).expect_failure(1).contains("is running"));
+    cluster.bookies[holder].kill();
+    let recover = ["ledger", "recover", &ledger, "--accept-loss", "--yes"];
+    assert!(cluster.cli.run(&recover).expect_failure(1).contains("are not given up"));
+
+    wait_until("the bookie is given up", || cluster.cli.run(&give_up).status == Some(0));
+    let status = cluster.cli.run(&["status"]).expect_failure(1);
+    assert!(status.contains(&format!("entries 0 to 99 of ledger {ledger}")), "{status}");
+    cluster.cli.run(&recover).expect_success();
+    assert!(cluster.cli.show(&ledger).contains("100 of the entries 0 to 99"));
+    cluster.cli.run(&["bookie", "decommission", &id]).expect_success();
+}
+
+#[test]
 fn a_bookie_can_rejoin_with_an_empty_directory() {
     let mut cluster = Cluster::start_with_short_leases(3);
     let content = lines(0..1000);

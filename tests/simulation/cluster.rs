@@ -13,13 +13,13 @@ use std::time::Duration;
 use futures::FutureExt;
 use inkfast::{Budgets, Group};
 use inkfast_bookie::MinFree;
-use inkfast_catalog::CatalogGuard;
 use inkfast_disk::MemoryDisk;
 use inkfast_metastore::guard::Guard;
 use inkfast_metastore_server::LogLimits;
 use inkfast_wire::{CertificateAuthority, Identity, Role};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::invariants::only_holders_vouch::CheckingGuard;
 use crate::world::{LinkFaults, Machine, World, elapsed};
 
 mod moved_bookie;
@@ -120,7 +120,7 @@ impl Cluster {
         let mut cluster = Self {
             world: World::new(seed),
             shape,
-            guard: &CatalogGuard,
+            guard: &CheckingGuard,
             nodes: Vec::new(),
             client_program,
             failures: Vec::new(),

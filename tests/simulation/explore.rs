@@ -11,14 +11,16 @@ use crate::faults;
 use crate::process::{self, Outcome};
 use crate::run::Report;
 
-/// The tests that make the six runs of a seed.
+/// The tests that make the seven runs of a seed.
 pub(crate) const GENERAL: &str = "random_faults_break_no_promise";
 pub(crate) const RETENTION: &str = "nothing_is_deleted_by_mistake";
 pub(crate) const RESTORE: &str = "a_restore_loses_no_record";
 pub(crate) const SERVICE: &str = "the_documentation_can_be_followed_literally";
 pub(crate) const RACKS: &str = "the_loss_of_a_rack_loses_no_record";
 pub(crate) const FAILOVER: &str = "a_healthy_status_means_that_every_log_can_be_taken_over";
-pub(crate) const ALL_RUNS: [&str; 6] = [GENERAL, RETENTION, RESTORE, SERVICE, RACKS, FAILOVER];
+pub(crate) const MOVES: &str = "only_an_admin_declares_a_loss";
+pub(crate) const ALL_RUNS: [&str; 7] =
+    [GENERAL, RETENTION, RESTORE, SERVICE, RACKS, FAILOVER, MOVES];
 
 /// After this many seeds, everything must have happened at least once.
 const ALL_EVENTS_SEEDS: usize = 64;
@@ -105,6 +107,16 @@ const RACK_EVENTS: [&str; 5] = [
 const FAILOVER_EVENTS: [&str; 2] =
     ["blocked takeovers reported", "takeovers after a healthy status"];
 
+/// The same for the runs about moves.
+const MOVE_EVENTS: [&str; 6] = [
+    "disks wiped during moves",
+    "ledgers force-closed",
+    "losses of closed ledgers accepted",
+    "lost records reported",
+    "planners paused",
+    "replicas moved at random",
+];
+
 /// The seeds of an exploration that are left, and what the others have shown.
 struct Exploration {
     seeds: Box<dyn Iterator<Item = u64> + Send>,
@@ -168,8 +180,14 @@ pub(crate) fn explore(tests: &[&'static str], seeds: impl Iterator<Item = u64> +
         let service = SERVICE_EVENTS.into_iter().filter(|_| tests.contains(&SERVICE));
         let racks = RACK_EVENTS.into_iter().filter(|_| tests.contains(&RACKS));
         let failover = FAILOVER_EVENTS.into_iter().filter(|_| tests.contains(&FAILOVER));
-        let expected =
-            general.chain(retention).chain(restore).chain(service).chain(racks).chain(failover);
+        let moves = MOVE_EVENTS.into_iter().filter(|_| tests.contains(&MOVES));
+        let expected = general
+            .chain(retention)
+            .chain(restore)
+            .chain(service)
+            .chain(racks)
+            .chain(failover)
+            .chain(moves);
         let missing: Vec<_> = expected.filter(|event| !counts.contains_key(*event)).collect();
         assert!(missing.is_empty(), "these never happened: {missing:?}");
     }

@@ -12,7 +12,9 @@ mod deleted_stays_deleted;
 mod errors_are_true;
 pub(crate) mod healthy_means_failover;
 pub(crate) mod healthy_means_replicated;
+pub(crate) mod losses_are_accepted;
 mod one_end;
+pub(crate) mod only_holders_vouch;
 pub(crate) mod permitted_stop_is_safe;
 mod readers_agree;
 

@@ -35,7 +35,7 @@ mod trace;
 mod workloads;
 mod world;
 
-use explore::{ALL_RUNS, FAILOVER, GENERAL, RACKS, RESTORE, RETENTION, SERVICE};
+use explore::{ALL_RUNS, FAILOVER, GENERAL, MOVES, RACKS, RESTORE, RETENTION, SERVICE};
 
 #[test]
 fn random_faults_break_no_promise() {
@@ -68,6 +68,11 @@ fn a_healthy_status_means_that_every_log_can_be_taken_over() {
 }
 
 #[test]
+fn only_an_admin_declares_a_loss() {
+    explore::test(MOVES, run::moves::run, 0);
+}
+
+#[test]
 fn same_seed_gives_the_same_datagrams() {
     explore::repeat(RETENTION, 1);
 }
@@ -77,7 +82,7 @@ fn same_seed_gives_the_same_datagrams() {
 #[ignore = "slow"]
 fn more_seeds_break_no_promise() {
     explore::explore(&ALL_RUNS, 8..10);
-    explore::explore(&[RETENTION, RESTORE, SERVICE, RACKS, FAILOVER], 1..6);
+    explore::explore(&[RETENTION, RESTORE, SERVICE, RACKS, FAILOVER, MOVES], 1..6);
 }
 
 #[test]

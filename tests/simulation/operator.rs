@@ -25,6 +25,7 @@ use crate::world::elapsed;
 mod drain;
 pub(crate) mod failover;
 mod lose_rack;
+mod moves;
 mod replace_disks;
 mod restore;
 mod rolling_restart;
@@ -151,6 +152,11 @@ pub(crate) fn start_failovers(
     plan: Plan,
 ) -> JoinHandle<()> {
     spawn(cluster, oracle, plan, |mut operator| async move { failover::run(&mut operator).await })
+}
+
+/// Starts an operator who harms bookies while replicas move.
+pub(crate) fn start_moves(cluster: &mut Cluster, oracle: &Oracle, plan: Plan) -> JoinHandle<()> {
+    spawn(cluster, oracle, plan, |mut operator| async move { moves::run(&mut operator).await })
 }
 
 fn spawn<F: Future<Output = ()> + Send>(

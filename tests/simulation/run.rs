@@ -19,6 +19,7 @@ use crate::world::{Machine, elapsed};
 
 pub(crate) mod failover;
 mod final_check;
+pub(crate) mod moves;
 pub(crate) mod racks;
 pub(crate) mod restore;
 pub(crate) mod retention;

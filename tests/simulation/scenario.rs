@@ -95,6 +95,18 @@ impl Scenario {
         self.sessions[&machine].client.clone()
     }
 
+    /// Runs a task with an admin's client on a machine, and returns its result.
+    pub(crate) fn as_admin<T: Send + 'static, F: Future<Output = T> + Send>(
+        &mut self,
+        machine: usize,
+        task: impl FnOnce(Client) -> F + Send + 'static,
+    ) -> T {
+        let config = self.cluster.configs(machine).admin;
+        self.finish(
+            self.begin(machine, async move { task(Client::connect(config).await.unwrap()).await }),
+        )
+    }
+
     /// Creates a ledger. Returns its id, and the machines of its ensemble.
     pub(crate) fn create<const ENSEMBLE: usize>(
         &mut self,
@@ -142,11 +154,6 @@ impl Scenario {
             let mut bookies = self.cluster.shape.bookies();
             bookies.find(|bookie| self.cluster.address(*bookie) == addresses[place]).unwrap()
         })
-    }
-
-    /// Returns the writer of a ledger. The oracle does not learn what it appends.
-    pub(crate) fn writer(&self, ledger: LedgerId) -> Arc<LedgerWriter> {
-        Arc::clone(&self.writers[&ledger].1)
     }
 
     /// Deletes a ledger.

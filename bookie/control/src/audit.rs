@@ -41,6 +41,8 @@ struct AuditedLedger<'a> {
     progress: BTreeMap<BookieId, Progress>,
     /// The bookies whose replicas are not known to reach the end.
     pending: BTreeSet<BookieId>,
+    /// The bookies that may have lost entries with a disk, and cannot tell which.
+    in_limbo: BTreeSet<BookieId>,
 }
 
 enum Response {
@@ -102,9 +104,9 @@ pub(crate) async fn run(
     let replicas = unverified.iter().map(|(ledger, asked)| (ledger, asked.clone())).collect();
     let mut audit = Audit::run(connections, &running, replicas).await;
     let mut open_ends = BTreeMap::new();
-    for AuditedLedger { metadata, pending, end, .. } in audit.ledgers.into_values() {
+    for AuditedLedger { metadata, pending, in_limbo, end, .. } in audit.ledgers.into_values() {
         open_ends.extend(metadata.entry_count().is_none().then_some((metadata.ledger, end)));
-        pending.into_iter().for_each(|bookie| bookies.note_incomplete(bookie, metadata));
+        pending.union(&in_limbo).for_each(|bookie| bookies.note_incomplete(*bookie, metadata));
     }
     for bookie in bookies.iter_mut() {
         match audit.bookies.remove(&bookie.id) {
@@ -141,8 +143,11 @@ impl<'a> Audit<'a> {
         replicas: Vec<(&'a LedgerMetadata, BTreeSet<BookieId>)>,
     ) -> Self {
         let ledgers = replicas.into_iter().map(|(metadata, pending)| {
-            let progress = BTreeMap::new();
-            (metadata.ledger, AuditedLedger { metadata, end: EntryId::MAX, progress, pending })
+            let (progress, in_limbo) = Default::default();
+            (
+                metadata.ledger,
+                AuditedLedger { metadata, end: EntryId::MAX, progress, pending, in_limbo },
+            )
         });
         let mut audit = Self { connections, ledgers: ledgers.collect(), bookies: BTreeMap::new() };
         let (began, mut backoff) = (Instant::now(), RECHECK_BACKOFF);
@@ -163,16 +168,16 @@ impl<'a> Audit<'a> {
         let responses = join_all(bookies.iter().map(|bookie| self.ask_one(*bookie))).await;
         let mut joined = BTreeSet::new();
         for (bookie, (response, progress)) in bookies.iter().zip(responses) {
-            for (ledger, progress) in progress.iter().filter_map(ReplicaProgress::parse) {
-                if let Some(audited) = self.ledgers.get_mut(&ledger)
-                    && audited.progress.insert(*bookie, progress).is_none()
-                {
-                    joined.insert(ledger);
-                }
+            for reported in progress {
+                let Some((ledger, progress)) = reported.parse() else { continue };
+                let Some(audited) = self.ledgers.get_mut(&ledger) else { continue };
+                audited.in_limbo.extend(reported.is_in_limbo.then_some(*bookie));
+                joined
+                    .extend(audited.progress.insert(*bookie, progress).is_none().then_some(ledger));
             }
             self.bookies.insert(*bookie, response);
         }
-        for AuditedLedger { metadata, end, progress, pending } in self.ledgers.values_mut() {
+        for AuditedLedger { metadata, end, progress, pending, .. } in self.ledgers.values_mut() {
             // Later responses include later entries, so the end only falls. But the first response of a bookie
             // may have entries that no other has reported.
             let newest = metadata.confirmed_end_max(progress);

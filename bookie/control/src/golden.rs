@@ -3,21 +3,21 @@
 //!
 //! The commands of [`cluster`] describe a cluster. Those here print a decision about it.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
 
 use goldenscript::{Command, Context};
+use inkfast_catalog::moves::{Intent, Intents, Move};
 use inkfast_catalog::retention::LogRetention;
+use inkfast_protocol::Refusal;
 use inkfast_protocol::messages::FenceStatus;
-use inkfast_protocol::{BookieId, Refusal};
 use test_each_file::test_each_path;
 use tokio::time::Instant;
 
 use crate::health::{Severity, causes, stop};
-use crate::mover::plans::{self, Move, Targets};
 use crate::placement::Due;
+use crate::planner::plans::{self, Targets};
 use crate::repair::due::Outages;
 use crate::restore::fate::{self, Evidence};
 use crate::retention::decision::{self, LogState};
@@ -109,19 +109,15 @@ impl Runner {
         let bookies = self.cluster.bookies();
         let roster = bookies.roster();
         let roles = watched.confirmed_by(&roster);
-        let leaving: BTreeSet<_> = roles.leaving().collect();
-        let targets = Targets { roster: &roster, failures: BTreeMap::new() };
+        let targets = Targets::new(roster.into(), &Intents::default());
         let mut lines = Vec::new();
         for own in &roles.running {
-            for id in roles.due(*own, &bookies) {
+            for due in roles.due(*own, &bookies) {
+                let id = due.ledger;
                 let ledger = self.cluster.ledgers.iter().find(|it| it.ledger == id).unwrap();
-                let plan = match plans::replace(&targets, ledger, &leaving) {
-                    Ok(moves) => moves
-                        .iter()
-                        .inspect(|it| it.assert_safe(ledger))
-                        .flat_map(describe)
-                        .collect(),
-                    Err(error) => vec![error.to_string()],
+                let plan = match due.plan(&targets, ledger, &Intent::default()) {
+                    (intent, Ok(())) => intent.moves.iter().map(describe).collect(),
+                    (_, Err(error)) => vec![error.to_string()],
                 };
                 lines.push(format!(
                     "{own} repairs ledger {id}: {}",
@@ -136,13 +132,12 @@ impl Runner {
     fn corrections(&self) -> Vec<String> {
         let roster = self.cluster.bookies().roster();
         let topology = Topology::running(&roster);
-        let targets = Targets { roster: &roster, failures: BTreeMap::new() };
+        let targets = Targets::new(roster.into(), &Intents::default());
         let mut due = Due::default();
         self.cluster.ledgers.iter().for_each(|ledger| due.observe(&topology, ledger, |_| true));
         let moved =
             self.cluster.ledgers.iter().filter(|it| due.moves.contains(&it.ledger)).map(|ledger| {
-                let moves: Vec<_> =
-                    plans::improve(&targets, ledger).iter().flat_map(describe).collect();
+                let moves: Vec<_> = plans::improve(&targets, ledger).iter().map(describe).collect();
                 format!("move ledger {}: {}", ledger.ledger, moves.join(", "))
             });
         let rolled = due.rolls.iter().map(|(log, (_, why))| format!("roll log {log}: {why:?}"));
@@ -201,10 +196,8 @@ fn fates() -> Vec<String> {
     (0..32).filter_map(line).collect()
 }
 
-fn describe(Move { fragment, replacements, .. }: &Move) -> Vec<String> {
-    let describe =
-        |(place, new): (&usize, &BookieId)| format!("{} to {new}", fragment.ensemble[*place]);
-    replacements.iter().map(describe).collect()
+fn describe(Move { source, target, .. }: &Move) -> String {
+    format!("{source} to {target}")
 }
 
 fn or(default: &str, lines: Vec<String>) -> Vec<String> {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::future::{BoxFuture, FutureExt, try_join};
 use inkfast::internal::unix_time_ms;
 use inkfast::{Client, Error};
+use inkfast_catalog::rebalances::RebalanceProgress;
 use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_metastore::RemoteMetastore;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata};
@@ -19,6 +20,8 @@ use crate::text::{NAMED_MAX, Sample, up_to};
 use crate::topology::{Misplacement, Topology};
 use crate::{audit, clocks};
 
+use losses::Losses;
+
 pub use finding::{Finding, Severity};
 pub use members::{Member, Members};
 pub use readiness::Readiness;
@@ -27,6 +30,7 @@ pub use stop::{Daemons, StopCheck};
 mod blocked;
 pub(crate) mod causes;
 mod finding;
+pub(crate) mod losses;
 pub(crate) mod members;
 mod misplaced;
 mod outage;
@@ -53,6 +57,8 @@ pub struct Health {
     pub blocked_logs: BTreeMap<String, Obstacle>,
     /// The bookies that have not registered since the metastore was restored from a backup.
     pub missing_since_restore: BTreeSet<BookieId>,
+    /// The rebalances that are running.
+    pub rebalances: Vec<RebalanceProgress>,
     /// What needs attention, the most severe first.
     pub findings: Vec<Finding>,
     /// The error of a ledger whose metadata this release cannot decode.
@@ -95,7 +101,9 @@ impl Health {
         let (mut bookies, mut logs) = try_join(Bookies::read(catalog), Logs::read(catalog)).await?;
         let roster = bookies.roster();
         let mut misplaced = misplaced::Search::new(Topology::expected(&roster));
+        let (candidates, mut suspects) = (losses::candidates(&bookies), Vec::new());
         let mut observe = |ledger: &LedgerMetadata| {
+            suspects.extend(candidates.contains(&ledger.ledger).then(|| ledger.clone()));
             misplaced.observe(ledger);
             logs.observe(ledger);
             observe(ledger);
@@ -111,11 +119,14 @@ impl Health {
         let (causes, blocked_logs) = causes::find(&members, &bookies, &logs, unix_time_ms());
         let mut findings = Vec::from_iter(of_restore(&missing_since_restore));
         findings.extend(causes);
-        findings.extend(of_incomplete(catalog, &bookies).await);
+        let losses = losses::find(&suspects, &bookies);
+        findings.extend(losses::findings(&losses, &logs));
+        findings.extend(of_incomplete(catalog, &bookies, &losses).await);
         findings.extend(misplaced.findings());
         findings.extend(warnings::of_logs(&logs));
         findings.extend(warnings::of_clocks(&clocks::readings(&roster, &loads)));
         findings.extend(warnings::of_retention(catalog.is_retention_paused().await?, &loads));
+        let rebalances = catalog.rebalances().await?;
         findings.sort_by_key(|finding| finding.severity);
         let health = Self {
             members,
@@ -126,6 +137,7 @@ impl Health {
             misplaced: misplaced.ledgers(),
             blocked_logs,
             missing_since_restore,
+            rebalances,
             findings,
             undecodable,
         };
@@ -146,8 +158,9 @@ fn of_restore(missing: &BTreeSet<BookieId>) -> Option<Finding> {
 }
 
 /// Describes the ledgers that running bookies are missing entries of, and names the first ones with their logs.
-async fn of_incomplete(catalog: &Catalog, bookies: &Bookies) -> Option<Finding> {
-    let incomplete = bookies.incomplete(|bookie| !bookie.is_down());
+async fn of_incomplete(catalog: &Catalog, bookies: &Bookies, losses: &Losses) -> Option<Finding> {
+    let mut incomplete = bookies.incomplete(|bookie| !bookie.is_down());
+    incomplete.retain(|ledger, _| !losses.contains_key(ledger));
     let mut ledgers = Sample::default();
     let mut has_open = false;
     for ledger in incomplete.keys() {

@@ -30,10 +30,10 @@
 //! | Enforces retention policies | the running bookie with the lowest id | [`retention`] |
 //! | Rebuilds a lost metastore | the command | [`restore`] |
 //!
-//! The first three only choose ledgers and bookies. The [`mover`] copies the entries, and changes the metadata.
+//! The first three only write intents, through a [`planner`]. No entry passes through them.
 //!
 //! # Not here
-//! A bookie completes, collects and erases its own replicas in the crate `inkfast-bookie`. Takeovers, recoveries and
+//! A bookie pulls, completes, collects and erases its own replicas in the crate `inkfast-bookie`. Takeovers, recoveries and
 //! the choice of an ensemble belong to the client library.
 
 pub mod audit;
@@ -46,8 +46,8 @@ mod golden;
 pub mod health;
 pub mod listing;
 pub mod logs;
-pub mod mover;
 pub mod placement;
+pub mod planner;
 mod probe;
 pub mod rebalance;
 pub mod repair;

@@ -9,10 +9,11 @@ use inkfast::placement::Rule;
 use inkfast_catalog::Catalog;
 use inkfast_catalog::settings::StoredOptions;
 use inkfast_protocol::log::{LogMetadata, SEGMENTS_MAX};
-use inkfast_protocol::{LedgerId, LedgerMetadata};
+use inkfast_protocol::{LedgerId, LedgerMetadata, Placement};
 
 use crate::ends::OpenLedger;
 use crate::failover::Takeover;
+use crate::topology::Topology;
 
 /// All logs that are not being deleted, by name.
 #[derive(Debug, Default)]
@@ -56,6 +57,25 @@ impl Logs {
             log.last = Some(Rule::of(ledger));
             log.open = OpenLedger::of(ledger);
         }
+    }
+
+    /// Returns a closed segment with the group of its log's stored options, if that is another one and can store it.
+    pub(crate) fn regrouped(
+        &self,
+        ledger: &LedgerMetadata,
+        topology: &Topology,
+    ) -> Option<LedgerMetadata> {
+        let group = self.0.get(ledger.log.as_ref()?)?.stored?.placement.group;
+        if ledger.entry_count().is_none() || group == ledger.placement().group {
+            return None;
+        }
+        let custom = Placement { group, ..ledger.placement() }.added_to(ledger.custom.clone());
+        Some(LedgerMetadata { custom, ..ledger.clone() }).filter(|it| topology.can_follow(it))
+    }
+
+    /// Returns the position of a segment's first record.
+    pub(crate) fn first_position(&self, log: &str, ledger: LedgerId) -> Option<u64> {
+        Some(self.0.get(log)?.metadata.link_of(ledger)?.segment.first)
     }
 
     /// Returns the name and the metadata of each log.

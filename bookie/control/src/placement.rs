@@ -1,4 +1,4 @@
-//! Moves the replicas of misplaced ledgers to better racks, or to their group.
+//! Plans the moves of misplaced ledgers to better racks, or to their group.
 //!
 //! As with [repairs](crate::repair), each bookie handles the ledgers that it owns. It scans the metadata of all
 //! ledgers when a rack or group becomes writable, and otherwise rarely. The fragment that is being written cannot be
@@ -8,19 +8,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
+use inkfast::Error;
 use inkfast_catalog::logs::WARNING_SEGMENTS;
+use inkfast_catalog::moves::Intent;
 use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 use inkfast_wire::Backoff;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::mover::Mover;
+use crate::planner::Planner;
+use crate::planner::plans::{self, Targets};
 use crate::repair::owner::owner;
-use crate::repair::{INTERVAL, LEDGERS_MAX, ROUND_LEDGERS_MAX};
+use crate::repair::{INTERVAL, LEDGERS_MAX};
 use crate::topology::{Misplacement, Topology};
 
-/// The shortest time between two scans, unless the sites change or ledgers were moved.
+/// The shortest time between two scans, unless the sites change or logs have rolled.
 const SCAN_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// What each ledger adds to that time, for each bookie that scans. This bounds the load on the metastore.
 const SCAN_INTERVAL_PER_LEDGER: Duration = Duration::from_millis(2);
@@ -28,9 +31,11 @@ const SCAN_INTERVAL_PER_LEDGER: Duration = Duration::from_millis(2);
 const ROLL_BACKOFF: Backoff = Backoff::from_millis(20_000, 3_600_000);
 /// How long a writer gets to roll its log. It is shorter than the time after which a bookie would fence the writer.
 const ROLL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The most logs that are asked to roll between two scans.
+const ROLLS_MAX: usize = 2000;
 
 struct Corrections {
-    mover: Mover,
+    planner: Planner,
     bookie: BookieId,
     /// For each log that was asked to roll and is still misplaced, when to ask again.
     rolls: BTreeMap<String, (Instant, Backoff)>,
@@ -46,14 +51,14 @@ pub(crate) struct Due {
 }
 
 /// Corrects placement for as long as the bookie runs.
-pub async fn run(mover: Mover, bookie: BookieId) {
-    let mut corrections = Corrections { mover, bookie, rolls: BTreeMap::new() };
+pub async fn run(planner: Planner, bookie: BookieId) {
+    let mut corrections = Corrections { planner, bookie, rolls: BTreeMap::new() };
     let mut sites = Vec::new();
     let mut next_at = Instant::now();
     loop {
         sleep(INTERVAL).await;
-        let Ok(roster) = corrections.mover.roster().current().await else { continue };
-        let topology = corrections.mover.topology(&roster);
+        let Ok(roster) = corrections.planner.roster.current().await else { continue };
+        let topology = Topology::running(&roster);
         let before = std::mem::replace(&mut sites, topology.useful_sites());
         let has_new_site = sites.iter().any(|site| !before.contains(site));
         if has_new_site || !sites.is_empty() && Instant::now() >= next_at {
@@ -78,7 +83,7 @@ impl Due {
         self.ledger_count = self.ledger_count.saturating_add(1);
         let Some(misplacement) = topology.misplacement(ledger) else { return };
         let can_move = ledger.fixed_fragments().any(|(it, _)| topology.can_improve(ledger, it));
-        if can_move && self.moves.len() < ROUND_LEDGERS_MAX && is_own(ledger.ledger) {
+        if can_move && is_own(ledger.ledger) {
             self.moves.push(ledger.ledger);
         }
         if let Some(log) = ledger.log.as_ref().filter(|_| ledger.entry_count().is_none())
@@ -97,28 +102,41 @@ impl Corrections {
         &mut self,
         topology: &Topology,
         running: &BTreeSet<BookieId>,
-    ) -> Result<Duration, CatalogError> {
+    ) -> Result<Duration, Error> {
         let mut due = Due::default();
         let is_own = |ledger| owner(ledger, running) == Some(self.bookie);
         let mut observe = |known: VersionedLedger| due.observe(topology, &known.value, is_own);
-        self.mover.client().catalog().for_each_ledger(&mut observe).await?;
+        self.planner.client.catalog().for_each_ledger(&mut observe).await?;
         let Due { ledger_count, moves, rolls } = due;
         let rolled = self.roll_all(rolls).await;
-        let mover = &self.mover;
-        let moving = stream::iter(moves).map(|ledger| async move {
-            let moved = mover.correct_placement(ledger).await;
-            moved.inspect_err(
+        let (this, targets) = (&*self, &self.planner.targets().await?);
+        let planning = stream::iter(moves).map(|ledger| async move {
+            this.plan(targets, ledger).await.inspect_err(
                 |error| tracing::warn!(%ledger, %error, "cannot move a misplaced ledger, retrying"),
             )
         });
-        let outcomes: Vec<_> = moving.buffer_unordered(LEDGERS_MAX).collect().await;
-        let moved = outcomes.iter().filter(|it| matches!(it, Ok(true))).count();
-        if moved + rolled > 0 {
-            tracing::info!(moved, rolled, "corrected the placement of ledgers");
+        let outcomes: Vec<_> = planning.buffer_unordered(LEDGERS_MAX).collect().await;
+        let planned = outcomes.iter().filter(|it| matches!(it, Ok(true))).count();
+        if planned + rolled > 0 {
+            tracing::info!(planned, rolled, "correcting the placement of ledgers");
+        }
+        if rolled > 0 {
             return Ok(Duration::ZERO);
         }
         let scans = ledger_count.saturating_mul(u32::try_from(running.len()).unwrap_or(u32::MAX));
         Ok(SCAN_INTERVAL_MIN.max(SCAN_INTERVAL_PER_LEDGER * scans))
+    }
+
+    /// Writes the intent of a ledger, unless it has one. Returns whether it has written one.
+    async fn plan(&self, targets: &Targets, ledger: LedgerId) -> Result<bool, Error> {
+        let catalog = self.planner.client.catalog();
+        if self.planner.intents.borrow().all.contains_key(&ledger) {
+            return Ok(false);
+        }
+        let Some(known) = catalog.existing_ledger(ledger).await? else { return Ok(false) };
+        let intent = Intent { moves: plans::improve(targets, &known.value), ..Intent::default() };
+        Ok(!intent.moves.is_empty()
+            && catalog.plan_moves(&known, None, &intent, &targets.roster).await?.is_some())
     }
 
     /// Asks the logs to roll whose backoff has elapsed. Returns how many have rolled.
@@ -126,12 +144,14 @@ impl Corrections {
         let now = Instant::now();
         self.rolls.retain(|log, _| due.contains_key(log));
         due.retain(|log, _| self.rolls.get(log).is_none_or(|(next_at, _)| *next_at <= now));
-        let due: Vec<_> = due.into_iter().take(ROUND_LEDGERS_MAX).collect();
+        let mut due = Vec::from_iter(due);
+        due.sort_by_key(|(log, _)| self.rolls.get(log).map(|(next_at, _)| *next_at));
+        due.truncate(ROLLS_MAX);
         for (log, _) in &due {
             let (next_at, backoff) = self.rolls.entry(log.clone()).or_insert((now, ROLL_BACKOFF));
             *next_at = now + backoff.next_delay();
         }
-        let catalog = self.mover.client().catalog();
+        let catalog = self.planner.client.catalog();
         let rolling = stream::iter(due).map(|(log, (ledger, misplacement))| async move {
             let rolled = roll(catalog, &log, ledger, misplacement).await;
             rolled.inspect_err(|error| tracing::debug!(log, %error, "cannot roll a misplaced log"))

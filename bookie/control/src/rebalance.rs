@@ -1,32 +1,123 @@
-//! Plans a rebalance. [`Mover::transfer`](crate::mover::Mover::transfer) carries out each of its moves.
+//! Plans a rebalance, and hands its moves to their targets.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use inkfast::placement::Site;
 use inkfast::{Client, Error};
-use inkfast_protocol::LedgerMetadata;
+use inkfast_catalog::moves::{Intent, Intents};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
+use tokio::time::timeout;
 
 use crate::audit;
 use crate::bookies::{Bookie, Bookies};
+use crate::planner::Planner;
+use crate::planner::plans::{self, Targets};
 
 use plan::Disk;
 pub use plan::{Move, Plan};
 
 pub(crate) mod plan;
 
+/// How often a move that has not ended is read, together with the roster.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How often the metadata may change while an intent is written.
+const TRIES_MAX: usize = 16;
+
 /// Plans a rebalance between the bookies that respond, and returns it with all bookies. Under-replicated ledgers are
-/// left to the repairs.
+/// left to the repairs. Ledgers that are moving already count for their targets.
 pub async fn prepare(client: &Client) -> Result<(Plan, Bookies), Error> {
     let mut bookies = Bookies::read(client.catalog()).await?;
+    let intents = client.catalog().intents().await?;
     let mut ledgers = Vec::new();
-    audit::run(client, &mut bookies, &mut |it: &LedgerMetadata| ledgers.push(it.clone())).await?;
-    let pinned = bookies.under_replicated().into_keys().collect();
+    let mut observe = |ledger: &LedgerMetadata| {
+        let mut intent =
+            intents.all.get(&ledger.ledger).map(|it| it.value.clone()).unwrap_or_default();
+        intent.prune(ledger);
+        ledgers.push(intent.apply(ledger, |_| true));
+    };
+    audit::run(client, &mut bookies, &mut observe).await?;
+    let pinned =
+        bookies.under_replicated().into_keys().chain(intents.all.keys().copied()).collect();
+    let targets = Targets::new(bookies.roster().into(), &intents);
     let disk = |bookie: &Bookie| {
         let registration = bookie.registration()?;
         let capacity_bytes = registration.capacity_bytes;
         let takes_part = bookie.is_available() && !bookie.entry.is_drained && capacity_bytes > 0;
-        let disk =
-            Disk { site: Site::of(registration), capacity_bytes, is_target: bookie.is_writable() };
-        takes_part.then_some((bookie.id, disk))
+        let room_bytes = targets.room(bookie.id).unwrap_or(0);
+        takes_part
+            .then(|| (bookie.id, Disk { site: Site::of(registration), capacity_bytes, room_bytes }))
     };
     let disks = bookies.iter().filter_map(disk).collect();
     Ok((plan::plan(&ledgers, &pinned, &disks), bookies))
+}
+
+impl Planner {
+    /// Moves the replicas of a closed ledger from some bookies to others, and waits for that. Fails if it would harm
+    /// the ledger's placement, if one of the bookies is unavailable, or if a target gives up.
+    pub async fn transfer(
+        &self,
+        ledger: LedgerId,
+        targets: &BTreeMap<BookieId, BookieId>,
+    ) -> Result<(), Error> {
+        let (catalog, mut intents) = (self.client.catalog(), self.intents.clone());
+        let Some(written) = self.begin_transfer(ledger, targets, 0).await? else { return Ok(()) };
+        let is_ours = |intent: &Intent| intent.rebalance_bytes == Some(0);
+        let has_ended = |seen: &Intents| {
+            let intent = seen.all.get(&ledger).map(|it| &it.value);
+            seen.revision >= written
+                && intent.is_none_or(|it| !is_ours(it) || it.failure().is_some())
+        };
+        let mut why = "the move was cancelled".to_owned();
+        loop {
+            let _ = timeout(CHECK_INTERVAL, intents.wait_for(has_ended)).await;
+            let Some(intent) = catalog.intent(ledger).await?.filter(|it| is_ours(&it.value)) else {
+                break;
+            };
+            let roster = self.roster.current().await?;
+            let down = intent.value.moves.iter().find(|it| !roster.is_running(it.target));
+            let down = down.map(|it| format!("bookie {} is down", it.target));
+            if let Some(obstacle) = intent.value.failure().map(str::to_owned).or(down) {
+                why = obstacle;
+                catalog.replace_intent(ledger, intent.version, &Intent::default()).await?;
+            }
+        }
+        let holders = catalog.existing_ledger(ledger).await?.map(|it| it.value.bookies());
+        match holders.unwrap_or_default().iter().any(|bookie| targets.contains_key(bookie)) {
+            true => Err(not_moved(ledger, &why)),
+            false => Ok(()),
+        }
+    }
+
+    /// Writes the intent of a [transfer](Self::transfer), as part of a rebalance of this size. Returns its revision,
+    /// unless nothing is left to move.
+    pub async fn begin_transfer(
+        &self,
+        ledger: LedgerId,
+        targets: &BTreeMap<BookieId, BookieId>,
+        rebalance_bytes: u64,
+    ) -> Result<Option<u64>, Error> {
+        let catalog = self.client.catalog();
+        for _ in 0..TRIES_MAX {
+            let Some(known) = catalog.existing_ledger(ledger).await? else { return Ok(None) };
+            // The plan has reserved the room.
+            let bookies = Targets::new(self.roster.current().await?, &Intents::default());
+            let moves = plans::transfer(&bookies, &known.value, targets);
+            let moves = moves.map_err(|why| not_moved(ledger, &why))?;
+            if moves.is_empty() {
+                return Ok(None);
+            }
+            let intent = Intent { moves, urgency: 0, rebalance_bytes: Some(rebalance_bytes) };
+            if let Some(version) =
+                catalog.plan_moves(&known, None, &intent, &bookies.roster).await?
+            {
+                return Ok(Some(version.0));
+            }
+        }
+        Err(not_moved(ledger, "another move is in progress, or a target is being drained"))
+    }
+}
+
+fn not_moved(ledger: LedgerId, why: &str) -> Error {
+    Error::NotEnoughBookies(format!("cannot move ledger {ledger}: {why}"))
 }

@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use inkfast::internal::unix_time_ms;
 use inkfast::{Client, Error, LedgerMetadata};
-use inkfast_catalog::rebalances::RebalanceProgress;
 use inkfast_metastore::RemoteMetastore;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -50,8 +49,6 @@ pub struct Survey {
     pub logs: Vec<LogStats>,
     /// The sums over all ledgers and logs.
     pub totals: Totals,
-    /// The rebalances that are running.
-    pub rebalances: Vec<RebalanceProgress>,
 }
 
 impl Census {
@@ -78,12 +75,11 @@ impl Census {
         let time_ms = unix_time_ms();
         let catalog = client.catalog();
         let before = previous.as_ref().map(|previous| &previous.ledgers);
-        let ((), cursors, rebalances) = tokio::join!(
+        let ((), cursors) = tokio::join!(
             sizes::read(client, &health, open, &mut ledgers, before),
             catalog.slowest_cursors(),
-            catalog.rebalances(),
         );
-        let (cursors, rebalances) = (cursors?, rebalances?);
+        let cursors = cursors?;
         // A daemon may have a single worker thread, which must not pause for 100,000 logs.
         let summarize = move || {
             let rate = previous.and_then(|previous| {
@@ -92,7 +88,7 @@ impl Census {
             });
             let logs = logs::summarize(&logs, &ledgers, &cursors, &health);
             let totals = Totals::new(&health, &ledgers, &logs, rate);
-            Survey { health, taken_at, time_ms, ledgers, logs, totals, rebalances }
+            Survey { health, taken_at, time_ms, ledgers, logs, totals }
         };
         let ended = |error| Error::Invalid(format!("the survey was interrupted: {error}"));
         spawn_blocking(summarize).await.map_err(ended)

@@ -69,6 +69,8 @@ impl<'a> Assessment<'a> {
 
     pub(crate) fn observe(&mut self, ledger: &LedgerMetadata) {
         self.logs.observe(ledger);
+        let regrouped = self.logs.regrouped(ledger, &self.topology);
+        let ledger = regrouped.as_ref().unwrap_or(ledger);
         self.found.has_no_target |= self.topology.has_no_target(ledger, self.bookie);
         let Some(harm) = self.topology.without(ledger, self.bookie) else { return };
         let placement = ledger.placement();

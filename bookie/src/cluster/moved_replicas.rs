@@ -1,33 +1,32 @@
-//! Removes the replicas of ledgers that were moved to other bookies.
-//!
-//! A repair may be copying the same ledger back, before the metadata names this bookie again. So a removal has
-//! three steps:
-//! 1. The bookie refuses new sessions of repairs for the ledger.
-//! 2. It [renounces](Catalog::renounce_replicas) the ledger. A repair whose session is older has read older metadata,
-//!    and can no longer commit.
-//! 3. It removes the entries, and then accepts sessions again.
+//! [Erases](inkfast_catalog::erasure) the replicas that were moved to other bookies, and those of cancelled moves.
 //!
 //! Ledgers from before a metastore restore are kept: the restored metadata may list bookies that no
 //! longer store them.
 
 use std::collections::BTreeSet;
 use std::mem;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast_catalog::Catalog;
+use inkfast_catalog::erasure::Verdict;
 use inkfast_catalog::subscription::Update;
 use inkfast_protocol::{BookieId, LedgerId};
-use tokio::time::{Instant, timeout_at};
+use inkfast_wire::Backoff;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
 
+use super::own_replicas::OwnReplicas;
 use crate::directories::LedgerDirectories;
 use crate::service::writers::Writers;
 use crate::store::Store;
 
 /// How long departures are collected. Meanwhile, garbage collection takes those of deleted ledgers.
 const DELAY: Duration = Duration::from_secs(2);
-/// The time until the next attempt, after an error or for ledgers that are not closed yet.
-const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// The backoff after an error, or while entries may still be needed.
+const BACKOFF: Backoff = Backoff::from_millis(2000, 30_000);
 /// How many ledgers are removed together.
 const BATCH_LEDGERS: usize = 1024;
 /// How many requests to the metastore are in flight.
@@ -35,56 +34,87 @@ const REQUESTS_MAX: usize = 64;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
+/// The ledgers that are being pulled or erased. The two exclude each other. Clones are the same set.
+#[derive(Clone, Default)]
+pub(crate) struct Claims(Arc<Mutex<BTreeSet<LedgerId>>>);
+
+/// A member of the [`Claims`], until this is dropped.
+pub(super) struct Claim(Claims, LedgerId);
+
 struct Removal {
     catalog: Catalog,
     bookie: BookieId,
     directories: LedgerDirectories,
     writers: Writers,
-    /// The ledgers that may have been moved away. Each of them has had a replica here.
+    claims: Claims,
+    /// The ledgers whose entries may be spare.
     departed: BTreeSet<LedgerId>,
-    /// For each store, whether it may have missed departures. A scan also aborts the repairs that are copying to it.
+    /// For each store, whether it may have missed departures.
     must_scan: Vec<bool>,
-    /// Whether a ledger has changed just before it was renounced, as when several bookies have lost it at once.
-    has_conflict: bool,
+    backoff: Backoff,
 }
 
-/// Removes moved replicas for as long as the bookie runs. An error only leaves them where they are.
+/// Erases spare replicas for as long as the bookie runs. An error only leaves them where they are. `abandoned` has the
+/// ledgers whose pulls were not published.
 pub(crate) async fn run(
-    catalog: Catalog,
-    bookie: BookieId,
-    directories: LedgerDirectories,
-    writers: Writers,
+    replicas: OwnReplicas,
+    claims: Claims,
+    mut abandoned: mpsc::Receiver<LedgerId>,
 ) {
+    let OwnReplicas { client, bookie, directories, writers, .. } = replicas;
+    let catalog = client.catalog().clone();
     let mut updates = catalog.subscribe_to_departures(bookie);
-    let must_scan = vec![false; directories.stores().count()];
+    let (departed, must_scan) = (BTreeSet::new(), vec![false; directories.stores().count()]);
     let mut removal = Removal {
         catalog,
         bookie,
         directories,
         writers,
-        departed: BTreeSet::new(),
+        claims,
+        departed,
         must_scan,
-        has_conflict: false,
+        backoff: BACKOFF,
     };
-    let mut next_at = Instant::now() + RETRY_INTERVAL;
+    let mut next_at = Instant::now();
     loop {
-        match timeout_at(next_at, updates.next()).await {
-            Ok(Ok(Update::Changes(ledgers))) if ledgers.is_empty() => {}
-            Ok(Ok(Update::Changes(ledgers))) => {
-                removal.departed.extend(ledgers);
-                next_at = next_at.min(Instant::now() + DELAY);
-            }
-            Ok(Ok(Update::Snapshot(()))) => {
-                removal.must_scan.fill(true);
-                next_at = Instant::now();
-            }
-            Ok(Err(error)) => tracing::debug!(%error, "cannot watch for moved replicas, retrying"),
-            Err(_) => {
+        let ledgers = tokio::select! {
+            Some(ledger) = abandoned.recv() => vec![ledger],
+            update = updates.next() => match update {
+                Ok(Update::Changes(ledgers)) => ledgers,
+                Ok(Update::Snapshot(())) => {
+                    removal.must_scan.fill(true);
+                    next_at = Instant::now();
+                    continue;
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "cannot watch for moved replicas, retrying");
+                    continue;
+                }
+            },
+            () = sleep_until(next_at) => {
                 removal.round().await;
-                next_at = Instant::now()
-                    + if mem::take(&mut removal.has_conflict) { DELAY } else { RETRY_INTERVAL };
+                next_at = Instant::now() + removal.backoff.next_delay();
+                continue;
             }
+        };
+        if !ledgers.is_empty() {
+            removal.departed.extend(ledgers);
+            removal.backoff.reset();
+            next_at = next_at.min(Instant::now() + DELAY);
         }
+    }
+}
+
+impl Claims {
+    /// Claims a ledger, unless it is claimed.
+    pub(super) fn claim(&self, ledger: LedgerId) -> Option<Claim> {
+        self.0.lock().insert(ledger).then(|| Claim(self.clone(), ledger))
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.0.0.lock().remove(&self.1);
     }
 }
 
@@ -129,36 +159,38 @@ impl Removal {
         }
         let first = self.catalog.first_ledger_since_restore().await?;
         ledgers.retain(|ledger| Some(*ledger) >= first);
-        let (catalog, bookie, writers) = (&self.catalog, self.bookie, &self.writers);
-        let renounced = stream::iter(ledgers).map(|ledger| async move {
-            let Some(known) = catalog.moved_ledger(ledger, bookie).await? else { return Ok(None) };
-            let refusal = known.value.entry_count().map(|_| writers.refuse_repairs(ledger));
-            let is_renounced = catalog.renounce_replicas(known.clone()).await?;
-            Ok::<_, Failure>(Some((known.value, refusal.filter(|_| is_renounced))))
+        let Self { catalog, bookie, writers, claims, .. } = &*self;
+        let judged = stream::iter(ledgers).map(|ledger| async move {
+            let erasure = match catalog.judge_erasure(*bookie, ledger).await? {
+                Verdict::Keep => return Ok(None),
+                Verdict::Wait => return Ok(Some((ledger, None))),
+                Verdict::Erase(erasure) => erasure,
+            };
+            let Some(claim) = claims.claim(ledger) else { return Ok(Some((ledger, None))) };
+            let guards = (claim, writers.refuse_repairs(ledger));
+            let is_confirmed = catalog.confirm_erasure(&erasure).await?;
+            Ok::<_, Failure>(Some((ledger, is_confirmed.then_some((erasure.ledger, guards)))))
         });
-        let outcomes: Vec<_> = renounced.buffer_unordered(REQUESTS_MAX).try_collect().await?;
+        let outcomes: Vec<_> = judged.buffer_unordered(REQUESTS_MAX).try_collect().await?;
         // The metastore may have been restored meanwhile.
         let first = catalog.first_ledger_since_restore().await?;
-        let (mut ledgers, mut refusals, mut bytes) = (Vec::new(), Vec::new(), 0);
-        for (ledger, refusal) in
-            outcomes.into_iter().flatten().filter(|(it, _)| Some(it.ledger) >= first)
-        {
-            let Some(refusal) = refusal else {
-                self.departed.insert(ledger.ledger);
-                self.has_conflict |= ledger.entry_count().is_some();
+        let (mut ledgers, mut guards, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for (id, confirmed) in outcomes.into_iter().flatten().filter(|(id, _)| Some(*id) >= first) {
+            let Some((ledger, guard)) = confirmed else {
+                self.departed.insert(id);
                 continue;
             };
             bytes += ledger.fragments.iter().map(|it| ledger.payload_bytes(it)).sum::<u64>();
-            ledgers.push(ledger.ledger);
-            refusals.push(refusal);
+            ledgers.push(id);
+            guards.push(guard);
         }
         if ledgers.is_empty() {
             return Ok(());
         }
         let count = ledgers.len();
         if let Err(refusal) = store.remove_entries(ledgers).await {
-            // The entries may still disappear, so no repair may count on them until the bookie restarts.
-            mem::forget(refusals);
+            // The entries may still disappear, so no move may count on them until the bookie restarts.
+            mem::forget(guards);
             return Err(refusal.into());
         }
         store.note_moved(bytes);

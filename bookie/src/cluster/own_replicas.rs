@@ -6,12 +6,12 @@
 //! Corrupt entries that the scrub has found are replaced in the same way.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use inkfast::{Client, Error};
 use inkfast_catalog::CatalogError;
 use inkfast_catalog::incomplete::{MissingEntries, ReplicaRecord};
-use inkfast_control::mover::Mover;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::READ_ENTRIES_MAX;
 use inkfast_protocol::replica::{Span, is_verified};
@@ -19,17 +19,13 @@ use inkfast_protocol::{BookieId, EntryId, LedgerId, Refusal};
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
+use super::fetch::{Fetcher, RANGE_BYTES, next_missing, not_examined, range_bytes};
 use crate::directories::{LedgerDirectories, LedgerStore};
 use crate::service::writers::Writers;
-use crate::store::next_read;
-use crate::store::{STEP_ENTRIES, Store};
+use crate::store::{Store, next_read};
 
 /// About how many bytes are read at once to see whether they are corrupt.
 const CHECKED_BYTES_MAX: usize = 1 << 20;
-/// Missing entries at most this far apart are copied together, with those between them.
-const RUN_GAP_MAX: u64 = 64;
-/// About this many bytes are copied before the mark says that less is missing.
-const RUN_BYTES: u64 = 64 << 20;
 /// A replica that is missing more entries is marked while they are fetched.
 const UNMARKED_ENTRIES_MAX: u64 = 1024;
 /// How long a replica is compared at a time.
@@ -40,7 +36,7 @@ const CORRUPTION_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub(crate) struct OwnReplicas {
     pub(crate) client: Client,
-    pub(crate) mover: Mover,
+    pub(crate) fetcher: Fetcher,
     pub(crate) bookie: BookieId,
     /// The id of this process. Only the registered process of a bookie may record replicas as complete.
     pub(crate) process: Uuid,
@@ -76,7 +72,7 @@ impl OwnReplicas {
         let store = self.store(ledger).await?;
         let refill_end = known.value.refill_end(self.bookie, self.writers.resumes_at(ledger));
         let end = end.max(refill_end.unwrap_or_else(|| known.value.last_fragment().first));
-        let awaits_end = refill_end.is_none() && store.is_in_limbo(ledger);
+        let awaits_end = refill_end.is_none() && store.limbo().contains(ledger);
         let fetched = self.fetch_missing(&store, known, end, &mut record).await;
         if awaits_end {
             // Also after an error: a recovery may be needed to tell which entries exist.
@@ -97,6 +93,7 @@ impl OwnReplicas {
         {
             return Ok(Completion::NotRecorded);
         }
+        self.directories.stores().for_each(|store| store.limbo().release(ledger));
         if !is_closed && known.value.last_fragment().ensemble.contains(&self.bookie) {
             return Ok(Completion::Below(end));
         }
@@ -128,65 +125,32 @@ impl OwnReplicas {
         replica.spans.iter_mut().for_each(|span| span.end = span.end.min(end));
         let progress = store.progress(&replica, Instant::now() + COMPARISON_TIME).await;
         let from = progress.map_err(|refusal| not_examined(ledger, &refusal))?.complete_below;
-        if record.missing.is_none() && end.get().saturating_sub(from.get()) > UNMARKED_ENTRIES_MAX {
-            catalog.mark_replica(self.bookie, ledger).await?;
-            // A writer's mark comes with new metadata, so it is not cleared by mistake.
-            *record = catalog.replica_record(self.bookie, ledger).await?.unwrap_or(*record);
-        }
         for span in replica.spans {
-            self.fetch_span(store, known, Span { first: span.first.max(from), ..span }, record)
-                .await?;
+            let mut span = Span { first: span.first.max(from), ..span };
+            while let Some(range) = next_missing(store, &known.value, &mut span).await? {
+                if record.missing.is_none()
+                    && end.get() - range.start().get() > UNMARKED_ENTRIES_MAX
+                {
+                    catalog.mark_replica(self.bookie, ledger).await?;
+                    // A writer's mark comes with new metadata, so it is not cleared by mistake.
+                    *record = catalog.replica_record(self.bookie, ledger).await?.unwrap_or(*record);
+                }
+                let bytes = range_bytes(&known.value, &range);
+                self.fetch(known, span.place, range).await?;
+                self.publish_progress(ledger, record, bytes).await?;
+            }
         }
         Ok(())
     }
 
-    async fn fetch_span(
-        &self,
-        store: &Store,
-        known: &VersionedLedger,
-        span: Span,
-        record: &mut ReplicaRecord,
-    ) -> Result<(), Error> {
-        let (ledger, fragment) = (known.value.ledger, known.value.fragment_of(span.first));
-        let count = span.end.get().saturating_sub(fragment.first.get());
-        let entry_bytes = known.value.payload_bytes(fragment) / count.max(1);
-        let run_entries = RUN_BYTES / entry_bytes.max(1);
-        let mut run: Option<(EntryId, EntryId)> = None;
-        let mut due = span.entries(known.value.replication, span.first).peekable();
-        while due.peek().is_some() {
-            let missing = store.missing(ledger, due.by_ref().take(STEP_ENTRIES).collect()).await;
-            for entry in missing.map_err(|refusal| not_examined(ledger, &refusal))? {
-                match &mut run {
-                    Some((first, last))
-                        if entry.get() - last.get() <= RUN_GAP_MAX
-                            && entry.get() - first.get() <= run_entries =>
-                    {
-                        *last = entry;
-                    }
-                    _ => {
-                        if let Some((first, last)) = run.replace((entry, entry)) {
-                            self.fetch(known, span.place, first, last).await?;
-                            let bytes = (last.get() - first.get() + 1) * entry_bytes;
-                            self.publish_progress(ledger, record, bytes).await?;
-                        }
-                    }
-                }
-            }
-        }
-        match run {
-            Some((first, last)) => self.fetch(known, span.place, first, last).await,
-            None => Ok(()),
-        }
-    }
-
-    /// Lowers the missing bytes in the mark after a long run, so that operators see the progress.
+    /// Lowers the missing bytes in the mark after a long range, so that operators see the progress.
     async fn publish_progress(
         &self,
         ledger: LedgerId,
         record: &mut ReplicaRecord,
         bytes: u64,
     ) -> Result<(), Error> {
-        let Some(missing) = record.missing.filter(|_| bytes >= RUN_BYTES / 2) else {
+        let Some(missing) = record.missing.filter(|_| bytes >= RANGE_BYTES / 2) else {
             return Ok(());
         };
         let missing = MissingEntries { bytes_max: missing.bytes_max.saturating_sub(bytes) };
@@ -226,17 +190,18 @@ impl OwnReplicas {
         let Some(known) = self.metadata(ledger).await? else { return Ok(()) };
         let status = self.store(ledger).await?.status(ledger).await;
         let confirmed = status.ok().and_then(|status| status.last_add_confirmed);
+        let lost = known.value.lost_entries();
         for span in known.value.replica(self.bookie).spans {
             // An unconfirmed entry of a fragment that may grow may have no other copy.
             let end = if span.end == EntryId::MAX { EntryId::after(confirmed) } else { span.end };
             let mut entries = entries.clone();
-            entries.retain(|entry| (span.first..end).contains(entry));
+            entries.retain(|entry| (span.first..end).contains(entry) && !lost.contains(*entry));
             for entries in entries.chunks(READ_ENTRIES_MAX) {
                 // A corrupt run has hundreds of consecutive entries.
                 for range in
                     self.corrupt(ledger, entries).await.chunk_by(|one, next| one.next() == *next)
                 {
-                    self.fetch(&known, span.place, range[0], range[range.len() - 1]).await?;
+                    self.fetch(&known, span.place, range[0]..=range[range.len() - 1]).await?;
                 }
             }
         }
@@ -269,7 +234,7 @@ impl OwnReplicas {
         }
     }
 
-    async fn store(&self, ledger: LedgerId) -> Result<LedgerStore, Error> {
+    pub(super) async fn store(&self, ledger: LedgerId) -> Result<LedgerStore, Error> {
         self.directories.find(ledger).await.map_err(|refusal| not_examined(ledger, &refusal))
     }
 
@@ -278,15 +243,11 @@ impl OwnReplicas {
         &self,
         known: &VersionedLedger,
         place: usize,
-        first: EntryId,
-        last: EntryId,
+        range: RangeInclusive<EntryId>,
     ) -> Result<(), Error> {
-        self.mover.fetch(known, place, self.bookie, first..=last).await?;
+        let (first, last) = (*range.start(), *range.end());
+        self.fetcher.fetch(known, place, range).await?;
         tracing::info!(ledger = %known.value.ledger, %first, %last, "missing entries re-replicated");
         Ok(())
     }
-}
-
-fn not_examined(ledger: LedgerId, refusal: &Refusal) -> Error {
-    Error::Invalid(format!("cannot check the replica of ledger {ledger}: {refusal}"))
 }

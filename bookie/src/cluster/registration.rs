@@ -27,6 +27,8 @@ const NOTABLE_PART: u64 = 16;
 /// Free space below this part of the capacity is nearly full. That is registered whatever the
 /// change is.
 const NEARLY_FULL_PART: u64 = 64;
+/// A change of the room for moves is registered when it is more than an eighth, and more than this part of the capacity.
+const ROOM_PART: u64 = 1024;
 
 /// Keeps a bookie registered.
 pub(crate) struct Registrar {
@@ -138,6 +140,7 @@ impl Registrar {
             group: self.site.group.clone(),
             capacity_bytes,
             free_bytes,
+            room_bytes: Some(self.directories.room_bytes()),
             read_only: is_read_only.then(|| {
                 // It may have ended just now. Then the next registration follows at once.
                 self.directories.why_read_only().unwrap_or("temporarily").to_owned()
@@ -213,12 +216,14 @@ pub(crate) async fn fence_writers(
 /// Returns whether the difference matters for the placement of ledgers, or for operators.
 fn differs_notably(before: &Registration, now: &Registration) -> bool {
     let is_nearly_full = |r: &Registration| r.free_bytes < r.capacity_bytes / NEARLY_FULL_PART;
+    let room_change = before.room_bytes.unwrap_or(0).abs_diff(now.room_bytes.unwrap_or(0));
     before.read_only != now.read_only
         || before.warnings != now.warnings
         || before.certificate_ends_at_ms != now.certificate_ends_at_ms
         || before.certificate_rejected != now.certificate_rejected
         || before.capacity_bytes != now.capacity_bytes
         || before.free_bytes.abs_diff(now.free_bytes) > now.capacity_bytes / NOTABLE_PART
+        || room_change > (before.room_bytes.unwrap_or(0) / 8).max(now.capacity_bytes / ROOM_PART)
         || is_nearly_full(before) != is_nearly_full(now)
 }
 

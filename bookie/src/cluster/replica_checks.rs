@@ -33,7 +33,7 @@ const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(1);
 const WRITER_GRACE: Duration = Duration::from_secs(3);
 /// The longest time between two checks of an open ledger whose writer is not connected.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(60);
-/// How many ledgers are checked together, and how many of them at once: more than the mover lets pass.
+/// How many ledgers are checked together, and how many of them at once: more than are fetched at once.
 const BATCH_LEDGERS: usize = 1024;
 const LEDGERS_IN_FLIGHT: usize = 64;
 /// The time between two scans of all ledgers, and how many ledgers a scan adds to each round.
@@ -60,6 +60,7 @@ struct Pending {
     poll_at: Instant,
     /// The earliest next check.
     retry_at: Instant,
+    has_failed: bool,
     backoff: Backoff,
 }
 
@@ -148,9 +149,16 @@ impl Checks {
             let missing = bookies.under_replicated();
             due.sort_by_key(|it| std::cmp::Reverse(missing.get(it).map_or(0, BTreeSet::len)));
         }
+        // Checks that have failed take turns behind the others, and end the round when a whole batch fails again.
+        let (mut retries, due): (Vec<_>, _) = due.into_iter().partition(|it| self.is_retry(*it));
+        retries.sort_by_key(|ledger| self.pending[ledger].retry_at);
         for batch in due.chunks(BATCH_LEDGERS) {
-            for (ledger, outcome) in check(&self.replicas, batch.to_vec()).await {
-                self.on_checked(ledger, outcome);
+            self.check(batch).await;
+        }
+        for batch in retries.chunks(LEDGERS_IN_FLIGHT) {
+            self.check(batch).await;
+            if batch.iter().all(|ledger| self.is_retry(*ledger)) {
+                break;
             }
         }
         self.to_refill.retain(|ledger| self.pending.contains_key(ledger));
@@ -165,6 +173,20 @@ impl Checks {
         {
             tracing::debug!(%error, "end of the refill not recorded, retrying");
         }
+    }
+
+    async fn check(&mut self, ledgers: &[LedgerId]) {
+        for (ledger, outcome) in check(&self.replicas, ledgers.to_vec()).await {
+            self.on_checked(ledger, outcome);
+        }
+    }
+
+    /// Returns whether the last check of a ledger has failed, and no writer can tell more since.
+    fn is_retry(&self, ledger: LedgerId) -> bool {
+        self.pending.get(&ledger).is_some_and(|it| {
+            let has_writer = self.replicas.writers.resumes_at(ledger).is_some();
+            it.has_failed && !(has_writer && it.outcome == Some(Completion::AwaitsEnd))
+        })
     }
 
     /// Returns the ledgers to check now.
@@ -213,7 +235,7 @@ impl Pending {
     fn new() -> Self {
         let now = Instant::now();
         let backoff = Backoff::from_millis(1000, 30_000);
-        Self { outcome: None, poll_at: now, retry_at: now, backoff }
+        Self { outcome: None, poll_at: now, retry_at: now, has_failed: false, backoff }
     }
 
     fn is_due(&self, has_writer: bool, now: Instant) -> bool {
@@ -225,7 +247,7 @@ impl Pending {
     }
 
     fn back_off(&mut self, outcome: Option<Completion>) {
-        self.outcome = outcome;
+        (self.outcome, self.has_failed) = (outcome, true);
         self.retry_at = Instant::now() + self.backoff.next_delay();
     }
 }

@@ -10,7 +10,8 @@
 //! A stale directory is in *limbo*: records of any existing ledger may be missing. The entries that
 //! it has are served, and all others are unknown, never absent. The metastore and the directory
 //! store the first ledger id that is unaffected, and the bookie's replicas below it are marked
-//! incomplete. Limbo ends when the bookie has refilled them all. Lost fences are handled by
+//! incomplete. Each ledger leaves the limbo when it is refilled. The directory leaves it after
+//! the last one; until then, each start checks them all again. Lost fences are handled by
 //! [admission](inkfast_protocol::admission).
 
 use std::path::Path;

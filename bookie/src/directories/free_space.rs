@@ -73,6 +73,11 @@ impl SpaceGauge {
         at.is_some_and(|at| at.elapsed() <= MEASUREMENT_AGE_MAX).then_some(space)
     }
 
+    /// Returns the free space that moves leave to the writers.
+    pub(super) fn reserved_bytes(&self) -> u64 {
+        watermarks(self.min_free, self.space().capacity_bytes).plenty_above
+    }
+
     pub(super) fn level(&self) -> SpaceLevel {
         self.last.lock().level
     }
@@ -92,13 +97,13 @@ impl SpaceGauge {
             last.admitted_bytes = 0;
             free = last.space.free_bytes;
         }
-        match (last.level.next(free, watermarks), source) {
-            (SpaceLevel::Plenty, _) | (SpaceLevel::Low, AddSource::Recovery) => {
+        match (last.level.next(free, watermarks), source.is_writer()) {
+            (SpaceLevel::Plenty, _) | (SpaceLevel::Low, false) => {
                 last.admitted_bytes += bytes as u64;
                 Ok(())
             }
-            (SpaceLevel::Full, AddSource::Recovery) if bytes == 0 => Ok(()),
-            (SpaceLevel::Low, AddSource::Writer { .. }) | (SpaceLevel::Full, _) => {
+            (SpaceLevel::Full, false) if bytes == 0 => Ok(()),
+            (SpaceLevel::Low, true) | (SpaceLevel::Full, _) => {
                 let dir = self.directory.path.display();
                 let why = format!(
                     "the disk of {dir} is nearly full ({free} bytes free): trim or delete logs"

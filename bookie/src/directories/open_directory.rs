@@ -93,7 +93,7 @@ impl OpenDirectory {
     /// Returns false if the directory knows that it may have lost entries. One that has never served may replace
     /// a lost one.
     pub(super) async fn has_all_entries(&self) -> bool {
-        let is_intact = self.store.gap().borrow().is_none() && self.store.limbo_end().is_none();
+        let is_intact = self.store.gap().borrow().is_none() && self.store.limbo().end().is_none();
         is_intact
             && self.stored_limbo_end().await.is_none()
             && !self.has_lost_limbo_end().await
@@ -146,7 +146,7 @@ impl OpenDirectory {
     /// Puts the store in limbo for all ledgers below this one. The metastore knows that already. The directory
     /// remembers it too, if it can, because the metastore may be restored from a backup before the limbo ends.
     pub(crate) async fn enter_limbo(&self, end: LedgerId) {
-        self.store.enter_limbo(end);
+        self.store.limbo().enter(end);
         let disk = self.directory.disk.clone();
         if let Err(error) = self.executor.run(move || LIMBO_END.raise(&*disk, end.get())).await {
             tracing::warn!(dir = %self.path().display(), %error, "cannot write the limbo state");
@@ -155,10 +155,10 @@ impl OpenDirectory {
 
     /// Ends the limbo. After an error it continues.
     pub(crate) async fn leave_limbo(&self) -> io::Result<()> {
-        if self.store.limbo_end().is_some() {
+        if self.store.limbo().end().is_some() {
             let disk = self.directory.disk.clone();
             self.executor.run(move || LIMBO_END.remove(&*disk)).await?;
-            self.store.leave_limbo();
+            self.store.limbo().leave();
         }
         Ok(())
     }

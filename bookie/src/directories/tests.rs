@@ -313,7 +313,7 @@ async fn a_ledger_that_a_directory_may_have_lost_is_never_absent() {
     let ids = world.ledger_on_each_disk().await;
     // The directory with the most free space is not among the two.
     for number in [1, 2] {
-        world.directories.store(number).enter_limbo(ledger(500));
+        world.directories.store(number).limbo().enter(ledger(500));
     }
     assert_eq!(world.read(ids[0], 0).await, Ok(()));
     assert_unknown(world.read(400, 0).await);

@@ -74,8 +74,6 @@ pub(crate) struct StoredLedger {
 impl StoredLedger {
     /// Returns the answer for an entry that is not here, if the ledger's state says why.
     pub(crate) fn missing_entry(&self) -> Option<Refusal> {
-        let moved =
-            || Refusal::Unknown("the ledger's entries were moved to other bookies".to_owned());
-        if self.deleted { Some(Refusal::Deleted) } else { self.moved.then(moved) }
+        if self.deleted { Some(Refusal::Deleted) } else { self.moved.then(Refusal::moved) }
     }
 }

@@ -17,7 +17,6 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use indexmap::IndexMap;
 use inkfast_catalog::access::Right;
 use inkfast_protocol::admission::Applicant;
-use inkfast_protocol::gate::AddSource;
 use inkfast_protocol::messages::{OpenSession, SESSIONS_MAX, decode_number, decode_session, kind};
 use inkfast_protocol::{EntryId, Refusal, Run};
 use inkfast_wire::{Frame, FrameReceiver, Stream};
@@ -258,7 +257,7 @@ impl AddStream {
                 writers.admit_repair(ledger)?;
                 return Ok(Destination::of_recovery(store, ledger).await);
             }
-            let is_in_limbo = store.is_in_limbo(ledger);
+            let is_in_limbo = store.limbo().contains(ledger);
             writers.admit(Applicant { ledger, resumes_at, is_in_limbo }).await?;
             Ok(Destination::new(store))
         };
@@ -360,7 +359,7 @@ impl AddStream {
     fn admit(&mut self, store: usize, requests: &mut Vec<AddRequest>) -> Result<(), Refusal> {
         for is_recovery in [false, true] {
             let is_of_kind = |request: &AddRequest| {
-                request.entries.is_some() && (*request.source == AddSource::Recovery) == is_recovery
+                request.entries.is_some() && request.source.is_writer() != is_recovery
             };
             let of_kind = requests.iter().filter(|request| is_of_kind(request));
             let Some(first) = of_kind.clone().next() else { continue };

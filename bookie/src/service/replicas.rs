@@ -31,11 +31,13 @@ impl BookieService {
         let mut replicas = Vec::new();
         for replica in request.replicas {
             let replica = replica.parse()?;
+            let is_in_limbo =
+                self.directories.stores().any(|it| it.limbo().contains(replica.ledger));
             let compared = async {
                 self.directories.find(replica.ledger).await?.progress(&replica, deadline).await
             };
             if let Ok(progress) = compared.await {
-                replicas.push(ReplicaProgress::new(replica.ledger, progress));
+                replicas.push(ReplicaProgress::new(replica.ledger, progress, is_in_limbo));
             }
         }
         let is_refilling = self.directories.limbo_end().is_some();

@@ -84,7 +84,8 @@ impl Writers {
         if self.admission().on_state(ledger, state) { Ok(()) } else { Err(Refusal::Fenced) }
     }
 
-    /// Refuses new sessions of repairs and recoveries for a ledger, until the result is dropped.
+    /// Refuses new sessions of repairs and recoveries for a ledger, until the result is dropped. Bookies and commands of
+    /// release 0.1.3 copy entries without an intent.
     pub(crate) fn refuse_repairs(&self, ledger: LedgerId) -> impl Send + Sync + use<> {
         self.removals.insert(ledger)
     }
@@ -135,5 +136,20 @@ impl Writers {
 
     fn admission(&self) -> MutexGuard<'_, Admission> {
         self.admission.lock()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copies_are_refused_only_during_an_erasure() {
+        let writers = Writers::default();
+        let [erased, other] = [1, 2].map(|id| LedgerId::new(id).unwrap());
+        let erasure = writers.refuse_repairs(erased);
+        assert!(writers.admit_repair(erased).is_err() && writers.admit_repair(other).is_ok());
+        drop(erasure);
+        assert!(writers.admit_repair(erased).is_ok());
     }
 }

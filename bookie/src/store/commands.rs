@@ -2,13 +2,14 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 
 use inkfast_protocol::gate::AddSource;
 use inkfast_protocol::{EntryBatch, EntryId, LedgerId, Refusal, Run};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::ledgers::{End, LedgerStatus};
+use super::limbo::Limbo;
 use super::maintenance::commands::MaintenanceCommand;
 use super::progress::Progress;
 use crate::index::{EntryLocation, Index, IndexGap};
@@ -16,9 +17,6 @@ use crate::metrics::DirectoryMetrics;
 
 /// Why requests are refused while a store is being reopened.
 pub(super) const REOPENING: &str = "the index is corrupt: reopening the store with a new index";
-/// Why a store in limbo does not know an entry.
-pub(super) const IN_LIMBO: &str =
-    "the data directory was replaced or rolled back, and may have lost entries of the ledger";
 /// The least that a run takes of the memory budget, so that their number is bounded too.
 const RUN_BUDGET_BYTES_MIN: usize = 1 << 10;
 
@@ -185,19 +183,14 @@ pub(super) struct StatusSender {
     pub(super) gap: watch::Sender<Option<IndexGap>>,
     /// Writers of all ledgers below this id are refused as fenced. The handles set it.
     pub(super) writers_fenced_below: Arc<AtomicU64>,
-    /// The store may lack records of all ledgers below this id. The handles set it.
-    pub(super) limbo_below: Arc<AtomicU64>,
+    /// The ledgers whose records the store may lack. The handles set it.
+    pub(super) limbo: Arc<Limbo>,
     /// The sequence number of the last batch that is on disk.
     pub(super) durable_batch: Arc<AtomicU64>,
     pub(super) metrics: DirectoryMetrics,
 }
 
 impl StatusSender {
-    /// Returns whether records of a ledger may be missing because the directory was rolled back.
-    pub(super) fn is_in_limbo(&self, ledger: LedgerId) -> bool {
-        ledger.get() < self.limbo_below.load(Ordering::Relaxed)
-    }
-
     pub(super) fn publish(&self, gap: Option<IndexGap>, has_failed: bool) {
         self.gap.send_replace(gap);
         // With such a gap the index may lack the fence of any ledger.

@@ -11,7 +11,7 @@ use inkfast_protocol::{EntryId, LedgerId, Refusal};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Duration, Instant};
 
-use super::commands::{Command, IN_LIMBO, Located, Presence, REOPENING, StatusSender};
+use super::commands::{Command, Located, Presence, REOPENING, StatusSender};
 use super::gate_actions::{PendingRequests, Reply, carry_out};
 use super::index_unreadable;
 use super::ledgers::{Ledger, Ledgers};
@@ -199,7 +199,7 @@ impl StoreTask {
                 let is_present = self.ledgers.get(ledger).is_some_and(Ledger::is_present);
                 let unindexed = match self.index.gap() {
                     Some(gap) if gap.concerns(ledger) => Presence::Unknown,
-                    _ if self.status.is_in_limbo(ledger) => Presence::Lost,
+                    _ if self.status.limbo.contains(ledger) => Presence::Lost,
                     _ => Presence::Absent,
                 };
                 let _ = reply.send((!is_present).then(|| (self.index.handle(), unindexed)));
@@ -418,7 +418,7 @@ impl StoreTask {
         match (&self.failed, self.index.gap()) {
             (Some(why), _) => Refusal::Unknown(why.clone()),
             (None, Some(gap)) if gap.concerns(ledger) => Refusal::Unknown(gap.to_string()),
-            (None, _) if self.status.is_in_limbo(ledger) => Refusal::Unknown(IN_LIMBO.to_owned()),
+            (None, _) if self.status.limbo.contains(ledger) => Refusal::in_limbo(),
             (None, _) => Refusal::Absent,
         }
     }

@@ -416,7 +416,7 @@ async fn followers_see_confirmed_and_durable_entries_once() {
 #[tokio::test]
 async fn a_store_in_limbo_calls_no_entry_of_earlier_ledgers_absent() {
     let world = World::new().await;
-    world.store.enter_limbo(ledger(8));
+    world.store.limbo().enter(ledger(8));
     assert_eq!(world.add(&writer(1), &entry(8, 0, "new")).await, Ok(()));
     assert!(matches!(world.read(7, 0).await, Err(Refusal::Unknown(_))));
     assert_eq!(world.read(8, 1).await, Err(Refusal::Absent));

@@ -208,6 +208,7 @@ impl<'a> Change<'a> {
                     || self.is_of_new_log(key, write)?
             }
             (Access::Observation, _) => self.check_dependent(key, write, &[])?,
+            (Access::Conditional, _) => self.conditions.contains(key),
             (Access::Once, _) => !is_deletion && self.replaced(key)?.is_none(),
             (Access::Cookie, _) => !is_deletion && self.check_own(key, write)?,
             (Access::Own, _) => self.check_own(key, write)?,

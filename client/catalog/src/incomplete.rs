@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use crate::directories::DirectoryState;
 pub use crate::proto::MissingEntries;
-use crate::store::{at, ledger_in, metadata_version, store_version, unless_conflict};
+use crate::store::{at, ledger_in, metadata_version, store_version};
 use crate::subscription::{Subscription, Update};
 use crate::value::Value;
 use crate::{Catalog, CatalogError, Key, Kind};
@@ -126,7 +126,7 @@ impl Catalog {
     ) -> Result<Option<MetadataVersion>, CatalogError> {
         let (key, version) = (Key::Replica(bookie, ledger), store_version(version));
         let transaction = Transaction::new().replace(key, version, missing.encode_to_vec());
-        Ok(unless_conflict(self.group_commit.commit(transaction).await)?.map(metadata_version))
+        self.try_commit(transaction).await
     }
 
     /// Records that a replica is complete for this metadata, and clears its mark.
@@ -146,7 +146,7 @@ impl Catalog {
         let mut transaction = Transaction::new().replace(key, version, Vec::new());
         let unchanged = at(Key::Ledger(ledger), Some(store_version(known.version)));
         transaction.conditions.extend([registered, unchanged]);
-        Ok(unless_conflict(self.group_commit.commit(transaction).await)?.is_some())
+        Ok(self.try_commit(transaction).await?.is_some())
     }
 
     /// Records that all data directories of a bookie are refilled. The caller has completed all
@@ -175,7 +175,7 @@ impl Catalog {
     }
 
     /// Returns the condition that a process is the registered one of its bookie; none if it is not.
-    async fn registered(
+    pub(crate) async fn registered(
         &self,
         bookie: BookieId,
         process: Uuid,

@@ -8,6 +8,7 @@ use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 use uuid::Uuid;
 
 use crate::CatalogError;
+use crate::moves::Intent;
 use crate::proto::{
     AnnouncedLeader, ClientAccess, CloseTimes, Cookie, CursorOwner, DirectoryState, LogRetention,
     MissingEntries, RebalanceProgress, Registration, RepairSettings, RollRequest, StoredOptions,
@@ -108,6 +109,8 @@ keys! {
     Replica(bookie: BookieId, ledger: LedgerId) = "holdings/" => MissingEntries, All, Ledger, LedgerOrOwn;
     /// the last metadata of a deleted ledger, whose entries the bookies may delete.
     Deleted(ledger: LedgerId) = "deleted/" => LedgerMetadata, All, Ledger, LedgerOrDelete;
+    /// the [moves](crate::moves) of a ledger's replicas that are planned or in progress.
+    Intent(ledger: LedgerId) = "intents/" => Intent, All, No, Conditional;
 
     /// the metadata of a log, whose ledgers are created and deleted with it.
     Log(name: String) = "logs/" ":" => LogMetadata, Grantees, Log, Log;
@@ -203,6 +206,8 @@ pub(crate) enum Access {
     Setting,
     /// Like `Cleanup`, and for any log that exists.
     Observation,
+    /// With a condition on the key.
+    Conditional,
     /// Only creates the key.
     Once,
     /// Like `Own`, but never deletes the key.
@@ -239,6 +244,7 @@ impl Key {
             Self::Ledger(ledger)
             | Self::Namespace(_, ledger)
             | Self::Replica(_, ledger)
+            | Self::Intent(ledger)
             | Self::Deleted(ledger) => Some(*ledger),
             _ => None,
         }
@@ -372,6 +378,7 @@ mod tests {
             (Key::Request(uuid), "requests/UUID"),
             (Key::Replica(bookie, id), "holdings/UUID/ID"),
             (Key::Deleted(id), "deleted/ID"),
+            (Key::Intent(id), "intents/ID"),
             (Key::Log(name()), "logs/logs/a:"),
             (Key::Leader(name()), "leaders/logs/a:"),
             (Key::Cursor(id, name()), "cursors/ID/logs/a"),

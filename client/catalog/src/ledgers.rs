@@ -136,17 +136,7 @@ impl Catalog {
             return Ok(CasOutcome::Lost);
         }
         let id = metadata.ledger;
-        let before = known.value.bookies();
-        let after = metadata.bookies();
-        let mut transaction =
-            Transaction::new().replace(Key::Ledger(id), store_version(version), metadata.encode()?);
-        transaction = mark_incomplete(transaction, &metadata, incomplete);
-        for bookie in after.difference(&before).filter(|added| !incomplete.contains(added)) {
-            transaction = transaction.put(Key::Replica(*bookie, id), Vec::new());
-        }
-        for bookie in before.difference(&after) {
-            transaction = transaction.delete(Key::Replica(*bookie, id));
-        }
+        let transaction = replacement(known, &metadata, incomplete)?;
         let committed = self.group_commit.commit(transaction).await;
         let outcome = cas_outcome(committed.map_err(Into::into), &Key::Ledger(id))?;
         if let CasOutcome::Won(version) = outcome {
@@ -204,6 +194,25 @@ impl Catalog {
         };
         listed.try_filter_map(read).boxed()
     }
+}
+
+/// Returns the transaction that replaces a ledger's metadata, and marks the replicas on the `incomplete` bookies.
+pub(crate) fn replacement(
+    known: &VersionedLedger,
+    metadata: &LedgerMetadata,
+    incomplete: &BTreeSet<BookieId>,
+) -> Result<Transaction, CatalogError> {
+    let (id, version) = (metadata.ledger, store_version(known.version));
+    let (before, after) = (known.value.bookies(), metadata.bookies());
+    let mut transaction = Transaction::new().replace(Key::Ledger(id), version, metadata.encode()?);
+    transaction = mark_incomplete(transaction, metadata, incomplete);
+    for bookie in after.difference(&before).filter(|added| !incomplete.contains(added)) {
+        transaction = transaction.put(Key::Replica(*bookie, id), Vec::new());
+    }
+    for bookie in before.difference(&after) {
+        transaction = transaction.delete(Key::Replica(*bookie, id));
+    }
+    Ok(transaction)
 }
 
 /// Adds the creation of a ledger to a transaction.

@@ -11,7 +11,8 @@
 //!    [`incomplete`].
 //! 3. The bookie compares its replica, fetches the missing entries, and rewrites the key. That version of the key is
 //!    the evidence on which a health check counts the replica as complete.
-//! 4. If the bookie is lost or drained, a [`repair`] copies the replica to another bookie, and moves the key.
+//! 4. If the bookie is lost or drained, a [move](moves) gives the replica and its key to another bookie. The source
+//!    [erases](erasure) its entries once all bookies of the ledger have verified theirs.
 //! 5. The deletion of the ledger leaves a [`Key::Deleted`]. Each bookie then deletes its entries, and the
 //!    [record](deletions) is removed after the last one has.
 //!
@@ -42,6 +43,7 @@ mod coalescer;
 pub mod cursors;
 pub mod deletions;
 pub mod directories;
+pub mod erasure;
 mod error;
 mod group_commit;
 pub mod guard;
@@ -51,6 +53,7 @@ pub mod leaders;
 mod ledgers;
 pub mod logs;
 pub mod mirror;
+pub mod moves;
 pub mod processes;
 pub mod unwritable;
 #[rustfmt::skip]

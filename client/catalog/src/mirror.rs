@@ -21,8 +21,9 @@ use crate::{Catalog, CatalogError, Key, Kind, Listing, Registration};
 /// arrive; the next scan then finds the metastore idle.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Leased keys do not outlive a restore, and the bookies verify all replicas again.
-const SKIPPED: [Kind; 4] = [Kind::Replica, Kind::Registration, Kind::Leader, Kind::Rebalance];
+/// Leased keys do not outlive a restore, the bookies verify all replicas again, and moves are planned again.
+const SKIPPED: [Kind; 5] =
+    [Kind::Replica, Kind::Intent, Kind::Registration, Kind::Leader, Kind::Rebalance];
 
 /// The keys of the catalog at one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

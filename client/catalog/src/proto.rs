@@ -96,6 +96,10 @@ pub struct Registration {
     /// The bookie's group. It stores only the ledgers of that group.
     #[prost(string, optional, tag = "14")]
     pub group: ::core::option::Option<::prost::alloc::string::String>,
+    /// How many bytes the bookie can store before it comes near its minimum of free space. Bookies that omit it are of
+    /// an earlier release, and carry out no intents.
+    #[prost(uint64, optional, tag = "15")]
+    pub room_bytes: ::core::option::Option<u64>,
 }
 /// How long a log keeps its records. Without a limit it keeps them forever.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -259,4 +263,52 @@ pub struct RebalanceProgress {
     /// The size of the moves that have ended.
     #[prost(uint64, tag = "2")]
     pub finished_bytes: u64,
+}
+/// The moves of one ledger's replicas that their targets have yet to carry out.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Intent {
+    #[prost(message, repeated, tag = "1")]
+    pub moves: ::prost::alloc::vec::Vec<Move>,
+    /// Targets begin with the highest urgency. It is 0 unless the moves replace lost or drained bookies.
+    #[prost(uint32, tag = "2")]
+    pub urgency: u32,
+    /// Set for a rebalance: the size of its whole plan, or 0 if its command reports the progress.
+    #[prost(uint64, optional, tag = "3")]
+    pub rebalance_bytes: ::core::option::Option<u64>,
+}
+/// A new bookie for one place of a fragment.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Move {
+    /// The fragment's first entry.
+    #[prost(uint64, tag = "1")]
+    pub fragment: u64,
+    /// The index in the fragment's ensemble.
+    #[prost(uint32, tag = "2")]
+    pub place: u32,
+    /// The id of the bookie at that place.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub source: ::prost::bytes::Bytes,
+    /// The id of the bookie that takes the place.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub target: ::prost::bytes::Bytes,
+    /// About how many bytes the target has to store.
+    #[prost(uint64, tag = "5")]
+    pub bytes: u64,
+    /// What the target has achieved, if it could not publish the move.
+    #[prost(oneof = "r#move::Outcome", tags = "6, 7")]
+    pub outcome: ::core::option::Option<r#move::Outcome>,
+}
+/// Nested message and enum types in `Move`.
+pub mod r#move {
+    /// What the target has achieved, if it could not publish the move.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Outcome {
+        /// The target has the entries, and waits until another move takes its present place. The value is the sum of the
+        /// incarnations of its data directories.
+        #[prost(uint64, tag = "6")]
+        Pulled(u64),
+        /// The target has given up, for this reason.
+        #[prost(string, tag = "7")]
+        Failed(::prost::alloc::string::String),
+    }
 }

@@ -1,5 +1,6 @@
 //! The progress of running rebalances, for display only.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::stream::TryStreamExt;
@@ -55,6 +56,28 @@ impl Catalog {
         // A restore from the mirror of an earlier release brings a report back without its lease.
         let running =
             async |found: KeyValue| found.lease.map(|_| RebalanceProgress::of(&found)).transpose();
-        self.entries(Kind::Rebalance.prefix()).try_filter_map(running).try_collect().await
+        let reported = self.entries(Kind::Rebalance.prefix()).try_filter_map(running);
+        let mut all: Vec<_> = reported.try_collect().await?;
+        // The moves of a command that has ended count too.
+        let mut unattended = BTreeMap::<u64, u64>::new();
+        for intent in self.intents().await?.all.into_values().map(|known| known.value) {
+            if let Some(planned) = intent.rebalance_bytes.filter(|it| *it > 0 || all.is_empty()) {
+                *unattended.entry(planned).or_default() += intent.bytes(|_| true);
+            }
+        }
+        all.extend(unattended.into_iter().map(|(planned_bytes, left)| RebalanceProgress {
+            planned_bytes: planned_bytes.max(left),
+            finished_bytes: planned_bytes.saturating_sub(left),
+        }));
+        Ok(all)
+    }
+
+    /// Cancels the moves of all rebalances.
+    pub async fn cancel_rebalances(&self) -> Result<(), CatalogError> {
+        let transaction = self.cancellation(|intent| intent.rebalance_bytes.is_some()).await?;
+        if !transaction.writes.is_empty() {
+            self.commit(transaction).await?;
+        }
+        Ok(())
     }
 }

@@ -6,13 +6,11 @@ use std::time::Duration;
 
 use futures::stream::{StreamExt, TryStreamExt};
 use inkfast_metastore::Transaction;
-use inkfast_protocol::log::VersionedLedger;
-use inkfast_protocol::writer::CasOutcome;
-use inkfast_protocol::{BookieId, LedgerId, LedgerState};
+use inkfast_protocol::{BookieId, LedgerId};
 use prost::Message;
 
 pub use crate::proto::RepairSettings;
-use crate::store::{bookie_in, ledger_in};
+use crate::store::{at, bookie_in, ledger_in, provided, unless_conflict};
 use crate::subscription::{Subscription, Update};
 use crate::{Catalog, CatalogError, Cookie, Key, Kind};
 
@@ -35,7 +33,7 @@ impl RepairSettings {
         self.delay_ms.map_or(DELAY, Duration::from_millis)
     }
 
-    /// Returns how many bytes of entries each bookie copies a second at most: 32 MiB unless it is set.
+    /// Returns how many bytes of entries are copied a second for each bookie: 32 MiB unless it is set.
     pub fn rate(&self) -> u64 {
         self.bytes_per_second.unwrap_or(DEFAULT_RATE)
     }
@@ -92,10 +90,21 @@ impl Catalog {
         Ok(self.get::<()>(Key::Decommissioned(bookie)).await?.is_some())
     }
 
-    /// Removes a bookie permanently, so that it cannot start again. The caller has made sure that no ledger
-    /// names it.
+    /// Decommissions a bookie that is down, although ledgers name it. It can never start again, so an admin may give
+    /// up the entries that only it has. Returns false if it is registered.
+    pub async fn give_up_bookie(&self, bookie: BookieId) -> Result<bool, CatalogError> {
+        let transaction = provided([at(Key::Registration(bookie), None)])
+            .put(Key::Decommissioned(bookie), Vec::new())
+            .put(Key::Drain(bookie), Vec::new());
+        Ok(unless_conflict(self.commit(transaction).await)?.is_some())
+    }
+
+    /// Removes a bookie permanently, so that it cannot start again, and cancels the moves to it. The caller has
+    /// drained it, so that no ledger names it, and no new intent can.
     pub async fn remove_bookie(&self, bookie: BookieId) -> Result<(), CatalogError> {
-        let mut transaction = Transaction::new()
+        let mut transaction = self
+            .cancellation(|intent| intent.has_target(bookie))
+            .await?
             .put(Key::Decommissioned(bookie), Vec::new())
             .delete(Key::Cookie(bookie))
             .delete(Key::Registration(bookie))
@@ -137,32 +146,6 @@ impl Catalog {
             let removed = changes.iter().filter(|change| change.now.is_none());
             Some(Update::Changes(removed.filter_map(|it| ledger_in(&it.key).ok()).collect()))
         })
-    }
-
-    /// Returns a ledger if it exists and does not name a bookie.
-    pub async fn moved_ledger(
-        &self,
-        ledger: LedgerId,
-        bookie: BookieId,
-    ) -> Result<Option<VersionedLedger>, CatalogError> {
-        Ok(self.existing_ledger(ledger).await?.filter(|it| !it.value.bookies().contains(&bookie)))
-    }
-
-    /// Makes sure that no metadata will name another bookie for the entries that it has received so far. Returns
-    /// false if that is not certain: the ledger is not closed, or has changed.
-    ///
-    /// The metadata gets a new version for that: a repair that has copied entries to a bookie names it
-    /// only if the metadata of a closed ledger has not changed since.
-    pub async fn renounce_replicas(
-        &self,
-        mut known: VersionedLedger,
-    ) -> Result<bool, CatalogError> {
-        let same = known.clone();
-        Ok(matches!(same.value.state, LedgerState::Closed { .. })
-            && matches!(
-                self.replace(&mut known, same.version, same.value).await?,
-                CasOutcome::Won(_)
-            ))
     }
 
     /// Returns the settings of repairs.

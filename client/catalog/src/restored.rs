@@ -44,6 +44,7 @@ pub fn fence_writers(rows: &mut impl RowsMut) -> Result<(), StateError> {
 /// Records the first ledger id of a restored metastore. Pauses retention, because its policies and cursors may be
 /// older than those that were in force.
 pub(crate) fn begin_generation(rows: &mut impl RowsMut) -> Result<(), StateError> {
+    cancel_moves(rows)?;
     let next_id = Operation::NextSequence { name: LEDGER_IDS.to_owned(), count: 0 };
     let first = apply(rows, next_id)?.sequence().map_err(state_error)?.start;
     let first = LedgerId::new(first)
@@ -56,6 +57,18 @@ pub(crate) fn begin_generation(rows: &mut impl RowsMut) -> Result<(), StateError
         record = record.put(Key::RetentionPaused, Vec::new());
     }
     apply(rows, Operation::Commit(record)).map(drop)
+}
+
+/// Deletes all intents. Their targets may have erased what they had pulled.
+fn cancel_moves(rows: &mut impl RowsMut) -> Result<(), StateError> {
+    loop {
+        let found = state::scan(rows, &Scan::new(Kind::Intent.prefix()))?.entries;
+        if found.is_empty() {
+            return Ok(());
+        }
+        let transaction = found.into_iter().fold(Transaction::new(), |all, it| all.delete(it.key));
+        apply(rows, Operation::Commit(transaction))?;
+    }
 }
 
 /// Replaces the value of each key of a kind for which `change` returns one.

@@ -107,7 +107,7 @@ pub(crate) fn encode_number(number: u64) -> Vec<u8> {
 }
 
 impl Undecodable {
-    fn corrupt(why: impl ToString) -> Self {
+    pub(crate) fn corrupt(why: impl ToString) -> Self {
         Self::Corrupt(why.to_string())
     }
 }

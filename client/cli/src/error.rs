@@ -15,6 +15,9 @@ pub(crate) enum CommandError {
     /// Any other failure, described by its message.
     #[error("{0}")]
     Failed(String),
+    /// The user has stopped the command with Ctrl-C.
+    #[error("{0}")]
+    Interrupted(String),
     /// A request of the client library failed.
     #[error("{0}{next}", next = next_step(.0))]
     Client(#[from] inkfast::Error),
@@ -50,13 +53,15 @@ pub(crate) fn ignore_closed_output(result: Result<(), CommandError>) -> Result<(
 }
 
 impl CommandError {
-    /// Returns the exit status: 2 if the command cannot succeed with these arguments and this configuration, else 1.
+    /// Returns the exit status: 2 if the command cannot succeed with these arguments and this configuration, that of
+    /// SIGINT after Ctrl-C, else 1.
     pub(crate) fn status(&self) -> u8 {
         match self {
             Self::Bookie(error) if error.is_decommissioned() => 2,
             Self::Usage(_)
             | Self::Identity(IdentityError::Name { .. })
             | Self::Cluster(ClusterError::Bookies(_) | ClusterError::Metastores(_)) => 2,
+            Self::Interrupted(_) => 130,
             _ => 1,
         }
     }

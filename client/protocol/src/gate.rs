@@ -64,6 +64,21 @@ pub enum AddSource {
     },
     /// A recovery. Its adds are admitted after a fence, and it never becomes the ledger's writer.
     Recovery,
+    /// A bookie that fetches its replica. It is admitted like a recovery, and leaves the record that the writer
+    /// would have left.
+    Replica {
+        /// The id of the ledger's writer.
+        id: WriterId,
+        /// An encoded [`FragmentDescriptor`](crate::messages::FragmentDescriptor).
+        fragment: Bytes,
+    },
+}
+
+impl AddSource {
+    /// Returns whether the add comes from the ledger's writer.
+    pub const fn is_writer(&self) -> bool {
+        matches!(self, Self::Writer { .. })
+    }
 }
 
 /// What the bookie already stores under an entry id.
@@ -192,7 +207,7 @@ impl Gate {
             Stored::Nothing => self.admit(request, source, batch),
             Stored::Same => self.actions.push_back(GateAction::Response(request, Response::Added)),
             // A recovery adds bytes that were verified, so they can only be the same.
-            Stored::Unreadable(Refusal::Corrupt(_)) if *source == AddSource::Recovery => {
+            Stored::Unreadable(Refusal::Corrupt(_)) if !source.is_writer() => {
                 self.admit(request, source, batch);
             }
             Stored::Other => self.refuse(request, Refusal::Conflict),
@@ -386,7 +401,9 @@ impl Gate {
     }
 
     fn admit(&mut self, request: RequestId, source: &AddSource, batch: EntryBatch) {
-        if let (AddSource::Writer { id, fragment }, None) = (source, self.writer) {
+        if let AddSource::Writer { id, fragment } | AddSource::Replica { id, fragment } = source
+            && self.writer.is_none()
+        {
             // The writer's record comes first, so that the journal has no entry of an unknown writer.
             self.writer = Some(*id);
             let record = Record::Writer { id: *id, fragment: fragment.clone() };

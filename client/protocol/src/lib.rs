@@ -151,6 +151,7 @@ pub mod gate;
 mod ids;
 pub mod log;
 mod log_name;
+pub mod lost;
 pub mod messages;
 pub mod metadata;
 mod placement;

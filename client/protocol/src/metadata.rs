@@ -48,7 +48,7 @@ pub struct LedgerMetadata {
     /// create another ledger.
     pub request: Option<Uuid>,
     /// Application-defined keys and values, set at creation. Keys that start with `inkfast.` are reserved:
-    /// they hold the placement rule, unless that is the default.
+    /// they hold the placement rule, unless that is the default, and the [lost entries](Self::lost_entries).
     pub custom: BTreeMap<String, Bytes>,
     /// Set if the ledger was closed without a recovery because replicas were lost.
     pub forced_end: Option<Box<ForcedEnd>>,

@@ -64,6 +64,10 @@ pub struct OpenSession {
     /// it.
     #[prost(uint64, optional, tag = "5")]
     pub resumes_at: ::core::option::Option<u64>,
+    /// The id of the ledger's writer, if a bookie fetches its replica. The bookie stores it with the fragment, and
+    /// admits the session like that of a recovery.
+    #[prost(bytes = "vec", optional, tag = "6")]
+    pub original_writer: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
 }
 /// A fragment, as bookies store it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -415,6 +419,9 @@ pub struct ReplicaProgress {
     /// The highest entry on the bookie's disk.
     #[prost(uint64, optional, tag = "4")]
     pub last: ::core::option::Option<u64>,
+    /// Whether the bookie may have lost entries of the ledger with a disk, and has not refilled them.
+    #[prost(bool, tag = "5")]
+    pub is_in_limbo: bool,
 }
 /// Asks the bookie to test its data directories. The bookie responds with ProbeResult.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -538,7 +545,8 @@ pub struct LedgerMetadata {
     #[prost(uint64, tag = "11")]
     pub created_at_ms: u64,
     /// Application-defined metadata, and the placement rule: the keys inkfast.strict_racks and
-    /// inkfast.survive_rack_loss with empty values, and inkfast.group with the name of a group of bookies.
+    /// inkfast.survive_rack_loss with empty values, and inkfast.group with the name of a group of bookies. The key
+    /// inkfast.lost has the message LostEntries.
     #[prost(btree_map = "string, bytes", tag = "12")]
     pub custom: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -586,6 +594,31 @@ pub struct ForcedEnd {
     /// Why the ledger could not be recovered, and what may be missing.
     #[prost(string, tag = "3")]
     pub doubt: ::prost::alloc::string::String,
+}
+/// The entries of a closed ledger whose loss an admin has accepted.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LostEntries {
+    /// In ascending order.
+    #[prost(message, repeated, tag = "1")]
+    pub ranges: ::prost::alloc::vec::Vec<LostRange>,
+    /// The certificate name of the admin.
+    #[prost(string, tag = "2")]
+    pub by: ::prost::alloc::string::String,
+    /// Unix time in milliseconds, by that client's clock.
+    #[prost(uint64, tag = "3")]
+    pub at_ms: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LostRange {
+    /// The first lost entry.
+    #[prost(uint64, tag = "1")]
+    pub first: u64,
+    /// The last lost entry.
+    #[prost(uint64, tag = "2")]
+    pub last: u64,
+    /// An entry e of the range is lost if the bit (e mod ensemble size) is set.
+    #[prost(uint64, tag = "3")]
+    pub stripes: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct End {

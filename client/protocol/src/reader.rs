@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::mem;
 use std::ops::RangeInclusive;
 
+use crate::lost::LostEntries;
 use crate::writer::list;
 use crate::{BookieId, Entry, EntryId, LedgerMetadata, LedgerState, Refusal};
 
@@ -50,6 +51,8 @@ pub struct Reader {
     held_bytes: usize,
     /// The limit of the held bytes, and of the requested ones.
     window_bytes: usize,
+    /// The place whose replica is read, and the entries that it does without.
+    replica: Option<(usize, LostEntries)>,
     ended: bool,
     actions: VecDeque<ReaderAction>,
 }
@@ -63,6 +66,8 @@ pub struct Preferences {
     pub near: Vec<BookieId>,
     /// About how many bytes are requested and held. The default is 8 MiB.
     pub window_bytes: Option<usize>,
+    /// Restricts the read to the replica at this place: its share of the entries that are not lost.
+    pub place: Option<usize>,
 }
 
 /// The state of a requested entry.
@@ -76,13 +81,15 @@ enum Slot {
     Received(Entry),
     /// All bookies of the write set have refused.
     Unreadable(Vec<(BookieId, Refusal)>),
+    /// The entry does not belong to the replica that is read.
+    Skipped,
 }
 
 impl Slot {
     fn bytes(&self) -> usize {
         match self {
             Self::Received(copy) => copy.bytes().len(),
-            Self::Requested { .. } | Self::Unreadable(_) => 0,
+            Self::Requested { .. } | Self::Unreadable(_) | Self::Skipped => 0,
         }
     }
 }
@@ -131,9 +138,10 @@ impl Reader {
     pub fn with(
         metadata: LedgerMetadata,
         entries: RangeInclusive<EntryId>,
-        Preferences { unresponsive, near, window_bytes }: Preferences,
+        Preferences { unresponsive, near, window_bytes, place }: Preferences,
     ) -> Self {
         let mut reader = Self {
+            replica: place.map(|place| (place, metadata.lost_entries())),
             metadata,
             last: *entries.end(),
             lowest: *entries.start(),
@@ -221,6 +229,13 @@ impl Reader {
 
     /// Delivers entries in order, and requests more as far as the limits allow.
     fn advance(&mut self) {
+        self.step();
+        while self.window.front() == Some(&Slot::Skipped) {
+            self.step();
+        }
+    }
+
+    fn step(&mut self) {
         let has_response = |slot: &mut Slot| !matches!(slot, Slot::Requested { .. });
         while let Some(lowest) = self.window.pop_front_if(has_response) {
             self.held_bytes -= lowest.bytes();
@@ -233,7 +248,7 @@ impl Reader {
                     self.ended = true;
                     return;
                 }
-                Slot::Requested { .. } => {}
+                Slot::Requested { .. } | Slot::Skipped => {}
             }
             self.lowest = self.lowest.next();
         }
@@ -244,7 +259,11 @@ impl Reader {
         if self.window.len() <= window_entries * 3 / 4 {
             let mut next = EntryId::new(self.lowest.get() + self.window.len() as u64);
             while self.window.len() < window_entries && next <= self.last && !self.ended {
-                let slot = self.request(next, Vec::new());
+                let slot = if self.is_skipped(next) {
+                    Slot::Skipped
+                } else {
+                    self.request(next, Vec::new())
+                };
                 self.window.push_back(slot);
                 next = next.next();
             }
@@ -253,6 +272,13 @@ impl Reader {
             self.ended = true;
             self.actions.push_back(ReaderAction::Done);
         }
+    }
+
+    fn is_skipped(&self, entry: EntryId) -> bool {
+        self.replica.as_ref().is_some_and(|(place, lost)| {
+            let mut write_set = self.metadata.replication.write_set(entry.get());
+            lost.contains(entry) || !write_set.any(|due| due == *place)
+        })
     }
 
     fn guess_entry_bytes(&self) -> usize {

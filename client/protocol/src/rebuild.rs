@@ -1,7 +1,7 @@
 //! Reconstructs ledger metadata from the bookies after the loss of the metastore.
 //!
-//! Each bookie stores the first fragment that the writer sent to it. A bookie that received its replica
-//! from a repair has no fragment, and is matched by the entries that it stores.
+//! Each bookie stores the first fragment that the writer sent to it, or that it has fetched. If its replica was moved
+//! there, that fragment still names the source, and the bookie is matched by the entries that it stores.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -23,7 +23,7 @@ const OWNER: &str = "rebuilt";
 /// Reconstructs a ledger's metadata from what each bookie stores. The ledger is marked as in recovery,
 /// because its last entry is unknown.
 ///
-/// Returns `None` if no surviving bookie received the ledger directly from its writer.
+/// Returns `None` if no surviving bookie has a fragment of the ledger.
 pub fn rebuild(ledger: LedgerId, holdings: &BTreeMap<BookieId, Holding>) -> Option<LedgerMetadata> {
     let (writer, replication, first) = described(holdings).min_by_key(|(.., it)| it.first)?;
     // If all bookies of the first fragment were replaced, their successors are found below.

@@ -50,6 +50,27 @@ impl Refusal {
         matches!(self, Self::Unknown(_) | Self::ReadOnly(_))
     }
 
+    /// Returns whether a bookie has examined its disks, and has no intact replica of an entry. Unlike
+    /// [`Absent`](Self::Absent), this does not say that it never had one.
+    #[doc(hidden)]
+    pub fn is_missing(&self) -> bool {
+        matches!(self, Self::Absent | Self::Corrupt(_))
+            || [Self::in_limbo(), Self::moved()].contains(self)
+    }
+
+    /// Returns the refusal of an entry that a bookie may have lost with a disk.
+    #[doc(hidden)]
+    pub fn in_limbo() -> Self {
+        let why = "the data directory was replaced or rolled back, and may have lost entries of the ledger";
+        Self::Unknown(why.to_owned())
+    }
+
+    /// Returns the refusal of an entry that a bookie may have erased after a move.
+    #[doc(hidden)]
+    pub fn moved() -> Self {
+        Self::Unknown("the ledger's entries were moved to other bookies".to_owned())
+    }
+
     /// Converts the refusal to its wire format.
     pub fn to_message(&self) -> Refused {
         let (code, why) = match self {

@@ -1,23 +1,11 @@
-//! Re-replication after the permanent loss of bookies: determines which replicas are missing, and updates
-//! the metadata with their new bookies.
+//! What the loss of bookies means for a ledger.
 //!
 //! Only fragments with a fixed end can be repaired: the writer, or a recovery, may still change the last
 //! fragment of a ledger that is not closed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::{BookieId, EntryId, Fragment, LedgerMetadata, LedgerState, Places};
-
-/// The lost replicas of a fragment.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LostCopies {
-    /// The fragment.
-    pub fragment: Fragment,
-    /// The fragment's last entry, or `None` if it has no entry.
-    pub last: Option<EntryId>,
-    /// The places of the lost bookies.
-    pub places: Places,
-}
 
 /// The impact of unavailable bookies on a ledger, ordered by increasing severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,39 +52,10 @@ impl LedgerMetadata {
         })
     }
 
-    /// Returns the lost replicas of all fragments that can be repaired.
-    pub fn lost_copies(&self, lost: &BTreeSet<BookieId>) -> Vec<LostCopies> {
-        let replicas = self.fixed_fragments().filter_map(|(fragment, last)| {
-            let places = places_of(fragment, lost);
-            (places != Places::default()).then(|| LostCopies {
-                fragment: fragment.clone(),
-                last,
-                places,
-            })
-        });
-        replicas.collect()
-    }
-
     /// Returns whether the ledger must be recovered before its last fragment can be repaired.
     pub fn must_be_recovered(&self, lost: &BTreeSet<BookieId>) -> bool {
         let is_closed = matches!(self.state, LedgerState::Closed { .. });
         !is_closed && places_of(self.last_fragment(), lost) != Places::default()
-    }
-
-    /// Assigns places of a fragment to new bookies, which must already store all entries for those places.
-    /// Returns false and changes nothing if the fragment has changed in the meantime.
-    pub fn replace_bookies(
-        &mut self,
-        fragment: &Fragment,
-        replacements: &BTreeMap<usize, BookieId>,
-    ) -> bool {
-        let Some(current) = self.fragments.iter_mut().find(|current| *current == fragment) else {
-            return false;
-        };
-        for (place, bookie) in replacements {
-            current.ensemble[*place] = *bookie;
-        }
-        true
     }
 }
 
@@ -133,9 +92,7 @@ mod tests {
     }
 
     fn ends(metadata: &LedgerMetadata) -> Vec<Option<u64>> {
-        let lost = metadata.lost_copies(&BTreeSet::from([bookie(2)]));
-        assert!(lost.iter().all(|replicas| replicas.places == [1].into_iter().collect()));
-        lost.iter().map(|replicas| replicas.last.map(EntryId::get)).collect()
+        metadata.fixed_fragments().map(|(_, last)| last.map(EntryId::get)).collect()
     }
 
     #[test]
@@ -173,18 +130,5 @@ mod tests {
         assert_eq!(without(&open, &[1, 3]), Some(Impact::Unrecoverable));
         let closed = ledger(LedgerState::Closed { last: None, length: 0 }, &[0]);
         assert_eq!(without(&closed, &[1]), Some(Impact::FewerCopies));
-    }
-
-    #[test]
-    fn a_fragment_that_has_changed_is_not_replaced() {
-        let mut metadata = ledger(LedgerState::Open, &[0, 10]);
-        let [replicas] = &metadata.lost_copies(&BTreeSet::from([bookie(2)]))[..] else { panic!() };
-        let replacements = BTreeMap::from([(1, bookie(3))]);
-        assert!(metadata.replace_bookies(&replicas.fragment, &replacements));
-        assert_eq!(metadata.fragments[0].ensemble, [bookie(1), bookie(3)]);
-        assert_eq!(metadata.fragments[1].ensemble, [bookie(1), bookie(2)]);
-        let changed = metadata.clone();
-        assert!(!metadata.replace_bookies(&replicas.fragment, &replacements));
-        assert_eq!(metadata, changed);
     }
 }

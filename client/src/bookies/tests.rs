@@ -147,7 +147,11 @@ async fn ledgers_are_spread_over_the_configured_connections() {
     let (bookies, _catalog) =
         test_bookie::start(ReportingBookie(sender), Deadlines::default(), budgets).await;
     let write_back = |number: u64| {
-        bookies.write_back(test_bookie::BOOKIE, LedgerId::new(4 * number).unwrap(), drop)
+        bookies.write_back(
+            test_bookie::BOOKIE,
+            OpenSession { ledger: 4 * number, ..OpenSession::default() },
+            drop,
+        )
     };
     let _queues: Vec<_> = (0..20).map(write_back).collect();
     let mut peers = Vec::new();

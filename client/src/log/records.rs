@@ -142,6 +142,12 @@ impl Scan {
                     self.chain.forget_ledger(segment.ledger);
                     self.log = None;
                 }
+                Some(Err(Error::EntriesLost { from, to, .. })) => {
+                    let [from, to] = [from, to].map(|entry| segment.first + entry.get());
+                    // The next call reports the loss again.
+                    self.segment = None;
+                    return Err(Error::Lost { log: self.chain.log.name.to_string(), from, to });
+                }
                 // The entries resume after a retryable error.
                 Some(Err(error)) => return Err(error),
                 None => {}

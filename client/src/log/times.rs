@@ -65,7 +65,15 @@ pub(super) async fn position_at(
     let mut high = EntryId::after(reader.last_add_confirmed().await?).get();
     while low < high {
         let middle = low + (high - low) / 2;
-        match written_at_ms(&reader, EntryId::new(middle)).await? {
+        let found = match written_at_ms(&reader, EntryId::new(middle)).await {
+            // Lost records count as written with the next one.
+            Err(Error::EntriesLost { to, .. }) if to.get() < high => {
+                written_at_ms(&reader, to).await?
+            }
+            Err(Error::EntriesLost { .. }) => None,
+            found => found?,
+        };
+        match found {
             Some(found) if found < time_ms => low = middle + 1,
             _ => high = middle,
         }

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::mem;
-use std::ops::{Bound, RangeBounds, RangeInclusive};
-use std::sync::Arc;
+use std::ops::{Bound, Range, RangeBounds, RangeInclusive};
 use std::time::Duration;
 
 use inkfast_protocol::reader::{Preferences, Reader, ReaderAction};
@@ -34,6 +33,8 @@ const READ_BACKOFF: Backoff = Backoff::from_millis(100, 100);
 /// The most bytes that are received while the user does not take entries, except for one more
 /// batch.
 const UNTAKEN_BYTES_MAX: usize = 8 << 20;
+/// The read-ahead of a bookie that fetches its replica. It has a memory limit, and writes more slowly than it reads.
+const REPLICA_WINDOW_BYTES: usize = 2 << 20;
 
 impl LedgerReader {
     /// Reads a range of entries in order. A range without an upper bound stops at the [last add
@@ -42,7 +43,8 @@ impl LedgerReader {
     /// The stream stops after the last entry, and [resumes](Items) after a retryable error. If the range extends past the
     /// readable entries, it fails with [`Error::BeyondEnd`] or [`Error::NotConfirmed`], and if it is reversed, with
     /// [`Error::Invalid`]. Each entry's checksum is verified; if
-    /// a replica is corrupt or missing, the entry is read from another bookie.
+    /// a replica is corrupt or missing, the entry is read from another bookie. At an entry whose loss an admin has
+    /// accepted, the stream fails with [`Error::EntriesLost`].
     ///
     /// While too many bookies or the metastore are unreachable, the read is retried until no new entry has
     /// arrived for [`Deadlines::quorum`](crate::Deadlines::quorum) (30 s by default).
@@ -69,7 +71,7 @@ impl LedgerReader {
 }
 
 /// Reads until all entries are delivered, and retries as long as appends would be retried.
-async fn read(
+pub(super) async fn read(
     reader: &LedgerReader,
     entries: RangeInclusive<EntryId>,
     delivery: &Delivery,
@@ -90,9 +92,7 @@ async fn read(
             patience = patience_max.min(4 * patience);
             continue;
         }
-        // After a forced close, entries are known to be permanently lost.
-        let is_late = reader.metadata().forced_end.is_some()
-            || reader.connections.clock().has_passed(progress_at, reader.patience);
+        let is_late = reader.connections.clock().has_passed(progress_at, reader.patience);
         if is_late || !error.is_temporary() {
             return Err(error);
         }
@@ -113,27 +113,45 @@ async fn try_read(
     loop {
         let metadata = reader.metadata();
         let ledger = metadata.ledger;
-        let mut avoided = reader.asked_last.to_vec();
+        let (place, asked_last) = reader.replica.unzip();
+        let lost_entries = metadata.lost_entries();
+        let hole = lost_entries.hole_from(*next).filter(|it| it.start <= last && place.is_none());
+        if let Some(Range { start: from, end: to }) = hole.clone().filter(|it| it.start == *next) {
+            // An admin takes entries back if their bookie returns.
+            let newest = reader.catalog.ledger(ledger).await?;
+            if newest.value.lost_entries() != lost_entries {
+                reader.note_metadata(newest);
+                continue;
+            }
+            return Err(Error::EntriesLost { ledger, from, to });
+        }
+        let until = hole.as_ref().and_then(|hole| hole.start.previous()).unwrap_or(last);
+        let mut avoided = Vec::from_iter(asked_last);
         let ensembles = metadata.fragments.iter().flat_map(|fragment| &fragment.ensemble);
         avoided.extend(reader.connections.registry().down(&ensembles.copied().collect()));
         let near = reader.connections.registry().near(&metadata);
-        let preferences =
-            Preferences { unresponsive: avoided, near, window_bytes: reader.window_bytes };
-        let state = Reader::with(metadata.clone(), *next..=last, preferences);
+        let window_bytes = place.map(|_| REPLICA_WINDOW_BYTES);
+        let preferences = Preferences { unresponsive: avoided, near, window_bytes, place };
+        let state = Reader::with(metadata.clone(), *next..=until, preferences);
         let mut driver = RangeDriver::new(&reader.connections, ledger, patience);
-        driver.asked_last = Arc::clone(&reader.asked_last);
+        driver.asked_last = asked_last;
         let ended = driver.run(state, delivery).await;
+        if let (Ok(()), Some(hole)) = (&ended, hole) {
+            *next = hole.start;
+            continue;
+        }
         let Err(Error::Unreadable { lost, .. }) = &ended else { return ended };
         *next = lost.entry;
         if lost.refusals.iter().any(|(_, refusal)| denial(refusal).is_some()) {
             reader.confirm_denial().await?;
         }
-        // The entry may have moved to another ensemble since the metadata was read.
+        // The entry may have moved to another ensemble, or been given up, since the metadata was read.
         let newest = reader.catalog.ledger(ledger).await?;
         let ensemble = &newest.value.fragment_of(*next).ensemble;
-        let has_moved = *ensemble != metadata.fragment_of(*next).ensemble;
+        let has_changed = *ensemble != metadata.fragment_of(*next).ensemble
+            || newest.value.lost_entries() != lost_entries;
         reader.note_metadata(newest);
-        if !has_moved {
+        if !has_changed {
             return ended;
         }
         tracing::info!(%ledger, %lost, "entry unreadable on this ensemble, retrying on the new one");
@@ -160,8 +178,8 @@ struct RangeDriver<'a> {
     ledger: LedgerId,
     /// How long a bookie may leave requests without any response.
     patience: Duration,
-    /// Bookies that are known to be missing entries.
-    asked_last: Arc<[BookieId]>,
+    /// A bookie that is known to be missing entries.
+    asked_last: Option<BookieId>,
     /// The requests to each bookie that has a stream.
     streams: BTreeMap<BookieId, mpsc::Sender<Vec<EntryId>>>,
     /// Streams get clones of this end.
@@ -180,7 +198,7 @@ impl<'a> RangeDriver<'a> {
             connections,
             ledger,
             patience,
-            asked_last: Arc::default(),
+            asked_last: None,
             streams: BTreeMap::new(),
             response,
             responses,
@@ -221,7 +239,7 @@ impl<'a> RangeDriver<'a> {
                 self.responses.recv_many(&mut self.received, RESPONSES_MAX).await;
             }
             for responses in self.received.drain(..) {
-                log_refusals(&responses, self.patience, &self.asked_last);
+                log_refusals(&responses, self.patience, self.asked_last);
                 let late = responses.iter().find(|response| response.is_unresponsive);
                 if let Some(ReadResponse { bookie, copy: Err(refusal), .. }) = late {
                     self.connections.on_late_read(*bookie, refusal);
@@ -295,7 +313,7 @@ impl<'a> RangeDriver<'a> {
 }
 
 /// Logs the first refusal among answers that came together: the others mostly have the same cause.
-fn log_refusals(responses: &[ReadResponse], patience: Duration, asked_last: &[BookieId]) {
+fn log_refusals(responses: &[ReadResponse], patience: Duration, asked_last: Option<BookieId>) {
     let mut refusals = responses.iter().filter(|response| response.copy.is_err());
     if let Some(ReadResponse { bookie, entry, copy: Err(refusal), is_unresponsive }) =
         refusals.next()
@@ -303,7 +321,7 @@ fn log_refusals(responses: &[ReadResponse], patience: Duration, asked_last: &[Bo
         let more = refusals.count();
         // At first, bookies have so little time that a busy one is late now and then.
         let is_usual = *is_unresponsive && patience <= FIRST_PATIENCE;
-        if is_usual || asked_last.contains(bookie) {
+        if is_usual || asked_last == Some(*bookie) {
             tracing::debug!(%bookie, %entry, more, %refusal, "replica unreadable, trying another bookie");
         } else {
             tracing::warn!(%bookie, %entry, more, %refusal, "replica unreadable, trying another bookie");
@@ -326,6 +344,7 @@ fn on_response(reader: &mut Reader, response: ReadResponse) {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use futures::StreamExt;

@@ -31,10 +31,8 @@ pub struct LedgerReader {
     pub(super) catalog: Catalog,
     /// How long a read tries again while it gets no new entry.
     pub(super) patience: Duration,
-    /// These bookies are asked only if all others have refused.
-    pub(super) asked_last: Arc<[BookieId]>,
-    /// How many bytes a range read requests ahead, if not the default.
-    pub(super) window_bytes: Option<usize>,
+    /// Restricts range reads to the replica at a place, which this bookie is missing.
+    pub(super) replica: Option<(usize, BookieId)>,
     known: Arc<Mutex<Known>>,
 }
 
@@ -64,26 +62,13 @@ impl LedgerReader {
     ) -> Self {
         let known = Arc::new(Mutex::new(Known { metadata, confirmed: None, written: None }));
         let patience = connections.deadlines().quorum;
-        Self {
-            connections,
-            catalog,
-            patience,
-            asked_last: Arc::default(),
-            window_bytes: None,
-            known,
-        }
+        Self { connections, catalog, patience, replica: None, known }
     }
 
-    /// Asks these bookies for an entry only if all others have refused.
+    /// Makes range reads return only what a bookie needs for a place: its share of the entries that are not lost.
     #[doc(hidden)]
-    pub fn asking_last(self, bookies: Arc<[BookieId]>) -> Self {
-        Self { asked_last: bookies, ..self }
-    }
-
-    /// Limits the read-ahead. A range read holds up to four windows for a slow consumer.
-    #[doc(hidden)]
-    pub fn with_window(self, bytes: usize) -> Self {
-        Self { window_bytes: Some(bytes), ..self }
+    pub fn for_replica(self, place: usize, bookie: BookieId) -> Self {
+        Self { replica: Some((place, bookie)), ..self }
     }
 
     /// Lets reads fail as soon as an entry cannot be read. Their caller repeats them.

@@ -15,6 +15,7 @@ use tokio::time::{Duration, Instant, sleep_until};
 
 use super::delivery::{self, Delivery};
 use super::metadata_watch::MetadataWatch;
+use super::range;
 use super::reader::LedgerReader;
 use super::stripe::Stripe;
 use crate::bookies::denial;
@@ -44,7 +45,8 @@ impl LedgerReader {
     /// Tails the ledger starting at an entry, which need not exist yet. Yields each entry in order once it is
     /// confirmed, until the ledger is closed.
     ///
-    /// The stream stops after the ledger's last entry, with [`Error::LedgerDeleted`] if the ledger was deleted, or
+    /// The stream stops after the ledger's last entry, with [`Error::LedgerDeleted`] if the ledger was deleted, with
+    /// [`Error::EntriesLost`] at an entry whose loss an admin has accepted, or
     /// with [`Error::PermissionDenied`] if the client is blocked or loses its permission. If no bookie can return
     /// a confirmed entry, it yields [`Error::Unreadable`] and then [tries again](Items). While no new entry is
     /// confirmed, it waits, even if all bookies and the metastore are unreachable.
@@ -77,7 +79,19 @@ impl LedgerReader {
     pub fn tail(&self, from: EntryId) -> Items<Entry> {
         let reader = self.clone();
         delivery::spawn(self.connections.runtime(), from, move |from, delivery| async move {
-            TailDriver::new(reader, from).run(&delivery).await
+            let has_losses = || !reader.metadata().lost_entries().is_empty();
+            let mut next = from;
+            if !has_losses() {
+                match TailDriver::new(reader.clone(), from).run(&delivery).await {
+                    Err(Error::Unreadable { lost, .. }) if has_losses() => next = lost.entry,
+                    ended => return ended,
+                }
+            }
+            // Only a closed ledger has lost entries, and a range read reports them.
+            match reader.known_end().last.filter(|last| next <= *last) {
+                Some(last) => range::read(&reader, next..=last, &delivery).await,
+                None => Ok(()),
+            }
         })
     }
 }

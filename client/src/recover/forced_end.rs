@@ -1,15 +1,19 @@
-//! Force-closing a ledger: an operator closes it although replicas that recovery needs are lost.
+//! Accepting a loss: an admin closes a ledger although replicas that recovery needs are lost, or gives up entries of
+//! a closed one.
+
+use std::collections::BTreeSet;
 
 use futures::future::join_all;
 use inkfast_catalog::Catalog;
 use inkfast_protocol::Refusal;
 use inkfast_protocol::log::VersionedLedger;
+use inkfast_protocol::lost::LostEntries;
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{BookieId, Entry, EntryId, ForcedEnd, LedgerId, LedgerState};
-use tokio::sync::mpsc;
 
+use super::losses;
 use crate::Error;
-use crate::bookies::read_stream::{self, ReadStream};
+use crate::bookies::read_stream::ReadResponse;
 use crate::bookies::{Connections, denial};
 use crate::clock::unix_time_ms;
 
@@ -26,8 +30,13 @@ pub struct Remains {
     pub length: u64,
     /// The highest entry known to have been confirmed. Later entries may also have been confirmed.
     pub confirmed: Option<EntryId>,
-    /// The bookies of the last ensemble that did not respond. They may have later entries.
+    /// The bookies of the last ensemble that did not store the fence. They may have later entries.
     pub missing: Vec<(BookieId, Refusal)>,
+    /// The entries up to the last one that are lost. Those that were given up earlier remain, unless a bookie has
+    /// returned them.
+    pub lost: LostEntries,
+    /// The other bookies that did not respond, and may have the only replica of an entry. Such entries are not lost.
+    pub awaited: Vec<(BookieId, Refusal)>,
 }
 
 /// Fences a ledger on all bookies that respond, and finds its last entry there. The ledger must be in
@@ -45,30 +54,66 @@ pub(crate) async fn examine(
     }
     let fragment = metadata.value.last_fragment().clone();
     let asked = fragment.ensemble.iter().map(|bookie| async {
-        (*bookie, examine_bookie(connections, *bookie, ledger, fragment.first).await)
+        let examine = |fence| examine_bookie(connections, *bookie, (ledger, fragment.first), fence);
+        match examine(true).await {
+            Ok(found) => (*bookie, Some(found), None),
+            // A bookie that cannot store the fence may still serve its entries.
+            Err(refusal) => (*bookie, examine(false).await.ok(), Some(refusal)),
+        }
     });
     // A fragment begins only after every entry before it is confirmed.
     let before = fragment.first.previous();
-    let (length, missing) = (fragment.length_before, Vec::new());
-    let mut remains = Remains { metadata, last: before, length, confirmed: before, missing };
-    for (bookie, found) in join_all(asked).await {
-        match found {
-            Ok((confirmed, last)) => {
-                remains.confirmed = remains.confirmed.max(confirmed);
-                if let Some(last) = last.filter(|last| Some(last.id()) > remains.last) {
-                    remains.last = Some(last.id());
-                    remains.length = last.header().length;
-                    remains.confirmed = remains.confirmed.max(last.header().last_add_confirmed);
-                }
-            }
-            Err(refusal) => match denial(&refusal) {
-                // The bookie may have later entries, and is not lost.
-                Some(why) => return Err(Error::PermissionDenied(why.to_owned())),
-                None => remains.missing.push((bookie, refusal)),
-            },
+    let mut remains = Remains::new(metadata, before, fragment.length_before);
+    for (bookie, found, refusal) in join_all(asked).await {
+        if let Some(why) = refusal.as_ref().and_then(denial) {
+            // The bookie may have later entries, and is not lost.
+            return Err(Error::PermissionDenied(why.to_owned()));
+        }
+        remains.missing.extend(refusal.map(|refusal| (bookie, refusal)));
+        let Some((confirmed, last)) = found else { continue };
+        remains.confirmed = remains.confirmed.max(confirmed);
+        if let Some(last) = last.filter(|last| Some(last.id()) > remains.last) {
+            remains.last = Some(last.id());
+            remains.length = last.header().length;
+            remains.confirmed = remains.confirmed.max(last.header().last_add_confirmed);
         }
     }
-    Ok(remains)
+    remains.with_losses(connections, catalog).await
+}
+
+/// Finds the lost entries of a closed ledger.
+pub(crate) async fn examine_closed(
+    connections: &Connections,
+    catalog: &Catalog,
+    ledger: LedgerId,
+) -> Result<Remains, Error> {
+    let metadata = catalog.ledger(ledger).await?;
+    let LedgerState::Closed { last, length } = metadata.value.state else {
+        return Err(Error::Invalid(format!("ledger {ledger} is not closed: recover it first")));
+    };
+    Remains::new(metadata, last, length).with_losses(connections, catalog).await
+}
+
+impl Remains {
+    fn new(metadata: VersionedLedger, last: Option<EntryId>, length: u64) -> Self {
+        let (missing, lost, awaited) = Default::default();
+        Self { metadata, last, length, confirmed: last, missing, lost, awaited }
+    }
+
+    /// Adds the lost entries. The admin gives up the `missing` bookies by closing the ledger without them.
+    async fn with_losses(
+        self,
+        connections: &Connections,
+        catalog: &Catalog,
+    ) -> Result<Self, Error> {
+        let mut gone: BTreeSet<_> = self.missing.iter().map(|(bookie, _)| *bookie).collect();
+        for bookie in self.metadata.value.bookies() {
+            gone.extend(catalog.is_decommissioned(bookie).await?.then_some(bookie));
+        }
+        let (lost, awaited) =
+            losses::find(connections, &self.metadata.value, self.last, gone).await?;
+        Ok(Self { lost, awaited, ..self })
+    }
 }
 
 /// Returns the last add confirmed that a bookie knows, and its last entry from `first` on with an
@@ -76,10 +121,10 @@ pub(crate) async fn examine(
 async fn examine_bookie(
     connections: &Connections,
     bookie: BookieId,
-    ledger: LedgerId,
-    first: EntryId,
+    (ledger, first): (LedgerId, EntryId),
+    fence: bool,
 ) -> Result<(Option<EntryId>, Option<Entry>), Refusal> {
-    let status = connections.status(bookie, ledger, true, connections.deadlines().add).await?;
+    let status = connections.status(bookie, ledger, fence, connections.deadlines().add).await?;
     let confirmed = status.last_add_confirmed.map(EntryId::new);
     let mut end = status.last_entry.map(EntryId::new);
     while let Some(last) = end.filter(|last| *last >= first) {
@@ -100,46 +145,38 @@ async fn last_copy(
     ledger: LedgerId,
     entries: Vec<EntryId>,
 ) -> Result<Option<Entry>, Refusal> {
-    let deadline = connections.deadlines().read;
-    let stream = ReadStream { bookie, ledger, fence: true, deadline };
-    let (requests, requested) = mpsc::channel(1);
-    // A new queue is not full.
-    let _ = requests.try_send(entries);
-    drop(requests);
-    let (sender, mut responses) = mpsc::channel(1);
-    let reading = read_stream::run(connections.clone(), stream, requested, sender);
-    let found = async {
-        let mut found = None;
-        while let Some(responses) = responses.recv().await {
-            for response in responses {
-                match response.copy {
-                    Ok(entry) => found = Some(entry),
-                    Err(refusal) if response.is_unresponsive || denial(&refusal).is_some() => {
-                        return Err(refusal);
-                    }
-                    Err(_) => {}
-                }
-            }
+    let mut found = Ok(None);
+    let note = |response: ReadResponse| match response.copy {
+        Ok(entry) if found.is_ok() => found = Ok(Some(entry)),
+        Err(refusal) if response.is_unresponsive || denial(&refusal).is_some() => {
+            found = Err(refusal)
         }
-        Ok(found)
+        _ => {}
     };
-    tokio::join!(reading, found).1
+    losses::read(connections, bookie, ledger, entries, note).await;
+    found
 }
 
-/// Closes a ledger after its last readable entry.
+/// Stores the lost entries of a ledger. With a `doubt`, also closes the ledger after its last readable entry.
 pub(crate) async fn close(
     catalog: &Catalog,
     remains: &Remains,
     by: &str,
-    doubt: String,
+    doubt: Option<String>,
 ) -> Result<VersionedLedger, Error> {
-    let Remains { metadata, last, length, .. } = remains;
+    let Remains { metadata, last, length, lost, .. } = remains;
     let mut known = metadata.clone();
     let mut closed = known.value.clone();
+    let (ledger, at_ms) = (closed.ledger, unix_time_ms());
+    if doubt.is_some() == closed.entry_count().is_some() {
+        let call = if doubt.is_some() { "accept_losses" } else { "force_end" };
+        return Err(Error::Invalid(format!("the remains of ledger {ledger} are for `{call}`")));
+    }
     closed.state = LedgerState::Closed { last: *last, length: *length };
-    let forced_end = ForcedEnd { by: by.to_owned(), at_ms: unix_time_ms(), doubt };
-    closed.forced_end = Some(Box::new(forced_end));
-    let ledger = closed.ledger;
+    closed.set_lost_entries(lost, by, at_ms);
+    if let Some(doubt) = doubt {
+        closed.forced_end = Some(Box::new(ForcedEnd { by: by.to_owned(), at_ms, doubt }));
+    }
     match catalog.replace(&mut known, metadata.version, closed).await? {
         CasOutcome::Won(_) => Ok(known),
         CasOutcome::Lost => Err(Error::Invalid(format!(

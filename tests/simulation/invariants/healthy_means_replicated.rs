@@ -64,13 +64,16 @@ pub(crate) fn check(
     Ok(())
 }
 
-/// Returns the entries below `confirmed_end`, and any that the metadata proves, each with its bookies.
+/// Returns the entries below `confirmed_end`, and any that the metadata proves, each with its bookies. Omits those
+/// that an admin has given up.
 pub(super) fn write_sets(
     ledger: &LedgerMetadata,
     confirmed_end: EntryId,
 ) -> impl Iterator<Item = (EntryId, Vec<BookieId>)> {
     let end = ledger.entry_count().map_or_else(|| ledger.last_fragment().first, EntryId::new);
-    (0..end.max(confirmed_end).get()).map(EntryId::new).map(|entry| {
+    let (entries, lost) =
+        ((0..end.max(confirmed_end).get()).map(EntryId::new), ledger.lost_entries());
+    entries.filter(move |entry| !lost.contains(*entry)).map(|entry| {
         let places = ledger.replication.write_set(entry.get());
         (entry, places.map(|place| ledger.fragment_of(entry).ensemble[place]).collect())
     })

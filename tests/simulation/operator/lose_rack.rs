@@ -8,7 +8,7 @@ use inkfast::{Error, LedgerState};
 use inkfast_catalog::Catalog;
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_control::health::Health;
-use inkfast_control::mover::Mover;
+use inkfast_control::planner::Planner;
 use tokio::time::{sleep, timeout};
 
 use super::{Operator, retry};
@@ -85,10 +85,9 @@ impl Operator {
     /// Does what `inkfast bookie rebalance` does. Returns whether all moves have succeeded.
     async fn rebalance(&self) -> bool {
         let (plan, _) = retry(|| inkfast_control::rebalance::prepare(&self.session.client)).await;
-        let mover = Mover::new(&self.session.client);
-        mover.set_rate(RATE);
+        let planner = Planner::new(&self.session.client);
         let moved =
-            join_all(plan.moves.iter().map(|(ledger, it)| mover.transfer(*ledger, &it.targets)))
+            join_all(plan.moves.iter().map(|(ledger, it)| planner.transfer(*ledger, &it.targets)))
                 .await;
         self.session.oracle.add("ledgers rebalanced", moved.iter().flatten().count());
         moved.iter().all(Result::is_ok)

@@ -64,9 +64,6 @@ async fn prepare_disaster(operator: &mut Operator, told: &Told) -> Option<usize>
     let (bookie, harm) =
         (operator.plan.random.usize(shape.bookies()), operator.plan.random.u8(..3));
     if harm == 0 {
-        // Without any metadata, a ledger can be rebuilt only while a replica from its writer survives. With a
-        // write quorum of two, that allows for the replacement of one bookie.
-        let bookie = if told.history().loses_mirrors { shape.bookies().start } else { bookie };
         operator.wait_until_stoppable(bookie).await;
         operator.stop(bookie).await;
         operator.shell.run(move |cluster| cluster.empty_disks(bookie)).await;

@@ -1,19 +1,18 @@
-//! Groups of bookies, reads in the client's rack, and replicas that move back and forth.
+//! Groups of bookies, and reads in the client's rack.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::TryStreamExt;
 use futures::future::join_all;
-use inkfast::{BookieId, Client, CreateOptions, Error, LogOptions, Replication};
-use inkfast_control::mover::Mover;
+use inkfast::{BookieId, Client, Error, LogOptions};
 use tokio::time::sleep;
 
 use crate::process::simulate;
-use crate::scenario::{METASTORE, Scenario};
+use crate::scenario::Scenario;
 
 /// Starts a bookie with each rack and group. Returns the client's machine, and the id of each bookie by machine.
-fn start(
+pub(super) fn start(
     labels: &[(Option<&'static str>, Option<&str>)],
 ) -> (Scenario, usize, BTreeMap<usize, BookieId>) {
     let (mut scenario, [client]) = Scenario::start(labels.len());
@@ -33,7 +32,7 @@ fn start(
     (scenario, client, ids)
 }
 
-async fn bookies_of(client: &Client, log: &str) -> BTreeSet<BookieId> {
+pub(super) async fn bookies_of(client: &Client, log: &str) -> BTreeSet<BookieId> {
     let segments = client.log(log).segments().await.unwrap().into_iter();
     segments.flat_map(|segment| segment.metadata.unwrap().bookies()).collect()
 }
@@ -131,108 +130,6 @@ fn reads_and_tails_stay_in_their_rack_while_it_responds() {
             assert_eq!(serving(&mut scenario), "b");
             scenario.finish(scenario.begin(machine, async move { writer.seal().await.unwrap() }));
             assert_eq!(scenario.finish(tail), 150);
-        },
-    );
-}
-
-/// A bookie removes a replica that has moved away. Meanwhile, and at each step of that, the replica is moved back.
-#[test]
-fn a_replica_that_moves_back_during_its_removal_is_complete() {
-    simulate(
-        "regressions::placement::a_replica_that_moves_back_during_its_removal_is_complete",
-        || {
-            let (mut scenario, machine, ids) = start(&[(None, None); 4]);
-            scenario.cluster.stop(4);
-            scenario.run_for(1);
-            let client = scenario.client(machine);
-            let ledgers = scenario.finish(scenario.begin(machine, async move {
-                let write = async |_| {
-                    let writer = client.create_ledger(CreateOptions::default()).await.unwrap();
-                    for _ in 0..20 {
-                        writer.append(vec![7; 1000]).await.unwrap().await.unwrap();
-                    }
-                    writer.close().await.unwrap();
-                    writer.id()
-                };
-                join_all((0..40).map(write)).await
-            }));
-            scenario.cluster.start(4);
-            scenario.run_for(5);
-            // The first bookie removes slowly, and cannot refill what it has removed by mistake.
-            scenario.cluster.change_link(METASTORE, 1, |link| link.distance_ms = 300);
-            (2..=4).for_each(|other| scenario.cut(1, other, true));
-            let (client, moved, [first, spare]) =
-                (scenario.client(machine), ledgers.clone(), [ids[&1], ids[&4]]);
-            scenario.finish(scenario.begin(machine, async move {
-                let there_and_back = async |(step, ledger): (u64, _)| {
-                    let mover = Mover::new(&client);
-                    mover.transfer(ledger, &[(first, spare)].into()).await.unwrap();
-                    sleep(Duration::from_millis(step * 150)).await;
-                    mover.set_rate(20_000);
-                    while mover.transfer(ledger, &[(spare, first)].into()).await.is_err() {
-                        sleep(Duration::from_millis(100)).await;
-                    }
-                };
-                join_all((0_u64..).zip(moved).map(there_and_back)).await;
-            }));
-            scenario.run_for(40);
-            (2..=4).for_each(|other| scenario.cluster.kill(other, None));
-            let client = scenario.client(machine);
-            scenario.finish(scenario.begin(machine, async move {
-                let read = async |ledger| {
-                    client.open_ledger(ledger).await.unwrap().read(..).try_collect::<Vec<_>>().await
-                };
-                for entries in join_all(ledgers.into_iter().map(read)).await {
-                    assert_eq!(entries.unwrap().len(), 20);
-                }
-            }));
-        },
-    );
-}
-
-/// Entries of a force-closed ledger may be lost, but not because their bookie restarts during a move.
-#[test]
-fn a_move_does_not_skip_the_entries_of_a_bookie_that_restarts() {
-    simulate(
-        "regressions::placement::a_move_does_not_skip_the_entries_of_a_bookie_that_restarts",
-        || {
-            let (mut scenario, machine, ids) = start(&[(None, None); 2]);
-            let (ledger, [source]) = scenario.create(machine, Replication::new(1, 1, 1).unwrap());
-            let writer = scenario.writer(ledger);
-            let config = scenario.cluster.configs(machine).admin;
-            let admin = scenario.finish(scenario.begin(machine, async move {
-                for _ in 0..40 {
-                    writer.append(vec![7; 200_000]).await.unwrap().await.unwrap();
-                }
-                Client::connect(config).await.unwrap()
-            }));
-            scenario.cluster.stop(source);
-            let client = admin.clone();
-            let recover = async move { client.recover_ledger(ledger).await.is_ok() };
-            assert!(!scenario.finish(scenario.begin(machine, recover)));
-            scenario.cluster.start(source);
-            scenario.run_for(10);
-            let client = admin.clone();
-            scenario.finish(scenario.begin(machine, async move {
-                let remains = client.examine_remains(ledger).await.unwrap();
-                client.force_end(&remains, "a test".to_owned()).await.unwrap();
-            }));
-            let targets = [(ids[&source], ids[&(3 - source)])].into();
-            let client = admin.clone();
-            let moving = scenario.begin(machine, async move {
-                let mover = Mover::new(&client);
-                mover.set_rate(100_000);
-                mover.transfer(ledger, &targets).await
-            });
-            scenario.run_for(1);
-            scenario.cluster.stop(source);
-            assert!(scenario.finish(moving).is_err(), "the move has ended without its source");
-            scenario.cluster.start(source);
-            scenario.run_for(10);
-            let read = async move {
-                admin.open_ledger(ledger).await?.read(..).try_collect::<Vec<_>>().await
-            };
-            assert_eq!(scenario.finish(scenario.begin(machine, read)).unwrap().len(), 40);
         },
     );
 }

@@ -50,6 +50,7 @@ async fn add(
         writer: Some(known.writer.0.as_bytes().to_vec()),
         fragment: Some(FragmentDescriptor::new(known.replication, known.last_fragment())),
         resumes_at: Some(entry.get()),
+        original_writer: None,
     };
     let (ledger, last_add_confirmed) = (known.ledger, entry.previous());
     let header = EntryHeader { ledger, entry, last_add_confirmed, length: 0, written_at_ms: 0 };

@@ -191,7 +191,9 @@ impl Remaining<'_> {
     fn has_complete_replica(&self, bookie: BookieId, ledger: LedgerId) -> bool {
         let holder = self.holder(bookie, ledger).filter(|_| !self.stopped.contains(&bookie));
         holder.is_some_and(|it| {
-            it.is_available() && !it.is_refilling && !it.incomplete.contains_key(&ledger)
+            // A bookie of an earlier release does not report which ledgers it still refills.
+            let is_unsure = it.is_refilling && it.entry.registration.room_bytes.is_none();
+            it.is_available() && !is_unsure && !it.incomplete.contains_key(&ledger)
         })
     }
 }

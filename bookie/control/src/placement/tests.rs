@@ -98,7 +98,7 @@ fn disks(cluster: &[Candidate], capacity: impl Fn(usize) -> u64) -> BTreeMap<Boo
     let disk = |(index, it): (usize, &Candidate)| {
         (
             it.bookie,
-            Disk { site: it.site.clone(), capacity_bytes: capacity(index), is_target: true },
+            Disk { site: it.site.clone(), capacity_bytes: capacity(index), room_bytes: u64::MAX },
         )
     };
     cluster.iter().enumerate().map(disk).collect()
@@ -205,6 +205,24 @@ fn a_rebalance_evens_out_the_usage_with_few_moves() {
         }
         assert!(plan(&ledgers, &BTreeSet::new(), &disks).moves.is_empty());
     }
+}
+
+#[test]
+fn a_rebalance_fills_a_target_only_as_far_as_it_has_room() {
+    let cluster = in_racks("aaaa");
+    let create = |id| ledger(id, default_rule(), (0..3).map(bookie).collect(), 1 << 20);
+    let mut disks = disks(&cluster, |_| 1 << 30);
+    disks.get_mut(&bookie(3)).unwrap().room_bytes = 11 << 19;
+    let plan = plan(&Vec::from_iter((0..40).map(create)), &BTreeSet::new(), &disks);
+    assert_eq!(plan.after[&bookie(3)] >> 20, 5);
+}
+
+#[test]
+fn a_rebalance_counts_small_records_as_runs() {
+    let mut small = ledger(1, default_rule(), (0..3).map(bookie).collect(), 0);
+    small.state = LedgerState::Closed { last: Some(EntryId::new(99_999)), length: 1_600_000 };
+    let plan = plan(&[small], &BTreeSet::new(), &disks(&in_racks("aaa"), |_| 1 << 30));
+    assert_eq!(plan.before[&bookie(0)], 1_800_000);
 }
 
 #[test]

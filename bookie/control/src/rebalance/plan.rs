@@ -1,12 +1,15 @@
 //! Plans a rebalance: moves of closed ledgers from the fullest bookies to the emptiest.
 //!
 //! Usage is computed from the metadata, relative to each bookie's capacity. Unlike free space, it does not depend on
-//! other files, or on compaction that has yet to run. Every replica is considered once, so planning ends.
+//! other files, or on compaction that has yet to run. The measured free space only limits what a target receives. Every
+//! replica is considered once, so planning ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use inkfast::placement::{Rule, Site};
-use inkfast_protocol::{BookieId, ENTRY_HEADER_BYTES, Fragment, LedgerId, LedgerMetadata};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
+
+use crate::planner::plans::{self, is_harmless};
 
 /// The difference in usage that is left alone, as a share of the mean usage.
 const TOLERANCE: f64 = 0.02;
@@ -18,8 +21,8 @@ pub(crate) struct Disk {
     pub(crate) site: Site,
     /// The size of its disks. It is not zero.
     pub(crate) capacity_bytes: u64,
-    /// Whether it may receive replicas.
-    pub(crate) is_target: bool,
+    /// How many more bytes it may receive.
+    pub(crate) room_bytes: u64,
 }
 
 /// The moves of a rebalance, and their effect.
@@ -31,6 +34,8 @@ pub struct Plan {
     pub before: BTreeMap<BookieId, u64>,
     /// The same after the moves.
     pub after: BTreeMap<BookieId, u64>,
+    /// The bytes that move to each bookie. Those that leave it free their space only later.
+    received: BTreeMap<BookieId, u64>,
 }
 
 /// The moves of one ledger.
@@ -62,7 +67,7 @@ pub(crate) fn plan(
     }
     // The largest ones move first, and small ones even out the rest.
     replicas.values_mut().for_each(|replicas| replicas.sort_by_key(|(bytes, _)| *bytes));
-    let mut plan = Plan { moves: BTreeMap::new(), after: before.clone(), before };
+    let mut plan = Plan { after: before.clone(), before, ..Plan::default() };
     let tolerances = plan.tolerances(disks);
     while let Some(source) = replicas
         .keys()
@@ -80,25 +85,10 @@ pub(crate) fn plan(
             planned.bytes += bytes;
             plan.after.entry(source).and_modify(|total| *total -= bytes);
             plan.after.entry(target).and_modify(|total| *total += bytes);
+            *plan.received.entry(target).or_default() += bytes;
         }
     }
     plan
-}
-
-/// Returns whether moving the replicas on the keys of `targets` keeps a fragment at least as well placed.
-pub(crate) fn is_harmless<'a>(
-    rule: Rule,
-    Fragment { ensemble, .. }: &Fragment,
-    targets: &BTreeMap<BookieId, BookieId>,
-    site_of: impl Fn(&BookieId) -> Option<&'a Site>,
-) -> bool {
-    let is_suitable =
-        |target| !ensemble.contains(target) && site_of(target).is_some_and(|it| rule.admits(it));
-    let before: Vec<_> = ensemble.iter().map(&site_of).collect();
-    let after: Vec<_> = ensemble.iter().map(|it| site_of(targets.get(it).unwrap_or(it))).collect();
-    ensemble.iter().filter_map(|it| targets.get(it)).all(is_suitable)
-        && before.iter().all(Option::is_some)
-        && rule.cost(&after) <= rule.cost(&before)
 }
 
 impl Plan {
@@ -137,16 +127,24 @@ impl Plan {
         let (rule, mut best) = (Rule::of(ledger), None);
         let taken: BTreeSet<_> =
             ledger.bookies().into_iter().chain(planned.values().copied()).collect();
+        let has_room = |bookie, disk: &Disk| {
+            self.received.get(bookie).unwrap_or(&0) + bytes <= disk.room_bytes
+        };
         for ((bookie, disk), used) in
-            disks.iter().zip(self.after.values()).filter(|((_, it), _)| it.is_target)
+            disks.iter().zip(self.after.values()).filter(|((id, it), _)| has_room(*id, it))
         {
             let gap = full - *used as f64 / disk.capacity_bytes as f64;
             // A replica that would only reverse the difference stays.
             let narrows = gap > tolerance && share(&disks[&source]) + share(disk) <= 1.5 * gap;
             if narrows && best.is_none_or(|(widest, _)| gap > widest) && !taken.contains(bookie) {
-                let targets = planned.clone().into_iter().chain([(source, *bookie)]).collect();
+                // Each target publishes its own move, so that must also be harmless without the others.
+                let alone = BTreeMap::from([(source, *bookie)]);
+                let all = planned.clone().into_iter().chain(alone.clone()).collect();
                 let site_of = |bookie: &BookieId| Some(&disks.get(bookie)?.site);
-                if ledger.fragments.iter().all(|it| is_harmless(rule, it, &targets, site_of)) {
+                let keeps = |it| {
+                    [&alone, &all].iter().all(|targets| is_harmless(rule, it, targets, site_of))
+                };
+                if ledger.fragments.iter().all(keeps) {
                     best = Some((gap, *bookie));
                 }
             }
@@ -157,18 +155,10 @@ impl Plan {
 
 /// Returns about how many bytes of a ledger each of its bookies stores.
 fn replica_bytes(ledger: &LedgerMetadata) -> BTreeMap<BookieId, u64> {
-    let [ensemble, write_quorum] =
-        [ledger.replication.ensemble(), ledger.replication.write_quorum()];
     let mut bytes = BTreeMap::<_, u64>::new();
-    for (fragment, last) in ledger.fixed_fragments() {
-        let entries = last.map_or(0, |last| last.get() - fragment.first.get() + 1);
-        let all = ledger
-            .payload_bytes(fragment)
-            .saturating_add(entries.saturating_mul(ENTRY_HEADER_BYTES as u64));
-        for bookie in &fragment.ensemble {
-            *bytes.entry(*bookie).or_default() +=
-                all.min(1 << 50) * write_quorum as u64 / ensemble as u64;
-        }
+    for fixed @ (fragment, _) in ledger.fixed_fragments() {
+        let share = plans::replica_bytes(ledger, fixed);
+        fragment.ensemble.iter().for_each(|bookie| *bytes.entry(*bookie).or_default() += share);
     }
     bytes
 }

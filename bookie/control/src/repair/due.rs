@@ -1,14 +1,17 @@
-//! Decides which bookies are lost, and which ledgers a bookie repairs in which order.
+//! Decides which bookies are lost, which ledgers a bookie repairs in which order, and which moves it cancels.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use inkfast::Error;
+use inkfast_catalog::moves::{Intent, Move};
 use inkfast_catalog::roster::Roster;
-use inkfast_protocol::{BookieId, LedgerId};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 use tokio::time::Instant;
 
 use super::owner::owner;
 use crate::bookies::Bookies;
+use crate::planner::plans::{self, Targets};
 
 /// Since when each bookie has been down, as far as this process has seen it.
 #[derive(Default)]
@@ -22,6 +25,15 @@ pub(crate) struct Roles {
     /// The bookies that have been down for longer than the repair delay.
     pub(crate) lost: BTreeSet<BookieId>,
     pub(crate) drained: BTreeSet<BookieId>,
+}
+
+/// A ledger that must be repaired.
+pub(crate) struct Due {
+    pub(crate) ledger: LedgerId,
+    /// Its bookies that are lost or drained.
+    pub(crate) leaving: BTreeSet<BookieId>,
+    /// Higher with each replica that is leaving, unavailable or incomplete.
+    pub(crate) urgency: u32,
 }
 
 impl Outages {
@@ -54,20 +66,80 @@ impl Roles {
         self.lost.union(&self.drained).copied()
     }
 
-    /// Returns the ledgers of leaving bookies that a bookie owns. Those with the most replicas that are leaving,
-    /// unavailable or incomplete come first.
-    pub(crate) fn due(&self, own: BookieId, bookies: &Bookies) -> Vec<LedgerId> {
-        let mut affected = bookies.under_replicated();
-        let mut due = BTreeSet::new();
+    /// Returns the ledgers of leaving bookies that a bookie owns, the most urgent first.
+    pub(crate) fn due(&self, own: BookieId, bookies: &Bookies) -> Vec<Due> {
+        let affected = bookies.under_replicated();
+        let mut leaving = BTreeMap::<_, BTreeSet<_>>::new();
         for bookie in self.leaving().filter_map(|id| bookies.get(id)) {
             for ledger in bookie.ledgers.iter().filter(|it| owner(**it, &self.running) == Some(own))
             {
-                affected.entry(*ledger).or_default().insert(bookie.id);
-                due.insert(*ledger);
+                leaving.entry(*ledger).or_default().insert(bookie.id);
             }
         }
+        let due = leaving.into_iter().map(|(ledger, leaving)| {
+            let count =
+                affected.get(&ledger).map_or(leaving.len(), |it| it.union(&leaving).count());
+            Due { ledger, leaving, urgency: u32::try_from(count + 1).unwrap_or(u32::MAX) }
+        });
         let mut due = Vec::from_iter(due);
-        due.sort_by_key(|ledger| Reverse(affected[ledger].len()));
+        due.sort_by_key(|due| Reverse(due.urgency));
         due
+    }
+
+    /// Returns an intent without its obsolete moves, if it has any.
+    ///
+    /// A repair gets another target as soon as its own is not writable, and ends if its source stays. If it has
+    /// failed, it remains until the next round. Other moves wait for a restart of their targets, and end together.
+    pub(crate) fn without_obsolete(&self, intent: &Intent, roster: &Roster) -> Option<Intent> {
+        let is_obsolete = |planned: &Move| {
+            let Some(target) = roster.bookies.get(&planned.target) else { return true };
+            if intent.urgency > 0 {
+                let is_staying = self.running.contains(&planned.source)
+                    && !self.drained.contains(&planned.source);
+                return is_staying || !target.is_writable();
+            }
+            let is_returning = !target.is_running
+                && !target.is_withdrawn()
+                && !self.lost.contains(&planned.target);
+            planned.failure().is_some() || !target.is_writable() && !is_returning
+        };
+        intent.moves.iter().any(is_obsolete).then(|| {
+            let kept = intent.moves.iter().filter(|it| intent.urgency > 0 && !is_obsolete(it));
+            Intent { moves: kept.cloned().collect(), ..*intent }
+        })
+    }
+}
+
+impl Due {
+    /// Returns whether an intent replaces all leaving bookies, and has not failed.
+    pub(crate) fn is_covered_by(&self, intent: &Intent) -> bool {
+        let is_source = |bookie: &BookieId| intent.moves.iter().any(|it| it.source == *bookie);
+        intent.urgency > 0 && intent.failure().is_none() && self.leaving.iter().all(is_source)
+    }
+
+    /// Returns the ledger's next intent, and why nothing more could be planned. The repairs in progress continue.
+    pub(crate) fn plan(
+        &self,
+        targets: &Targets,
+        ledger: &LedgerMetadata,
+        before: &Intent,
+    ) -> (Intent, Result<(), Error>) {
+        let failed = before.moves.iter().filter(|it| it.failure().is_some());
+        let failed: BTreeSet<_> = failed.map(|it| it.target).collect();
+        // A ledger that has failed may fail again, and must not delay the others.
+        let urgency = if failed.is_empty() { self.urgency } else { 1 };
+        let kept = before.moves.iter().filter(|it| before.urgency > 0 && it.failure().is_none());
+        let mut intent = Intent { moves: kept.cloned().collect(), urgency, rebalance_bytes: None };
+        intent.prune(ledger);
+        // A target that is leaving itself is replaced once it is in the ledger.
+        let leaving = self.leaving.iter().copied().filter(|it| !intent.has_target(*it)).collect();
+        let mut rest = intent.clone();
+        let after = rest.apply(ledger, |_| true);
+        if !rest.moves.is_empty() {
+            return self.plan(targets, ledger, &Intent::default());
+        }
+        let planned = plans::replace(targets, &after, &leaving, &failed);
+        let planned = planned.map(|moves| intent.moves.extend(moves));
+        (intent, planned)
     }
 }

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use inkfast_protocol::gate::AddSource;
 use inkfast_protocol::messages::{FragmentDescriptor, OpenSession};
 use inkfast_protocol::prefetch::Footprint;
-use inkfast_protocol::{ENSEMBLE_MAX, EntryBatch, EntryId, LedgerId, Refusal, Run};
+use inkfast_protocol::{ENSEMBLE_MAX, EntryBatch, EntryId, LedgerId, Refusal, Run, WriterId};
 use prost::Message;
+use uuid::Uuid;
 
 use crate::directories::LedgerStore;
 use crate::service::bad_request;
@@ -70,7 +71,9 @@ pub(super) struct AddSession {
 impl AddSession {
     pub(super) fn new(open: &OpenSession) -> Result<Self, Refusal> {
         let (ledger, writer) = open.parse()?;
-        let source = match writer {
+        let original =
+            open.original_writer.as_deref().and_then(|id| Uuid::from_slice(id).ok()).map(WriterId);
+        let source = match writer.or(original) {
             None => AddSource::Recovery,
             Some(id) => {
                 let fragment = open.fragment.clone().unwrap_or_default();
@@ -87,7 +90,10 @@ impl AddSession {
                     return Err(bad_request("the ledger's label is too large"));
                 }
                 let fragment = FragmentDescriptor::encode_to_vec(&fragment).into();
-                AddSource::Writer { id, fragment }
+                match writer {
+                    Some(_) => AddSource::Writer { id, fragment },
+                    None => AddSource::Replica { id, fragment },
+                }
             }
         };
         Ok(Self {
@@ -106,7 +112,7 @@ impl AddSession {
     }
 
     pub(super) fn is_writer(&self) -> bool {
-        *self.source != AddSource::Recovery
+        self.source.is_writer()
     }
 
     /// Lets the session add to a store. Returns the store's number.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use inkfast_metastore::Write;
 use inkfast_protocol::metadata::FORMAT_VERSION;
-use inkfast_protocol::{LedgerId, LedgerMetadata, LedgerState};
+use inkfast_protocol::{LedgerId, LedgerMetadata, LedgerState, lost};
 
 use super::logs::LogChange;
 use super::{Change, Objection, not_allowed, value};
@@ -105,6 +105,11 @@ fn check(
     let forced_end = |ledger: Option<&LedgerMetadata>| ledger.and_then(|it| it.forced_end.clone());
     if after.is_some_and(|it| it.forced_end.is_some()) && forced_end(after) != forced_end(before) {
         return Ok(Some(("force-close a ledger", "admin")));
+    }
+    let lost =
+        |ledger: Option<&LedgerMetadata>| ledger.and_then(|it| it.custom.get(lost::KEY).cloned());
+    if after.is_some() && lost(after) != lost(before) {
+        return Ok(Some(("change the lost entries of a ledger", "admin")));
     }
     if after.is_some_and(|it| it.modifiable_from > FORMAT_VERSION) {
         // No client or bookie of this release could recover or delete the ledger.

@@ -17,7 +17,7 @@ use crate::error::CommandError;
 use crate::output::{Output, print_line};
 use checks::{Force, check_read_only};
 use details::BookieDetails;
-use drain::{decommission, drain};
+use drain::{decommission, drain, give_up, stop_drain};
 use impact::ImpactView;
 use rebalance::RebalanceArgs;
 use view::BookiesView;
@@ -71,12 +71,22 @@ pub(crate) enum BookieCommand {
     ///
     /// If the bookie is running, stop it once it is drained, and repeat the command. It cannot start again with
     /// its data directories.
-    Decommission(LeavingArgs),
+    Decommission {
+        #[command(flatten)]
+        leaving: LeavingArgs,
+        /// Gives up a bookie that is down without waiting for its drain, although it may have the only replica of
+        /// some entries. Prompts for confirmation
+        #[arg(long)]
+        accept_loss: bool,
+        /// Skips the confirmation prompt of --accept-loss
+        #[arg(long, requires = "accept_loss")]
+        yes: bool,
+    },
     /// Moves closed ledgers from the fullest bookies to the emptiest, for example after you have added bookies
     ///
-    /// Evens out the stored bytes, relative to each bookie's disk size, as far as racks and groups allow. No move
-    /// makes a ledger's placement worse. The entries pass through this command, at the rate of `inkfast bookie
-    /// repairs`. It is safe to interrupt: run it again to continue. Exits with 1 if a move has failed.
+    /// Evens out the stored bytes, relative to each bookie's disk size, as far as racks, groups and free space
+    /// allow. No move makes a ledger's placement worse. Each target pulls its entries at the rate of `inkfast bookie
+    /// repairs`. Ctrl-C stops the rebalance after the moves in progress: run it again to continue. Exits with 1 if a move has failed.
     Rebalance(RebalanceArgs),
     /// Binds a bookie to a certificate with a different name
     Accept {
@@ -183,11 +193,13 @@ impl BookieCommand {
             }
             Self::StopDrain(BookieArgs { bookie }) => {
                 let bookie = resolve(&catalog, &bookie).await?;
-                catalog.set_drained(bookie, false).await?;
-                Ok(print_line(format_args!("bookie {bookie} is no longer being drained"))?)
+                stop_drain(&catalog, bookie).await
             }
-            Self::Decommission(LeavingArgs { bookie, force }) => {
+            Self::Decommission { leaving: LeavingArgs { bookie, force }, accept_loss, yes } => {
                 let bookie = resolve(&catalog, &bookie.bookie).await?;
+                if accept_loss {
+                    return give_up(&catalog, bookie, yes).await;
+                }
                 decommission(&catalog, bookie, force, config).await?;
                 Ok(print_line(format_args!("bookie {bookie} removed"))?)
             }

@@ -6,7 +6,7 @@ use std::pin::pin;
 
 use futures::future::ready;
 use futures::{Stream, StreamExt, TryStreamExt};
-use inkfast::{Client, EntryId, Error, LedgerId, LedgerMetadata, LedgerState, Remains};
+use inkfast::{Client, EntryId, Error, LedgerId, LedgerMetadata, LedgerState};
 use inkfast_catalog::CatalogError;
 use inkfast_control::audit::audited_bookies;
 use inkfast_control::topology::Topology;
@@ -17,6 +17,7 @@ use crate::input::confirm;
 use crate::output::{Format, Output, note, print_line};
 use view::LedgerView;
 
+mod loss;
 mod tail;
 pub(crate) mod view;
 mod write;
@@ -91,8 +92,8 @@ pub(crate) struct RecoverArgs {
     #[command(flatten)]
     output: Output,
     /// If recovery fails because replicas are permanently lost, closes the ledger after its last
-    /// readable entry. This can lose confirmed entries. Shows what remains, and prompts for
-    /// confirmation
+    /// readable entry. Also in a closed ledger, gives up the entries that no bookie has. This can lose
+    /// confirmed entries. Shows what is lost, and prompts for confirmation
     #[arg(long)]
     accept_loss: bool,
     /// Skips the confirmation prompt of --accept-loss
@@ -174,12 +175,9 @@ impl RecoverArgs {
         };
         let reader = match client.recover_ledger(id).await {
             Err(Error::NotRecovered { why, .. }) if accept_loss => {
-                let remains = client.examine_remains(id).await?;
-                let what =
-                    format!("ledger {id} cannot be recovered: {why}\n{}", describe(&remains));
-                confirm(&what, yes)?;
-                client.force_end(&remains, what).await?
+                loss::force_close(client, id, &why, yes).await?
             }
+            Ok(reader) if accept_loss => loss::accept(client, reader, yes).await?,
             recovered => recovered?,
         };
         let metadata = reader.metadata();
@@ -230,22 +228,6 @@ async fn recover_all(client: &Client) -> Result<(), CommandError> {
         0 => Ok(()),
         failed => Err(CommandError::Failed(format!("{failed} ledgers are still in recovery"))),
     }
-}
-
-/// Describes what remains of an unrecoverable ledger, and what may be lost.
-fn describe(remains: &Remains) -> String {
-    let entry = |entry: Option<EntryId>| entry.map_or_else(|| "none".to_owned(), |e| e.to_string());
-    let (last, confirmed) = (entry(remains.last), entry(remains.confirmed));
-    let missing = remains.missing.iter().map(|(bookie, why)| format!("\n  bookie {bookie}: {why}"));
-    let missing: String = missing.collect();
-    format!(
-        "last entry known to be confirmed: {confirmed}\n\
-         last readable entry: {last}; the ledger will end there\n\
-         Later entries, and earlier ones with no replica on a responding bookie, will be \
-         permanently lost, even if they were confirmed.\n\
-         unresponsive bookies, which may have more entries:{}",
-        if missing.is_empty() { " none" } else { &missing }
-    )
 }
 
 impl LedgerArgs {

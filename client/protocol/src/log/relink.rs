@@ -36,8 +36,18 @@ pub struct Relinked {
 impl LogMetadata {
     /// Returns the link of the last segment.
     pub fn link(&self) -> Link {
-        let previous = self.segments.iter().nth_back(1).map(|segment| segment.ledger);
-        Link { log: self.id, previous, segment: *self.last() }
+        self.link_at(self.segments.len() - 1)
+    }
+
+    /// Returns the link of a ledger, if it is a segment.
+    pub fn link_of(&self, ledger: LedgerId) -> Option<Link> {
+        let index = self.segments.iter().rposition(|segment| segment.ledger == ledger)?;
+        Some(self.link_at(index))
+    }
+
+    fn link_at(&self, index: usize) -> Link {
+        let previous = index.checked_sub(1).map(|before| self.segments[before].ledger);
+        Link { log: self.id, previous, segment: self.segments[index] }
     }
 }
 

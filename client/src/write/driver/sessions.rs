@@ -121,5 +121,6 @@ fn session_request(
         writer: Some(metadata.writer.0.as_bytes().to_vec()),
         fragment: Some(descriptor),
         resumes_at: Some(resumes_at.get()),
+        original_writer: None,
     }
 }

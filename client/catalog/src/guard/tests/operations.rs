@@ -23,6 +23,7 @@ pub(super) enum Step {
     Fence,
     Close(u64),
     ForceEnd,
+    AcceptLoss,
     EndSegment,
     /// Moves a closed segment to another bookie.
     Repair,
@@ -70,6 +71,7 @@ const OPERATIONS: &[(&[Step], Step, Who)] = {
         (&[], Fence, WRITE | DELETE | BOOKIES),
         (&[Fence], Close(3), WRITE | DELETE | BOOKIES),
         (&[], ForceEnd, NOBODY),
+        (&[Close(2)], AcceptLoss, NOBODY),
         (&[], Repair, DELETE | BOOKIES),
         (&[ForceEnd], Repair, DELETE | BOOKIES),
         (&[Close(3)], EndSegment, WRITE | BOOKIES),
@@ -125,6 +127,7 @@ impl Step {
             }
             Self::Close(records) => cluster.close(records).await,
             Self::ForceEnd => cluster.change_ledger(id(3), force_end).await,
+            Self::AcceptLoss => cluster.change_ledger(id(3), accept_loss).await,
             Self::EndSegment => {
                 let (last, next) = (cluster.last().await, cluster.prepare().await.ledger);
                 let change = end_last_segment(&cluster.log().await, &last.value, next, 0).unwrap();
@@ -178,6 +181,12 @@ fn force_end(ledger: &mut LedgerMetadata) {
     ledger.state = closed(2);
     ledger.forced_end =
         Some(Box::new(ForcedEnd { by: "own".into(), at_ms: 1, doubt: String::new() }));
+}
+
+fn accept_loss(ledger: &mut LedgerMetadata) {
+    let mut collector = inkfast_protocol::lost::Collector::new(ledger);
+    collector.push(true);
+    ledger.set_lost_entries(&collector.finish(), "own", 1);
 }
 
 fn repair(ledger: &mut LedgerMetadata) {

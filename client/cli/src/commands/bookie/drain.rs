@@ -5,14 +5,16 @@ use std::path::Path;
 use std::time::Duration;
 
 use inkfast::{BookieId, LedgerId};
+use inkfast_catalog::repair::decommissioned;
 use inkfast_catalog::{Catalog, Registration};
 use inkfast_control::audit::audited_bookies;
-use inkfast_control::mover::{Mover, Repaired};
+use inkfast_control::repair;
 use tokio::time::{Instant, sleep};
 
 use super::checks::{Force, check_drain, is_up};
 use crate::config::{self, User};
 use crate::error::CommandError;
+use crate::input::confirm;
 use crate::output::{Progress, counted, print_line};
 
 /// How often the progress of a drain is checked.
@@ -45,6 +47,42 @@ pub(super) async fn decommission(
     Ok(catalog.remove_bookie(bookie).await?)
 }
 
+/// Decommissions a bookie that is down, without waiting for its ledgers. Removes it if it has none.
+pub(super) async fn give_up(
+    catalog: &Catalog,
+    bookie: BookieId,
+    yes: bool,
+) -> Result<(), CommandError> {
+    let is_running = || {
+        CommandError::Failed(format!(
+            "bookie {bookie} is running: decommission it without --accept-loss; if it was killed, wait for its \
+             lease to expire"
+        ))
+    };
+    if catalog.registration(bookie).await?.is_some() {
+        return Err(is_running());
+    }
+    let ledgers = counted(catalog.all_ledgers_of(bookie).await?.len(), "ledger");
+    confirm(
+        format_args!(
+            "bookie {bookie} has {ledgers}, and will never be able to start again: entries without another \
+             replica will be permanently lost"
+        ),
+        yes,
+    )?;
+    if !catalog.give_up_bookie(bookie).await? {
+        return Err(is_running());
+    }
+    if catalog.ledgers_of(bookie, None).await?.is_empty() {
+        catalog.remove_bookie(bookie).await?;
+        return Ok(print_line(format_args!("bookie {bookie} removed"))?);
+    }
+    Ok(print_line(format_args!(
+        "bookie {bookie} is decommissioned: `inkfast status` names the ledgers that have lost entries; once you \
+         have accepted their loss, `inkfast bookie decommission {bookie}` removes the bookie"
+    ))?)
+}
+
 /// Waits until a bookie's registration meets a condition. Returns false after a timeout.
 async fn wait_for_registration(
     catalog: &Catalog,
@@ -75,11 +113,19 @@ pub(super) async fn drain(
     watch_drain(bookie, config).await
 }
 
+/// Cancels a drain.
+pub(super) async fn stop_drain(catalog: &Catalog, bookie: BookieId) -> Result<(), CommandError> {
+    if catalog.is_decommissioned(bookie).await? {
+        return Err(CommandError::Failed(decommissioned(bookie)));
+    }
+    catalog.set_drained(bookie, false).await?;
+    Ok(print_line(format_args!("bookie {bookie} is no longer being drained"))?)
+}
+
 /// Shows the progress of a drain until the bookie has no ledgers and their new replicas are
 /// complete. If the drain stalls, prints why one ledger has not moved.
 async fn watch_drain(bookie: BookieId, config: Option<&Path>) -> Result<(), CommandError> {
     let client = config::connect(User::Client, config).await?;
-    let mover = Mover::new(&client);
     let progress = Progress::bar("moving ledgers");
     let mut before = None;
     let mut moved = BTreeSet::new();
@@ -109,24 +155,12 @@ async fn watch_drain(bookie: BookieId, config: Option<&Path>) -> Result<(), Comm
         if !progress.replaces_lines() {
             print_line(format_args!("{count} ledgers are left"))?;
         }
-        if before.replace(count) == Some(count) {
-            let drained = BTreeSet::from([bookie]);
-            let obstacle = match mover.repair(first, &BTreeSet::new(), &drained).await {
-                Ok(Repaired::Complete) => continue,
-                Ok(Repaired::AwaitsRecovery) => format!(
-                    "ledger {first} is open: waiting for its writer to replace the bookie, or for \
-                     recovery if the writer has crashed; if this persists, start a bookie in the same rack \
-                     and group, restart the writer, or run `inkfast ledger recover {first}`"
-                ),
-                Err(inkfast::Error::NotEnoughBookies(why)) => {
-                    format!("{why}; the drain continues when you start another bookie")
-                }
-                Err(error) => error.to_string(),
-            };
-            if obstacle != reported {
-                print_line(&obstacle)?;
-                reported = obstacle;
-            }
+        if before.replace(count) == Some(count)
+            && let Ok(Some(obstacle)) = repair::obstacle(client.catalog(), first, bookie).await
+            && obstacle != reported
+        {
+            print_line(&obstacle)?;
+            reported = obstacle;
         }
         sleep(PROGRESS_INTERVAL).await;
     }

@@ -1,5 +1,6 @@
 //! `inkfast bookie rebalance`.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -9,17 +10,22 @@ use futures::stream::{self, StreamExt};
 use inkfast::Client;
 use inkfast_catalog::rebalances::{RebalanceProgress, RebalanceReporter};
 use inkfast_control::bookies::Bookies;
-use inkfast_control::mover::Mover;
+use inkfast_control::planner::Planner;
 use inkfast_control::rebalance::{self, Plan};
 use inkfast_control::text::{counted, megabytes};
 use serde::Serialize;
+use tokio::signal::ctrl_c;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::CommandError;
-use crate::output::{Output, Progress, note};
+use crate::output::{Output, Progress, note, print_line};
 
-/// How many ledgers are moved at once, unless they are large.
-const LEDGERS_MAX: usize = 32;
+/// How many ledgers wait for their turn at once.
+const LEDGERS_MAX: usize = 1024;
+/// How many moves a target has in progress. A ledger counts once more for each [`SMALL_BYTES`], up to half of these.
+const TARGET_MOVES_MAX: u32 = 64;
+const SMALL_BYTES: u64 = 256 << 10;
 /// How often the progress is printed if there is no terminal.
 const NOTE_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the progress is published in the metastore.
@@ -32,6 +38,12 @@ pub(crate) struct RebalanceArgs {
     /// Prints the plan, and moves nothing
     #[arg(long)]
     pub(super) dry_run: bool,
+    /// Hands all moves to the bookies, and exits. `inkfast status` shows their progress
+    #[arg(long, conflicts_with = "dry_run")]
+    no_wait: bool,
+    /// Cancels the moves that a rebalance has handed to the bookies
+    #[arg(long, conflicts_with_all = ["dry_run", "no_wait"])]
+    cancel: bool,
     #[command(flatten)]
     output: Output,
 }
@@ -58,19 +70,35 @@ struct UsageView {
 
 impl RebalanceArgs {
     pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
+        if self.cancel {
+            client.catalog().cancel_rebalances().await?;
+            return Ok(print_line("no rebalance has moves in progress any more")?);
+        }
         let (plan, bookies) = rebalance::prepare(client).await?;
         if let Some(down) = bookies.describe_down() {
             note(format_args!("warning: {down}: under-replicated ledgers are not moved"));
+        }
+        if bookies.iter().filter_map(|it| it.registration()).any(|it| it.room_bytes.is_none()) {
+            note("warning: bookies of an earlier release receive no ledgers: upgrade them first");
+        }
+        if !client.catalog().rebalances().await?.is_empty() {
+            note(
+                "warning: another rebalance is in progress: the plan assumes that its moves succeed",
+            );
         }
         let view = PlanView::new(&plan, &bookies);
         self.output.print(&view)?;
         if self.dry_run || plan.moves.is_empty() {
             return Ok(());
         }
-        let mut reporter = RebalanceReporter::new(client.catalog());
         let finished_bytes = AtomicU64::new(0);
+        let moving = self.move_all(client, &plan, &finished_bytes);
+        if self.no_wait {
+            return moving.await;
+        }
+        let mut reporter = RebalanceReporter::new(client.catalog());
         let moved = tokio::select! {
-            moved = Self::move_all(client, &plan, &finished_bytes) => moved,
+            moved = moving => moved,
             never = report(&mut reporter, view.bytes, &finished_bytes) => match never {},
         };
         // The report also expires.
@@ -79,45 +107,53 @@ impl RebalanceArgs {
     }
 
     async fn move_all(
+        &self,
         client: &Client,
         plan: &Plan,
         finished_bytes: &AtomicU64,
     ) -> Result<(), CommandError> {
-        let mover = Mover::new(client);
-        let ledgers = plan.moves.len();
-        mover.set_rate(client.catalog().repair_settings().await?.rate());
+        let planner = Planner::new(client);
+        let turn = |bookie| (bookie, Semaphore::new(TARGET_MOVES_MAX as usize));
+        let turns: BTreeMap<_, _> = plan.after.keys().map(turn).collect();
+        let all_bytes = plan.moves.values().map(|planned| planned.bytes).sum();
         let transfers = stream::iter(&plan.moves).map(async |(ledger, planned)| {
-            let moved = mover.transfer(*ledger, &planned.targets).await;
+            let weight = u32::try_from(planned.bytes / SMALL_BYTES + 1).unwrap_or(u32::MAX);
+            let turn = &turns[planned.targets.values().next()?];
+            let _turn = turn.acquire_many(weight.min(TARGET_MOVES_MAX / 2)).await.ok()?;
+            let moved = match self.no_wait {
+                true => {
+                    planner.begin_transfer(*ledger, &planned.targets, all_bytes).await.map(drop)
+                }
+                false => planner.transfer(*ledger, &planned.targets).await,
+            };
             finished_bytes.fetch_add(planned.bytes, Relaxed);
-            moved.map(|()| planned.bytes)
+            Some(moved.map(|()| planned.bytes))
         });
         let mut transfers = transfers.buffer_unordered(LEDGERS_MAX);
-        let (progress, mut noted_at) = (Progress::bar("moving ledgers"), Instant::now());
-        let (mut moved, mut bytes, mut failed) = (0, 0, 0);
-        while let Some(outcome) = transfers.next().await {
-            match outcome {
-                Ok(copied) => (moved, bytes) = (moved + 1, bytes + copied),
-                Err(error) => {
-                    failed += 1;
-                    if failed <= FAILURES_MAX {
-                        note(format_args!("error: {error}"));
+        let mut tally = Tally::new(plan.moves.len(), self.no_wait);
+        let mut is_interrupted = false;
+        loop {
+            tokio::select! {
+                outcome = transfers.next() => match outcome {
+                    Some(outcome) => outcome.into_iter().for_each(|it| tally.add(it)),
+                    None => break,
+                },
+                Ok(()) = ctrl_c() => {
+                    if std::mem::replace(&mut is_interrupted, true) {
+                        break;
                     }
+                    note("stopping after the moves in progress; press Ctrl-C again to leave them to the bookies");
+                    turns.values().for_each(Semaphore::close);
                 }
             }
-            progress.set(moved + failed, ledgers);
-            let is_last = moved + failed == ledgers;
-            if is_last || !progress.replaces_lines() && noted_at.elapsed() >= NOTE_INTERVAL {
-                note(format_args!(
-                    "moved {moved} of {} ({})",
-                    counted(ledgers, "ledger"),
-                    megabytes(bytes)
-                ));
-                noted_at = Instant::now();
-            }
         }
-        match failed {
+        tally.print();
+        match tally.failed {
+            _ if is_interrupted => Err(CommandError::Interrupted(
+                "the rebalance was interrupted: run the command again to continue".to_owned(),
+            )),
             0 => Ok(()),
-            _ => Err(CommandError::Failed(format!(
+            failed => Err(CommandError::Failed(format!(
                 "{} not moved: check `inkfast status`, and run the command again",
                 counted(failed, "ledger")
             ))),
@@ -125,7 +161,49 @@ impl RebalanceArgs {
     }
 }
 
-/// Publishes the progress for the web console, until it is dropped.
+/// Counts and shows the outcomes of the moves.
+struct Tally {
+    verb: &'static str,
+    ledgers: usize,
+    moved: usize,
+    bytes: u64,
+    failed: usize,
+    progress: Progress,
+    noted_at: Instant,
+}
+
+impl Tally {
+    fn new(ledgers: usize, no_wait: bool) -> Self {
+        let verb = if no_wait { "the bookies will move" } else { "moved" };
+        let (progress, noted_at) = (Progress::bar("moving ledgers"), Instant::now());
+        Self { verb, ledgers, moved: 0, bytes: 0, failed: 0, progress, noted_at }
+    }
+
+    fn add(&mut self, outcome: Result<u64, inkfast::Error>) {
+        match outcome {
+            Ok(bytes) => (self.moved, self.bytes) = (self.moved + 1, self.bytes + bytes),
+            Err(error) => {
+                self.failed += 1;
+                if self.failed <= FAILURES_MAX {
+                    note(format_args!("error: {error}"));
+                }
+            }
+        }
+        self.progress.set(self.moved + self.failed, self.ledgers);
+        if !self.progress.replaces_lines() && self.noted_at.elapsed() >= NOTE_INTERVAL {
+            self.print();
+            self.noted_at = Instant::now();
+        }
+    }
+
+    fn print(&self) {
+        let Self { verb, moved, .. } = self;
+        let (ledgers, bytes) = (counted(self.ledgers, "ledger"), megabytes(self.bytes));
+        note(format_args!("{verb} {moved} of {ledgers} ({bytes})"));
+    }
+}
+
+/// Publishes the progress for `status` and the web console, until it is dropped.
 async fn report(
     reporter: &mut RebalanceReporter,
     planned_bytes: u64,
@@ -176,7 +254,7 @@ impl fmt::Display for PlanView {
         match self.ledgers {
             0 => write!(
                 f,
-                "\nnothing to move: usage is as even as racks, groups and the closed ledgers allow"
+                "\nnothing to move: usage is as even as racks, groups, free space and the closed ledgers allow"
             ),
             count => write!(f, "\n{} to move, {}", counted(count, "ledger"), megabytes(self.bytes)),
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use inkfast::admin::LostRange;
 use inkfast::{BookieId, EntryId, ForcedEnd, LedgerMetadata, LedgerState};
 use inkfast_catalog::Registration;
 use serde::Serialize;
@@ -42,6 +43,17 @@ pub(crate) struct LedgerView<'a> {
     /// Set if the ledger was closed without a recovery, because replicas were lost.
     #[serde(skip_serializing_if = "Option::is_none")]
     forced_end: Option<ForcedEndView<'a>>,
+    /// The entries whose loss an admin has accepted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    lost_entries: Vec<LostView>,
+}
+
+/// A range of entries, of which `count` are lost.
+#[derive(Serialize)]
+struct LostView {
+    first_entry: u64,
+    last_entry: u64,
+    count: u64,
 }
 
 #[derive(Serialize)]
@@ -72,6 +84,11 @@ impl<'a> LedgerView<'a> {
             first_entry: fragment.first.get(),
             bookies: fragment.ensemble.iter().map(ToString::to_string).collect(),
         });
+        let lost = |it: &LostRange| LostView {
+            first_entry: it.first.get(),
+            last_entry: it.last.get(),
+            count: it.count(),
+        };
         let placement = metadata.placement();
         Self {
             ledger: metadata.ledger.get(),
@@ -92,6 +109,7 @@ impl<'a> LedgerView<'a> {
             fragments: fragments.collect(),
             last_confirmed: None,
             addresses: BTreeMap::new(),
+            lost_entries: metadata.lost_entries().ranges().iter().map(lost).collect(),
             forced_end: metadata
                 .forced_end
                 .as_deref()
@@ -175,6 +193,9 @@ impl fmt::Display for LedgerView<'_> {
                 let address = self.addresses.get(bookie).and_then(Option::as_deref);
                 write!(f, "\n  {bookie}  {}", address.unwrap_or("away"))?;
             }
+        }
+        for LostView { first_entry, last_entry, count } in &self.lost_entries {
+            write!(f, "\nlost          {count} of the entries {first_entry} to {last_entry}")?;
         }
         if let Some(ForcedEndView { by, doubt, .. }) = &self.forced_end {
             write!(f, "\nforce-closed by {by}; entries may be lost:\n{doubt}")?;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use inkfast_control::health::{Health, Severity};
-use inkfast_control::text::{counted, up_to};
+use inkfast_control::text::{counted, megabytes, up_to};
 use serde::Serialize;
 
 use crate::commands::bookie::view::BookiesView;
@@ -23,6 +23,8 @@ pub(crate) struct ClusterView {
     incomplete_ledgers: IncompleteLedgers,
     /// How many ledgers have replicas in the wrong racks or group.
     misplaced_ledgers: usize,
+    /// The progress of the running rebalances together; null if there is none.
+    rebalance: Option<Rebalance>,
     /// How many logs could not be taken over now.
     blocked_logs: usize,
     /// The ids of the bookies that have not registered since the metastore was restored from a backup.
@@ -46,6 +48,12 @@ struct IncompleteLedgers {
     count: usize,
     /// An upper bound on the bytes that remain to be copied.
     missing_bytes: u64,
+}
+
+#[derive(Clone, Copy, Serialize)]
+struct Rebalance {
+    planned_bytes: u64,
+    finished_bytes: u64,
 }
 
 #[derive(Serialize)]
@@ -83,6 +91,10 @@ impl ClusterView {
                 missing_bytes: health.incomplete.values().sum(),
             },
             misplaced_ledgers: health.misplaced.len(),
+            rebalance: (!health.rebalances.is_empty()).then(|| Rebalance {
+                planned_bytes: health.rebalances.iter().map(|it| it.planned_bytes).sum(),
+                finished_bytes: health.rebalances.iter().map(|it| it.finished_bytes).sum(),
+            }),
             blocked_logs: health.blocked_logs.len(),
             missing_since_restore: health
                 .missing_since_restore
@@ -125,6 +137,10 @@ impl fmt::Display for ClusterView {
         }
         if self.misplaced_ledgers > 0 {
             write!(f, "\n\n{}", counted(self.misplaced_ledgers, "misplaced ledger"))?;
+        }
+        if let Some(Rebalance { planned_bytes, finished_bytes }) = self.rebalance {
+            let left = megabytes(planned_bytes.saturating_sub(finished_bytes));
+            write!(f, "\n\nrebalancing: {left} of {} left", megabytes(planned_bytes))?;
         }
         for bookie in &self.missing_since_restore {
             write!(f, "\n\nbookie {bookie} has not registered since the metastore was restored")?;

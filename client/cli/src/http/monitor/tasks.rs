@@ -96,7 +96,8 @@ impl Tasks {
 
 /// Returns the tasks that have work left, in the ledgers that count.
 fn remaining(survey: &Survey, counts: impl Fn(&LedgerId) -> bool) -> Vec<(Kind, Work)> {
-    let Survey { health, ledgers, rebalances, .. } = survey;
+    let Survey { health, ledgers, .. } = survey;
+    let rebalances = &health.rebalances;
     let find = |id: &LedgerId| ledgers.get(id).filter(|_| counts(id));
     let missing = health.under_replicated.iter().filter_map(|(id, bookies)| {
         find(id).map(|ledger| bookies.iter().map(|bookie| ledger.bytes_on(*bookie)).sum())

@@ -1,0 +1,72 @@
+//! Recovers the open ledgers that block a repair, once they have had no writer for a while.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::future::ready;
+use futures::stream::{self, StreamExt};
+use inkfast::{Error, LedgerId};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::{INTERVAL, LEDGERS_MAX, Repairs};
+use crate::writers::{self, Writer};
+
+/// How long a ledger must be without its writer before it is recovered.
+const GRACE: Duration = Duration::from_secs(10);
+
+impl Repairs {
+    /// Runs beside the planning, because a recovery may wait for bookies that never return.
+    pub(super) async fn recover_abandoned(
+        &self,
+        awaiting_end: watch::Receiver<BTreeSet<LedgerId>>,
+    ) {
+        let mut abandoned_since = BTreeMap::<LedgerId, Instant>::new();
+        let mut failed_at = BTreeMap::<LedgerId, Instant>::new();
+        loop {
+            sleep(INTERVAL).await;
+            let mut awaiting = self.awaiting_recovery.lock().clone();
+            awaiting.extend(awaiting_end.borrow().iter());
+            failed_at.retain(|ledger, _| awaiting.contains(ledger));
+            let asked = stream::iter(awaiting).map(|ledger| async move {
+                matches!(self.is_abandoned(ledger).await, Ok(true)).then_some(ledger)
+            });
+            let found: Vec<_> =
+                asked.buffer_unordered(LEDGERS_MAX).filter_map(ready).collect().await;
+            let now = Instant::now();
+            let since = |ledger| (ledger, abandoned_since.get(&ledger).copied().unwrap_or(now));
+            abandoned_since = found.into_iter().map(since).collect();
+            let due = abandoned_since.iter().filter(|(_, since)| now - **since >= GRACE);
+            let mut due: Vec<_> = due.map(|(ledger, _)| *ledger).collect();
+            // Recoveries that have failed take turns behind the others, a few in each round.
+            due.sort_by_key(|ledger| failed_at.get(ledger));
+            due.truncate(due.partition_point(|it| !failed_at.contains_key(it)) + LEDGERS_MAX);
+            let failed = stream::iter(due).map(|ledger| async move {
+                tracing::info!(%ledger, "recovering an under-replicated ledger that has no writer");
+                let recovered = self.planner.client.recover_ledger(ledger).await;
+                self.has_recovered.fetch_or(recovered.is_ok(), Ordering::Relaxed);
+                let error = recovered.err()?;
+                tracing::warn!(%ledger, %error, "recovery failed, retrying");
+                Some((ledger, Instant::now()))
+            });
+            failed_at.extend(
+                failed.buffer_unordered(LEDGERS_MAX).filter_map(ready).collect::<Vec<_>>().await,
+            );
+        }
+    }
+
+    /// Returns whether a ledger has no writer, and enough running bookies for a recovery.
+    async fn is_abandoned(&self, ledger: LedgerId) -> Result<bool, Error> {
+        let client = &self.planner.client;
+        let metadata = client.catalog().ledger(ledger).await?.value;
+        let roster = self.planner.roster.current().await?;
+        let ensemble = &metadata.last_fragment().ensemble;
+        let running = (0..ensemble.len()).filter(|place| roster.is_running(ensemble[*place]));
+        Ok(metadata.replication.is_fenced_by(running.collect())
+            && matches!(
+                writers::find(client, &metadata, |bookie| roster.is_running(bookie)).await,
+                Writer::Gone { .. }
+            ))
+    }
+}

@@ -1,0 +1,173 @@
+//! Fetches the missing entries of a replica from other bookies. Catch-up, refills, moves and the replacement of
+//! corrupt entries all copy in this way.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures::StreamExt;
+use inkfast::{Client, Error};
+use inkfast_catalog::repair::DEFAULT_RATE;
+use inkfast_protocol::log::{Link, LogMetadata, VersionedLedger};
+use inkfast_protocol::messages::{FragmentDescriptor, LedgerLabel, OpenSession};
+use inkfast_protocol::replica::Span;
+use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, Refusal};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use crate::store::{STEP_ENTRIES, Store};
+
+use pace::Pace;
+use transfer::Transfer;
+
+mod pace;
+mod transfer;
+
+/// How many small ranges are fetched at the same time. A large one is fetched alone.
+const RANGES_MAX: u32 = 32;
+/// A range with more bytes is large.
+const SMALL_BYTES: u64 = 256 << 10;
+/// The assumed size of an entry whose fragment may still grow.
+const ENTRY_BYTES_GUESS: u64 = 64 << 10;
+/// Missing entries at most this far apart are fetched together, with those between them.
+const RANGE_GAP_MAX: u64 = 64;
+/// A range has about this many bytes at most, so that other ledgers get their turn.
+pub(super) const RANGE_BYTES: u64 = 64 << 20;
+/// How many logs are remembered for the descriptions of their segments.
+const LOGS_MAX: usize = 16;
+
+/// Fetches entries for one bookie. Clones share the limits.
+#[derive(Clone)]
+pub(crate) struct Fetcher {
+    client: Client,
+    bookie: BookieId,
+    slots: Arc<Semaphore>,
+    pace: Pace,
+    logs: Arc<Mutex<BTreeMap<String, LogMetadata>>>,
+}
+
+impl Fetcher {
+    pub(crate) fn new(client: Client, bookie: BookieId) -> Self {
+        let slots = Arc::new(Semaphore::new(RANGES_MAX as usize));
+        Self { client, bookie, slots, pace: Pace::new(DEFAULT_RATE), logs: Arc::default() }
+    }
+
+    pub(super) fn set_rate(&self, bytes_per_second: u64) {
+        self.pace.set(bytes_per_second);
+    }
+
+    /// Copies a place's share of a range within one fragment, and returns when it is on disk. Unconfirmed entries may
+    /// be among them: such a copy is like a late add of the writer.
+    pub(super) async fn fetch(
+        &self,
+        known: &VersionedLedger,
+        place: usize,
+        range: RangeInclusive<EntryId>,
+    ) -> Result<(), Error> {
+        let session = self.session(&known.value, *range.start()).await?;
+        let slots = if range_bytes(&known.value, &range) > SMALL_BYTES { RANGES_MAX } else { 1 };
+        // The semaphore is never closed, so this cannot fail.
+        let _slots = self.slots.acquire_many(slots).await;
+        // Other ledgers have to continue while an entry has no replica that can be read.
+        let reader =
+            self.client.reader(known.clone()).without_patience().for_replica(place, self.bookie);
+        // Otherwise the reader would stop at the last add confirmed that the bookies know.
+        reader.note_confirmed(Some(*range.end()));
+        let mut entries = pin!(reader.read(range));
+        let mut transfer = Transfer::new(self.client.bookies(), self.bookie, session);
+        let mut is_read = false;
+        while !(is_read && transfer.are_written()) {
+            tokio::select! {
+                took = transfer.written() => self.pace.on_written(took?),
+                entry = entries.next(), if !is_read && transfer.has_room() => match entry.transpose()? {
+                    Some(entry) => self.pace.take(transfer.send(entry)).await,
+                    None => is_read = true,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the request for a session that stores the ledger's description with an entry, as its writer does. A
+    /// restore of the metastore needs that.
+    async fn session(&self, ledger: &LedgerMetadata, entry: EntryId) -> Result<OpenSession, Error> {
+        let plain = OpenSession { ledger: ledger.ledger.get(), ..OpenSession::default() };
+        // A bookie keeps only its first description. That of an open ledger must not displace a later fragment.
+        let fragment = match ledger.entry_count() {
+            Some(_) => ledger.fragment_of(entry),
+            None if ledger.last_fragment().ensemble.contains(&self.bookie) => {
+                ledger.last_fragment()
+            }
+            None => return Ok(plain),
+        };
+        let link = match &ledger.log {
+            Some(log) => self.link(log, ledger.ledger).await?,
+            None => None,
+        };
+        if link.is_some() != ledger.log.is_some() {
+            return Ok(plain);
+        }
+        let label = Some(LedgerLabel::new(ledger, link));
+        let fragment =
+            FragmentDescriptor { label, ..FragmentDescriptor::new(ledger.replication, fragment) };
+        let original_writer = Some(ledger.writer.0.as_bytes().to_vec());
+        Ok(OpenSession { original_writer, fragment: Some(fragment), ..plain })
+    }
+
+    /// Returns the link of a segment, unless it was deleted.
+    async fn link(&self, name: &str, ledger: LedgerId) -> Result<Option<Link>, Error> {
+        if let Some(link) = self.logs.lock().get(name).and_then(|log| log.link_of(ledger)) {
+            return Ok(Some(link));
+        }
+        let Some(log) = self.client.catalog().log(name).await? else { return Ok(None) };
+        let (link, mut logs) = (log.value.link_of(ledger), self.logs.lock());
+        if logs.len() == LOGS_MAX {
+            logs.clear();
+        }
+        logs.insert(name.to_owned(), log.value);
+        Ok(link)
+    }
+}
+
+/// Returns the next range of a span that a store has to fetch, and moves the span's beginning past it. Only entries
+/// whose loss an admin has accepted are left out.
+pub(super) async fn next_missing(
+    store: &Store,
+    ledger: &LedgerMetadata,
+    span: &mut Span,
+) -> Result<Option<RangeInclusive<EntryId>>, Error> {
+    let lost = ledger.lost_entries();
+    let entries_max = RANGE_BYTES / range_bytes(ledger, &(span.first..=span.first)).max(1);
+    let due = span.entries(ledger.replication, span.first);
+    let mut due = due.filter(|entry| !lost.contains(*entry)).peekable();
+    let mut range: Option<RangeInclusive<EntryId>> = None;
+    while due.peek().is_some() {
+        let missing = store.missing(ledger.ledger, due.by_ref().take(STEP_ENTRIES).collect()).await;
+        for entry in missing.map_err(|refusal| not_examined(ledger.ledger, &refusal))? {
+            let (first, last) = range.clone().map_or((entry, entry), RangeInclusive::into_inner);
+            if entry.get() - last.get() > RANGE_GAP_MAX || entry.get() - first.get() > entries_max {
+                span.first = entry;
+                return Ok(range);
+            }
+            range = Some(first..=entry);
+        }
+    }
+    span.first = span.end;
+    Ok(range)
+}
+
+/// Returns about how many bytes a range within one fragment has.
+pub(super) fn range_bytes(ledger: &LedgerMetadata, range: &RangeInclusive<EntryId>) -> u64 {
+    let fragment = ledger.fragment_of(*range.start());
+    let last =
+        ledger.fixed_fragments().find(|(it, _)| it.first == fragment.first).and_then(|it| it.1);
+    let count = last.map(|last| last.get() - fragment.first.get() + 1);
+    let entry_bytes =
+        count.map_or(ENTRY_BYTES_GUESS, |count| ledger.payload_bytes(fragment) / count);
+    (range.end().get() - range.start().get() + 1).saturating_mul(entry_bytes.max(1))
+}
+
+pub(super) fn not_examined(ledger: LedgerId, refusal: &Refusal) -> Error {
+    Error::Invalid(format!("cannot check the replica of ledger {ledger}: {refusal}"))
+}

@@ -1,0 +1,98 @@
+//! `inkfast ledger recover --accept-loss`: shows what a ledger has lost, and stores that.
+
+use std::fmt::Write as _;
+
+use inkfast::admin::LostRange;
+use inkfast::{BookieId, Client, EntryId, LedgerId, LedgerReader, RecoveryError, Refusal, Remains};
+
+use crate::error::CommandError;
+use crate::input::confirm;
+use crate::output::note;
+
+/// How many lost ranges are shown.
+const RANGES_MAX: usize = 20;
+
+/// Closes a ledger whose recovery has failed.
+pub(super) async fn force_close(
+    client: &Client,
+    id: LedgerId,
+    why: &RecoveryError,
+    yes: bool,
+) -> Result<LedgerReader, CommandError> {
+    let remains = client.examine_remains(id).await?;
+    let entry = |entry: Option<EntryId>| entry.map_or_else(|| "none".to_owned(), |e| e.to_string());
+    let (last, confirmed) = (entry(remains.last), entry(remains.confirmed));
+    let what = format!(
+        "ledger {id} cannot be recovered: {why}\n\
+         last entry known to be confirmed: {confirmed}\n\
+         last readable entry: {last}; the ledger will end there\n\
+         Later entries will be permanently lost, even if they were confirmed.\n\
+         earlier entries that will be permanently lost:{}\n\
+         unresponsive bookies, which may have more entries:{}",
+        describe_lost(client, id, &remains).await?,
+        describe_bookies(&remains.missing),
+    );
+    confirm(&what, yes)?;
+    let reader = client.force_end(&remains, what).await?;
+    describe_awaited(id, &remains).into_iter().for_each(|it| note(format_args!("warning: {it}")));
+    Ok(reader)
+}
+
+/// Gives up the entries of a closed ledger that no bookie has. Fails if a bookie that may have others is silent.
+pub(super) async fn accept(
+    client: &Client,
+    mut reader: LedgerReader,
+    yes: bool,
+) -> Result<LedgerReader, CommandError> {
+    let id = reader.id();
+    let remains = client.examine_losses(id).await?;
+    if remains.lost != reader.metadata().lost_entries() {
+        let lost = describe_lost(client, id, &remains).await?;
+        confirm(format_args!("the entries of ledger {id} that will count as lost:{lost}"), yes)?;
+        reader = client.accept_losses(&remains).await?;
+    }
+    describe_awaited(id, &remains).map_or(Ok(reader), |it| Err(CommandError::Failed(it)))
+}
+
+/// Lists the lost entries, also as positions of their log.
+async fn describe_lost(
+    client: &Client,
+    id: LedgerId,
+    remains: &Remains,
+) -> Result<String, CommandError> {
+    let ranges = remains.lost.ranges();
+    if ranges.is_empty() {
+        return Ok(" none".to_owned());
+    }
+    let mut segment = None;
+    if let Some(name) = client.ledger_metadata(id).await?.log {
+        let link = client.catalog().log(&name).await?.and_then(|log| log.value.link_of(id));
+        segment = link.map(|link| (name, link.segment.first));
+    }
+    let mut text = String::new();
+    for range in ranges.iter().take(RANGES_MAX) {
+        let _ = write!(text, "\n  entries {}", range.display(0));
+        if let Some((log, first)) = &segment {
+            let _ = write!(text, ": positions {} of log {log}", range.display(*first));
+        }
+    }
+    if let Some(rest @ [_, ..]) = ranges.get(RANGES_MAX..) {
+        let _ = write!(text, "\n  and {} more", rest.iter().map(LostRange::count).sum::<u64>());
+    }
+    Ok(text)
+}
+
+fn describe_awaited(id: LedgerId, remains: &Remains) -> Option<String> {
+    (!remains.awaited.is_empty()).then(|| {
+        format!(
+            "entries of ledger {id} cannot be read, but are not given up, because these bookies may have them; start \
+             them, or run `inkfast bookie decommission ID --accept-loss` if they are lost, and repeat the command:{}",
+            describe_bookies(&remains.awaited)
+        )
+    })
+}
+
+fn describe_bookies(bookies: &[(BookieId, Refusal)]) -> String {
+    let lines: String = bookies.iter().map(|(id, why)| format!("\n  bookie {id}: {why}")).collect();
+    if lines.is_empty() { " none".to_owned() } else { lines }
+}

@@ -1,0 +1,251 @@
+//! The entries of a closed ledger whose loss an admin has accepted. No other entry is ever skipped.
+//!
+//! They are part of the ledger's custom metadata, which earlier releases preserve when they repair the ledger.
+
+use std::fmt;
+use std::ops::Range;
+
+use prost::Message;
+
+use crate::{BookieId, EntryId, Fragment, LedgerMetadata, Places, proto};
+
+/// The key of the custom metadata that holds the ranges.
+pub const KEY: &str = "inkfast.lost";
+
+/// The lost entries of a ledger.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct LostEntries(Vec<LostRange>);
+
+/// A range that begins and ends with a lost entry. If a striped ledger has lost only some of its write sets, the
+/// entries of the others remain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct LostRange {
+    /// The first lost entry.
+    pub first: EntryId,
+    /// The last lost entry.
+    pub last: EntryId,
+    /// The ensemble size.
+    period: u64,
+    /// Has bit `n` set if the entries with the remainder `n` are lost.
+    stripes: u64,
+}
+
+/// Collects lost entries from a verdict on each entry of a ledger.
+#[derive(Debug)]
+pub struct Collector {
+    lost: LostEntries,
+    period: u64,
+    next: EntryId,
+    /// The stripes that have had an intact entry since the last range began.
+    intact: u64,
+}
+
+impl LostEntries {
+    /// Returns whether no entry is lost.
+    pub const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the ranges in ascending order.
+    pub fn ranges(&self) -> &[LostRange] {
+        &self.0
+    }
+
+    /// Returns whether an entry is lost.
+    pub fn contains(&self, entry: EntryId) -> bool {
+        self.range_of(entry).is_some()
+    }
+
+    /// Returns the first consecutive lost entries from an entry on.
+    pub fn hole_from(&self, from: EntryId) -> Option<Range<EntryId>> {
+        let range = self.0.get(self.0.partition_point(|range| range.last < from))?;
+        let mut entries = (from.max(range.first).get()..=range.last.get()).map(EntryId::new);
+        let first = entries.find(|entry| range.contains(*entry))?;
+        let mut end = first;
+        while let Some(range) = self.range_of(end) {
+            end = if range.is_contiguous() { range.last.next() } else { end.next() };
+        }
+        Some(first..end)
+    }
+
+    fn range_of(&self, entry: EntryId) -> Option<&LostRange> {
+        let range = self.0.get(self.0.partition_point(|range| range.last < entry));
+        range.filter(|range| range.contains(entry))
+    }
+}
+
+impl LostRange {
+    /// Returns the number of lost entries.
+    pub fn count(&self) -> u64 {
+        let below = |end: u64| {
+            let rest = self.stripes & ((1 << (end % self.period)) - 1);
+            end / self.period * u64::from(self.stripes.count_ones()) + u64::from(rest.count_ones())
+        };
+        below(self.last.get() + 1) - below(self.first.get())
+    }
+
+    /// Describes the range as positions of a log, or as entries if `offset` is 0.
+    pub fn display(self, offset: u64) -> impl fmt::Display {
+        fmt::from_fn(move |f| {
+            write!(f, "{} to {}", offset + self.first.get(), offset + self.last.get())?;
+            if self.is_contiguous() { Ok(()) } else { write!(f, " ({} of them)", self.count()) }
+        })
+    }
+
+    fn is_contiguous(&self) -> bool {
+        self.count() == self.last.get() - self.first.get() + 1
+    }
+
+    fn contains(&self, entry: EntryId) -> bool {
+        (self.first..=self.last).contains(&entry)
+            && self.stripes >> (entry.get() % self.period) & 1 == 1
+    }
+}
+
+impl Collector {
+    /// Begins at the first entry of a ledger.
+    pub fn new(ledger: &LedgerMetadata) -> Self {
+        let period = ledger.replication.ensemble() as u64;
+        Self { lost: LostEntries::default(), period, next: EntryId::FIRST, intact: 0 }
+    }
+
+    /// Adds the verdict on the next entry.
+    pub fn push(&mut self, is_lost: bool) {
+        let (entry, period) = (self.next, self.period);
+        let stripe = 1 << (entry.get() % period);
+        self.next = entry.next();
+        match self.lost.0.last_mut() {
+            _ if !is_lost => self.intact |= stripe,
+            Some(range) if (range.stripes | stripe) & self.intact == 0 => {
+                (range.last, range.stripes) = (entry, range.stripes | stripe);
+            }
+            _ => {
+                self.lost.0.push(LostRange { first: entry, last: entry, period, stripes: stripe });
+                self.intact = 0;
+            }
+        }
+    }
+
+    /// Returns the lost entries.
+    pub fn finish(self) -> LostEntries {
+        self.lost
+    }
+}
+
+impl LedgerMetadata {
+    /// Returns the entries whose loss an admin has accepted.
+    pub fn lost_entries(&self) -> LostEntries {
+        let period = self.replication.ensemble() as u64;
+        let end = self.entry_count().unwrap_or(0);
+        let parse = |proto::LostRange { first, last, stripes }| {
+            let stripes = stripes & (u64::MAX >> (64 - period));
+            let range =
+                LostRange { first: EntryId::new(first), last: EntryId::new(last), period, stripes };
+            (last < end && range.contains(range.first) && range.contains(range.last))
+                .then_some(range)
+        };
+        let stored = self.custom.get(KEY).and_then(|it| proto::LostEntries::decode(&it[..]).ok());
+        let ranges =
+            stored.and_then(|it| it.ranges.into_iter().map(parse).collect::<Option<Vec<_>>>());
+        LostEntries(
+            ranges.filter(|it| it.is_sorted_by(|a, b| a.last < b.first)).unwrap_or_default(),
+        )
+    }
+
+    /// Stores the lost entries, with the certificate name of the admin and the Unix time in milliseconds.
+    ///
+    /// # Panics
+    /// If they are not entries of this closed ledger.
+    #[doc(hidden)]
+    pub fn set_lost_entries(&mut self, lost: &LostEntries, by: &str, at_ms: u64) {
+        let store = |it: &LostRange| proto::LostRange {
+            first: it.first.get(),
+            last: it.last.get(),
+            stripes: it.stripes,
+        };
+        let ranges = lost.0.iter().map(store).collect();
+        let stored = proto::LostEntries { ranges, by: by.to_owned(), at_ms };
+        self.custom.remove(KEY);
+        self.custom
+            .extend((!lost.is_empty()).then(|| (KEY.to_owned(), stored.encode_to_vec().into())));
+        assert_eq!(self.lost_entries(), *lost, "ledger {} cannot lose these entries", self.ledger);
+    }
+
+    /// Returns the places of a fragment that need an entry up to `last` which is not lost, and which no available
+    /// bookie should have.
+    #[doc(hidden)]
+    pub fn places_without_source(
+        &self,
+        (fragment, last): (&Fragment, Option<EntryId>),
+        is_available: impl Fn(BookieId) -> bool,
+    ) -> Places {
+        let (lost, period) = (self.lost_entries(), self.replication.ensemble() as u64);
+        let is_needed = |first: &u64| {
+            let mut entry = *first;
+            while let Some(range) = lost.range_of(EntryId::new(entry)) {
+                entry += (range.last.get() + 1 - entry).next_multiple_of(period);
+            }
+            Some(EntryId::new(entry)) <= last
+        };
+        let has_no_source = |first: &u64| {
+            !self.replication.write_set(*first).any(|place| is_available(fragment.ensemble[place]))
+        };
+        let stripes = fragment.first.get()..fragment.first.get() + period;
+        let stripes = stripes.filter(has_no_source).filter(is_needed);
+        stripes.flat_map(|first| self.replication.write_set(first)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::{any, proptest};
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::{LedgerId, LedgerState, Replication, WriterId};
+
+    /// Returns a ledger with one replica of each entry, which has stored these verdicts.
+    fn ledger(ensemble: usize, verdicts: &[bool]) -> LedgerMetadata {
+        let bookies = (0..ensemble as u128).map(|it| BookieId(Uuid::from_u128(it))).collect();
+        let replication = Replication::new(ensemble, 1, 1).unwrap();
+        let (id, writer) = (LedgerId::new(7).unwrap(), WriterId(Uuid::nil()));
+        let mut ledger = LedgerMetadata::new(id, writer, replication, bookies);
+        let last = EntryId::new(verdicts.len() as u64).previous();
+        ledger.state = LedgerState::Closed { last, length: 0 };
+        let mut collector = Collector::new(&ledger);
+        verdicts.iter().for_each(|is_lost| collector.push(*is_lost));
+        ledger.set_lost_entries(&collector.finish(), "admin", 0);
+        LedgerMetadata::decode(&ledger.encode().unwrap()).unwrap()
+    }
+
+    proptest! {
+        #[test]
+        fn exactly_the_lost_entries_are_stored(ensemble in 1..5_usize, verdicts in any::<Vec<bool>>()) {
+            let ledger = ledger(ensemble, &verdicts);
+            let lost = ledger.lost_entries();
+            let is_lost = |entry: &u64| verdicts.get(usize::try_from(*entry).unwrap()) == Some(&true);
+            let end = verdicts.len() as u64;
+            for entry in 0..=end {
+                assert_eq!(lost.contains(EntryId::new(entry)), is_lost(&entry));
+                let hole = (entry..end).find(is_lost).map(|first| {
+                    EntryId::new(first)..EntryId::new((first..).find(|it| !is_lost(it)).unwrap())
+                });
+                assert_eq!(lost.hole_from(EntryId::new(entry)), hole);
+            }
+            let count = lost.ranges().iter().map(LostRange::count).sum::<u64>();
+            assert_eq!(count, (0..end).filter(is_lost).count() as u64);
+            let needed = (0..end).filter(|it| !is_lost(it)).flat_map(|it| ledger.replication.write_set(it));
+            let fragment = ledger.fixed_fragments().next().unwrap();
+            assert_eq!(ledger.places_without_source(fragment, |_| false), needed.collect());
+            assert_eq!(ledger.places_without_source(fragment, |_| true), Places::default());
+        }
+    }
+
+    #[test]
+    fn a_lost_stripe_takes_one_range() {
+        let verdicts: Vec<_> = (0..100_000).map(|entry| entry % 64 == 63).collect();
+        let lost = ledger(64, &verdicts).lost_entries();
+        let shown: Vec<_> = lost.ranges().iter().map(|it| it.display(0).to_string()).collect();
+        assert_eq!(shown, ["63 to 99967 (1562 of them)"]);
+    }
+}

@@ -1,0 +1,113 @@
+//! Finds the entries of a ledger that no bookie has. This is the only place that decides that an entry is lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use inkfast_protocol::lost::{Collector, LostEntries};
+use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, Refusal};
+use tokio::sync::mpsc;
+
+use crate::Error;
+use crate::bookies::read_stream::{self, ReadResponse, ReadStream};
+use crate::bookies::{Connections, denial};
+
+/// How many entries are examined together.
+const BATCH_ENTRIES: usize = 4096;
+
+/// The bookies of a ledger, as far as they have responded.
+struct Search<'a> {
+    connections: &'a Connections,
+    ledger: &'a LedgerMetadata,
+    /// The bookies that could not tell what they have. They are not asked again.
+    silent: BTreeMap<BookieId, Refusal>,
+}
+
+/// Returns the lost entries up to `last`, and the silent bookies that may have the only replica of another entry.
+///
+/// An entry that any bookie returns is not lost, even if it was given up earlier. Silence counts only for the bookies
+/// that are `gone`: an admin has given them up.
+pub(super) async fn find(
+    connections: &Connections,
+    ledger: &LedgerMetadata,
+    last: Option<EntryId>,
+    gone: BTreeSet<BookieId>,
+) -> Result<(LostEntries, Vec<(BookieId, Refusal)>), Error> {
+    let mut search = Search { connections, ledger, silent: BTreeMap::new() };
+    let (accepted, mut collector) = (ledger.lost_entries(), Collector::new(ledger));
+    let mut awaited = BTreeSet::new();
+    let mut entries = (0..EntryId::after(last).get()).map(EntryId::new).peekable();
+    while entries.peek().is_some() {
+        let batch: Vec<_> = entries.by_ref().take(BATCH_ENTRIES).collect();
+        let mut unread = search.unread(batch.clone()).await?;
+        for entry in batch {
+            let is_lost = unread.remove(&entry).is_some_and(|mut unsure| {
+                unsure.retain(|bookie| !gone.contains(bookie) && !accepted.contains(entry));
+                awaited.extend(unsure.iter().copied());
+                unsure.is_empty()
+            });
+            collector.push(is_lost);
+        }
+    }
+    search.silent.retain(|bookie, _| awaited.contains(bookie));
+    Ok((collector.finish(), search.silent.into_iter().collect()))
+}
+
+impl Search<'_> {
+    /// Returns those of some entries that no bookie has returned, each with the bookies that may still have it.
+    async fn unread(
+        &mut self,
+        entries: Vec<EntryId>,
+    ) -> Result<BTreeMap<EntryId, Vec<BookieId>>, Error> {
+        let ledger = self.ledger;
+        let holders = |entry: EntryId| {
+            let ensemble = &ledger.fragment_of(entry).ensemble;
+            let holders = ledger.replication.write_set(entry.get()).map(|place| ensemble[place]);
+            (entry, holders.collect::<Vec<_>>())
+        };
+        let mut unread: BTreeMap<_, _> = entries.into_iter().map(holders).collect();
+        let bookies: BTreeSet<_> = unread.values().flatten().copied().collect();
+        for bookie in
+            bookies.into_iter().filter(|it| !self.silent.contains_key(it)).collect::<Vec<_>>()
+        {
+            let asked = unread.iter().filter(|(_, holders)| holders.contains(&bookie));
+            let asked = asked.map(|(entry, _)| *entry).collect();
+            let note = |ReadResponse { entry, copy, is_unresponsive, .. }| match copy {
+                Ok(_) => drop(unread.remove(&entry)),
+                Err(refusal) if refusal.is_missing() && !is_unresponsive => {
+                    unread.entry(entry).and_modify(|holders| holders.retain(|it| *it != bookie));
+                }
+                Err(refusal) => drop(self.silent.insert(bookie, refusal)),
+            };
+            read(self.connections, bookie, ledger.ledger, asked, note).await;
+        }
+        match self.silent.values().find_map(denial) {
+            Some(why) => Err(Error::PermissionDenied(why.to_owned())),
+            None => Ok(unread),
+        }
+    }
+}
+
+/// Reads entries from one bookie, and passes on the response for each.
+pub(super) async fn read(
+    connections: &Connections,
+    bookie: BookieId,
+    ledger: LedgerId,
+    entries: Vec<EntryId>,
+    mut visit: impl FnMut(ReadResponse),
+) {
+    if entries.is_empty() {
+        return;
+    }
+    let stream =
+        ReadStream { bookie, ledger, fence: false, deadline: connections.deadlines().read };
+    let (requests, requested) = mpsc::channel(1);
+    // A new queue is not full.
+    let _ = requests.try_send(entries);
+    drop(requests);
+    let (sender, mut responses) = mpsc::channel::<Vec<_>>(1);
+    let visiting = async {
+        while let Some(responses) = responses.recv().await {
+            responses.into_iter().for_each(&mut visit);
+        }
+    };
+    tokio::join!(read_stream::run(connections.clone(), stream, requested, sender), visiting);
+}

@@ -1,0 +1,173 @@
+//! Entries that are lost, and entries that only seem to be.
+
+use std::time::{Duration, SystemTime};
+
+use futures::TryStreamExt;
+use inkfast::{Client, EntryId, Error, LedgerId, LogOptions, Replication};
+use inkfast_catalog::repair::RepairSettings;
+use inkfast_control::health::{Daemons, Health, StopCheck};
+use inkfast_metastore::RemoteMetastore;
+
+use super::placement::start;
+use crate::process::simulate;
+use crate::scenario::Scenario;
+use crate::workloads::metastore::connect;
+
+/// Writes a closed segment with ten records. Returns its ledger.
+async fn write(client: &Client, log: &str, [ensemble, write, ack]: [usize; 3]) -> LedgerId {
+    let options =
+        LogOptions::default().with_replication(Replication::new(ensemble, write, ack).unwrap());
+    let writer = client.log(log).with_options(options).take_over().await.unwrap();
+    for _ in 0..10 {
+        writer.append("a record").await.unwrap().await.unwrap();
+    }
+    writer.close().await.unwrap();
+    client.catalog().log(log).await.unwrap().unwrap().value.last().ledger
+}
+
+fn replace_disk(scenario: &mut Scenario, bookie: usize) {
+    scenario.cluster.stop(bookie);
+    scenario.run_for(1);
+    scenario.cluster.empty_disks(bookie);
+    scenario.cluster.start(bookie);
+    scenario.run_for(10);
+}
+
+/// Runs a task with an admin's client and the metastore.
+fn inspect<T: Send + 'static, F: Future<Output = T> + Send>(
+    scenario: &mut Scenario,
+    machine: usize,
+    task: impl FnOnce(Client, RemoteMetastore) -> F + Send + 'static,
+) -> T {
+    let config = scenario.cluster.configs(machine).admin;
+    scenario
+        .as_admin(machine, move |client| task(client, connect(&config, config.metastore.clone())))
+}
+
+#[test]
+fn an_outage_takes_no_entry_from_a_force_closed_ledger() {
+    simulate("regressions::losses::an_outage_takes_no_entry_from_a_force_closed_ledger", || {
+        let (mut scenario, machine, _) = start(&[(None, None); 2]);
+        let (ledger, [source]) = scenario.create(machine, Replication::new(1, 1, 1).unwrap());
+        scenario.append(ledger, 40).unwrap();
+        scenario.cluster.kill(source, None);
+        scenario.cluster.stop(source);
+        scenario.as_admin(machine, async move |admin| {
+            drop(admin.recover_ledger(ledger).await.unwrap_err())
+        });
+        scenario.cluster.start(source);
+        scenario.run_for(10);
+        scenario.as_admin(machine, async move |admin| {
+            let remains = admin.examine_remains(ledger).await.unwrap();
+            admin.force_end(&remains, "a test".to_owned()).await.unwrap();
+            let settings = RepairSettings { delay_ms: Some(1000), bytes_per_second: None };
+            admin.catalog().set_repair_settings(&settings).await.unwrap();
+        });
+        scenario.cluster.stop(source);
+        scenario.run_for(60);
+        let remains = scenario
+            .as_admin(machine, async move |admin| admin.examine_losses(ledger).await.unwrap());
+        assert!(remains.lost.is_empty() && remains.awaited.len() == 1, "{remains:?}");
+        scenario.cluster.start(source);
+        scenario.run_for(20);
+        let read = async move |admin: Client| {
+            admin.open_ledger(ledger).await?.read(..).try_collect::<Vec<_>>().await
+        };
+        assert_eq!(scenario.as_admin(machine, read).unwrap().len(), 40);
+    });
+}
+
+#[test]
+fn a_lost_segment_is_reported_and_becomes_a_gap() {
+    simulate("regressions::losses::a_lost_segment_is_reported_and_becomes_a_gap", || {
+        let (mut scenario, machine, _) = start(&[(None, None); 3]);
+        let ledger = scenario.as_admin(machine, async |admin| {
+            write(&admin, "orders", [3, 3, 2]).await;
+            let ledger = write(&admin, "orders", [1, 1, 1]).await;
+            write(&admin, "orders", [3, 3, 2]).await;
+            ledger
+        });
+        let [holder] = scenario.ensemble(machine, ledger);
+        replace_disk(&mut scenario, holder);
+        inspect(&mut scenario, machine, async move |admin, store| {
+            let findings = Health::read(&admin, &store).await.unwrap().findings;
+            let [finding] = &findings[..] else { panic!("{findings:?}") };
+            assert!(finding.text.starts_with("positions 10 to 19 of log orders"), "{finding:?}");
+            assert!(
+                finding.text.contains(&format!("`inkfast ledger recover {ledger} --accept-loss`"))
+            );
+            admin.accept_losses(&admin.examine_losses(ledger).await.unwrap()).await.unwrap();
+            let log = admin.log("orders");
+            for mut records in [log.read(12..), log.tail(12)] {
+                let lost = records.next().await.unwrap();
+                assert!(matches!(lost, Err(Error::Lost { from: 12, to: 20, .. })), "{lost:?}");
+            }
+            assert_eq!(log.read(20..).try_collect::<Vec<_>>().await.unwrap().len(), 10);
+            let lost = admin.open_ledger(ledger).await.unwrap().tail(EntryId::FIRST).next().await;
+            assert!(matches!(lost, Some(Err(Error::EntriesLost { .. }))), "{lost:?}");
+            let created = admin.ledger_metadata(ledger).await.unwrap().created_at_ms;
+            let time = SystemTime::UNIX_EPOCH + Duration::from_millis(created + 1);
+            assert_eq!(log.position_at(time).await.unwrap(), 10);
+        });
+        scenario.run_for(5);
+        let health = inspect(&mut scenario, machine, async |admin, store| {
+            Health::read(&admin, &store).await
+        });
+        assert_eq!(health.unwrap().findings, []);
+    });
+}
+
+#[test]
+fn one_lost_ledger_keeps_no_other_in_limbo() {
+    simulate("regressions::losses::one_lost_ledger_keeps_no_other_in_limbo", || {
+        let (mut scenario, machine, ids) = start(&[(None, None); 3]);
+        let scratch =
+            scenario.as_admin(machine, async |admin| write(&admin, "scratch", [1, 1, 1]).await);
+        let [holder] = scenario.ensemble(machine, scratch);
+        let ledger = scenario.create_ledger(machine, Replication::DEFAULT);
+        scenario.append(ledger, 10).unwrap();
+        replace_disk(&mut scenario, holder);
+        let other = holder % 3 + 1;
+        let stopped = Daemons { bookies: [ids[&other]].into(), ..Daemons::default() };
+        let objections = inspect(&mut scenario, machine, async move |admin, store| {
+            StopCheck::read(&admin, &store).await.unwrap().objections(&stopped)
+        });
+        assert!(objections.is_empty(), "{objections:?}");
+        scenario.cluster.stop(other);
+        assert_eq!(scenario.recover(machine, ledger), 10);
+    });
+}
+
+#[test]
+fn entries_that_a_forced_close_has_given_up_return_with_their_bookies() {
+    simulate(
+        "regressions::losses::entries_that_a_forced_close_has_given_up_return_with_their_bookies",
+        || {
+            let (mut scenario, machine, _) = start(&[(None, None); 3]);
+            let (ledger, [first, second, _]) =
+                scenario.create(machine, Replication::new(3, 2, 2).unwrap());
+            scenario.append(ledger, 30).unwrap();
+            [first, second].into_iter().for_each(|bookie| scenario.cluster.stop(bookie));
+            scenario.run_for(1);
+            scenario.as_admin(machine, async move |admin| {
+                admin.recover_ledger(ledger).await.unwrap_err();
+                let remains = admin.examine_remains(ledger).await.unwrap();
+                let closed = admin.force_end(&remains, "a test".to_owned()).await.unwrap();
+                let lost = closed.read(EntryId::new(1)..).try_collect::<Vec<_>>().await;
+                assert!(
+                    matches!(lost, Err(Error::EntriesLost { from, .. }) if from.get() == 3),
+                    "{lost:?}"
+                );
+            });
+            [first, second].into_iter().for_each(|bookie| scenario.cluster.start(bookie));
+            scenario.run_for(5);
+            scenario.as_admin(machine, async move |admin| {
+                let whole = admin.accept_losses(&admin.examine_losses(ledger).await.unwrap()).await;
+                assert_eq!(
+                    whole.unwrap().read(..).try_collect::<Vec<_>>().await.unwrap().len(),
+                    30
+                );
+            });
+        },
+    );
+}
