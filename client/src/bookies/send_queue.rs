@@ -20,7 +20,7 @@ const BATCH_BYTES: usize = 256 << 10;
 /// A [`FrameBatch`] copies no run with more bytes.
 const COPIED_BYTES_MAX: usize = 16 << 10;
 
-/// The writer's end of the queue. Dropping it [closes](Self::close) the queue.
+/// The writer's end of the queue. Dropping it closes the queue.
 pub struct SendQueue(Arc<Mutex<Shared>>);
 
 /// The end of one replica's add session. Once it is dropped nothing is kept for the replica.
