@@ -117,7 +117,7 @@ async fn try_read(
         let lost_entries = metadata.lost_entries();
         let hole = lost_entries.hole_from(*next).filter(|it| it.start <= last && place.is_none());
         if let Some(Range { start: from, end: to }) = hole.clone().filter(|it| it.start == *next) {
-            // An admin takes entries back if their bookie returns.
+            // An admin may have revoked the loss since the metadata was read.
             let newest = reader.catalog.ledger(ledger).await?;
             if newest.value.lost_entries() != lost_entries {
                 reader.note_metadata(newest);

@@ -1,4 +1,4 @@
-//! Finds the closed ledgers that may have lost entries for good, so that only an admin can help.
+//! Finds the closed ledgers that may have permanently lost entries, so that only an admin can help.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
