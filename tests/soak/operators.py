@@ -186,6 +186,10 @@ class ServerOperator(Operator):
         for log in self.workloads.logs:
             log.restored(lost_at)
         await cluster.start(first, joins=False)
+        # The mirrors may lack a decommission that came in the last moment.
+        for bookie in cluster.retired:
+            if bookie.address in output:
+                await cluster.run("bookie", "decommission", bookie.address)
         await cluster.run("status", *WAIT)
         for member in others:
             await cluster.start(member)
