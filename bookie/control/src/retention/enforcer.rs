@@ -50,8 +50,7 @@ pub(super) struct Enforcer {
     due: BTreeSet<String>,
     /// The logs to visit in the next sweep, with or without a policy.
     unfinished: BTreeSet<String>,
-    /// The logs that were left in a state, each with its last ledger and the time since when.
-    abandoned: BTreeMap<String, (LedgerId, Instant)>,
+    abandoned: BTreeMap<String, Abandoned>,
     /// The logs whose expired records a cursor keeps, each with that cursor.
     held: BTreeMap<String, String>,
     /// The logs whose policies cannot be enforced, each with the time since when and the last reason.
@@ -59,6 +58,17 @@ pub(super) struct Enforcer {
     /// Whether the metastore has responded to the last sweep.
     is_current: bool,
     tasks: JoinSet<()>,
+}
+
+/// A log that was left in a state which needs a cleanup.
+struct Abandoned {
+    last: LedgerId,
+    /// When that was first seen, or when the last cleanup began.
+    since: Instant,
+    /// How many cleanups have begun.
+    tries: u32,
+    /// The cleanup, if this round has found its grace period elapsed.
+    due: Option<Cleanup>,
 }
 
 impl Enforcer {
@@ -108,6 +118,10 @@ impl Enforcer {
         let due: Vec<_> = mem::take(&mut self.due).into_iter().collect();
         for names in due.chunks(BATCH_LOGS_MAX) {
             self.visit(names, &roster).await;
+        }
+        while self.tasks.try_join_next().is_some() {}
+        for (log, cleanup) in take_turns(&mut self.abandoned, TASKS_MAX - self.tasks.len()) {
+            self.tasks.spawn(cleanup.run(self.client.clone(), log));
         }
         if is_sweep {
             let interval = begun_at.elapsed() * SWEEP_SHARE;
@@ -210,16 +224,23 @@ impl Enforcer {
         let before = self.abandoned.remove(log);
         let Some((cleanup, grace)) = abandoned else { return };
         let (Cleanup::Recover(last) | Cleanup::FinishDeletion { last, .. }) = cleanup;
-        let since = before
-            .filter(|(ledger, _)| *ledger == last)
-            .map_or_else(Instant::now, |(_, since)| since);
-        while self.tasks.try_join_next().is_some() {}
-        if since.elapsed() >= grace && self.tasks.len() < TASKS_MAX {
-            self.tasks.spawn(cleanup.run(self.client.clone(), log.to_owned()));
-        } else {
-            self.abandoned.insert(log.to_owned(), (last, since));
-        }
+        let before = before.filter(|it| it.last == last);
+        let (since, tries) = before.map_or_else(|| (Instant::now(), 0), |it| (it.since, it.tries));
+        let due = (since.elapsed() >= grace).then_some(cleanup);
+        self.abandoned.insert(log.to_owned(), Abandoned { last, since, tries, due });
     }
+}
+
+/// Returns some of the due cleanups, those with the fewest tries first. So cleanups that keep failing delay no other.
+fn take_turns(abandoned: &mut BTreeMap<String, Abandoned>, count: usize) -> Vec<(String, Cleanup)> {
+    let due = abandoned.iter_mut().filter_map(|(log, it)| Some((log, it.due.take()?, it)));
+    let mut due = Vec::from_iter(due);
+    due.sort_by_key(|(.., it)| it.tries);
+    let begin = |(log, cleanup, it): (&String, _, &mut Abandoned)| {
+        (it.since, it.tries) = (Instant::now(), it.tries.saturating_add(1));
+        (log.clone(), cleanup)
+    };
+    due.into_iter().take(count).map(begin).collect()
 }
 
 /// Returns the range of the bookies' clocks; none if too few have responded.
@@ -230,4 +251,23 @@ async fn read_clocks(client: &Client, roster: &Roster) -> Option<Clocks> {
         tracing::warn!("retention by age is paused: too few bookies have reported their clocks");
     }
     range
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cleanups_that_keep_failing_delay_no_other() {
+        let last = LedgerId::new(1).unwrap();
+        let log = |name: &str| {
+            (name.to_owned(), Abandoned { last, since: Instant::now(), tries: 0, due: None })
+        };
+        let mut abandoned = BTreeMap::from(["a", "b", "c"].map(log));
+        let mut round = || {
+            abandoned.values_mut().for_each(|it| it.due = Some(Cleanup::Recover(last)));
+            Vec::from_iter(take_turns(&mut abandoned, 2).into_iter().map(|(log, _)| log))
+        };
+        assert_eq!([round(), round()], [["a", "b"], ["c", "a"]]);
+    }
 }
