@@ -192,11 +192,15 @@ fn a_destroyed_bookie_with_the_only_replica_can_be_given_up() {
     assert!(cluster.cli.run(&give_up).expect_failure(1).contains("is running"));
     cluster.bookies[holder].kill();
     let recover = ["ledger", "recover", &ledger, "--accept-loss", "--yes"];
-    assert!(cluster.cli.run(&recover).expect_failure(1).contains("are not given up"));
+    let awaited = cluster.cli.run(&recover);
+    assert!(awaited.status == Some(0) && awaited.stderr.contains("are not given up"), "{awaited}");
 
     wait_until("the bookie is given up", || cluster.cli.run(&give_up).status == Some(0));
     let status = cluster.cli.run(&["status"]).expect_failure(1);
     assert!(status.contains(&format!("entries 0 to 99 of ledger {ledger}")), "{status}");
+    let shown = cluster.cli.run(&recover[..4]);
+    assert!(shown.status == Some(0) && shown.stderr.contains("entries 0 to 99"), "{shown}");
+    assert!(!cluster.cli.show(&ledger).contains("100 of the entries"));
     cluster.cli.run(&recover).expect_success();
     assert!(cluster.cli.show(&ledger).contains("100 of the entries 0 to 99"));
     cluster.cli.run(&["bookie", "decommission", &id]).expect_success();

@@ -92,8 +92,8 @@ pub(crate) struct RecoverArgs {
     #[command(flatten)]
     output: Output,
     /// If recovery fails because replicas are permanently lost, closes the ledger after its last
-    /// readable entry. Also in a closed ledger, gives up the entries that no bookie has. This can lose
-    /// confirmed entries. Shows what is lost, and prompts for confirmation
+    /// readable entry. This can lose confirmed entries. Shows what is lost, and prompts for confirmation.
+    /// In a closed ledger, shows the entries that no bookie has, and gives them up only with --yes
     #[arg(long)]
     accept_loss: bool,
     /// Skips the confirmation prompt of --accept-loss

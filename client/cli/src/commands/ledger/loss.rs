@@ -34,11 +34,12 @@ pub(super) async fn force_close(
     );
     confirm(&what, yes)?;
     let reader = client.force_end(&remains, what).await?;
-    describe_awaited(id, &remains).into_iter().for_each(|it| note(format_args!("warning: {it}")));
+    warn_of_awaited(id, &remains);
     Ok(reader)
 }
 
-/// Gives up the entries of a closed ledger that no bookie has. Fails if a bookie that may have others is silent.
+/// Gives up the entries of a closed ledger that no bookie has. Without `yes`, it only shows them. Scripts of earlier
+/// releases expect neither a prompt nor a failure here.
 pub(super) async fn accept(
     client: &Client,
     mut reader: LedgerReader,
@@ -48,10 +49,14 @@ pub(super) async fn accept(
     let remains = client.examine_losses(id).await?;
     if remains.lost != reader.metadata().lost_entries() {
         let lost = describe_lost(client, id, &remains).await?;
-        confirm(format_args!("the entries of ledger {id} that will count as lost:{lost}"), yes)?;
-        reader = client.accept_losses(&remains).await?;
+        note(format_args!("the entries of ledger {id} that will count as lost:{lost}"));
+        match yes {
+            true => reader = client.accept_losses(&remains).await?,
+            false => note("warning: nothing was changed: add --yes to accept this"),
+        }
     }
-    describe_awaited(id, &remains).map_or(Ok(reader), |it| Err(CommandError::Failed(it)))
+    warn_of_awaited(id, &remains);
+    Ok(reader)
 }
 
 /// Lists the lost entries, also as positions of their log.
@@ -82,14 +87,15 @@ async fn describe_lost(
     Ok(text)
 }
 
-fn describe_awaited(id: LedgerId, remains: &Remains) -> Option<String> {
-    (!remains.awaited.is_empty()).then(|| {
-        format!(
-            "entries of ledger {id} cannot be read, but are not given up, because these bookies may have them; start \
-             them, or run `inkfast bookie decommission ID --accept-loss` if they are lost, and repeat the command:{}",
+fn warn_of_awaited(id: LedgerId, remains: &Remains) {
+    if !remains.awaited.is_empty() {
+        note(format_args!(
+            "warning: entries of ledger {id} cannot be read, but are not given up, because these bookies may have \
+             them; start them, or run `inkfast bookie decommission ID --accept-loss` if they are lost, and repeat the \
+             command:{}",
             describe_bookies(&remains.awaited)
-        )
-    })
+        ));
+    }
 }
 
 fn describe_bookies(bookies: &[(BookieId, Refusal)]) -> String {
