@@ -19,7 +19,7 @@ use inkfast_metastore_server::LogLimits;
 use inkfast_wire::{CertificateAuthority, Identity, Role};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::invariants::only_holders_vouch::CheckingGuard;
+use crate::audit::guard::SimulatedGuard;
 use crate::world::{LinkFaults, Machine, World, elapsed};
 
 mod moved_bookie;
@@ -120,7 +120,7 @@ impl Cluster {
         let mut cluster = Self {
             world: World::new(seed),
             shape,
-            guard: &CheckingGuard,
+            guard: &SimulatedGuard { is_audited: false },
             nodes: Vec::new(),
             client_program,
             failures: Vec::new(),

@@ -134,7 +134,9 @@ impl Corrections {
             return Ok(false);
         }
         let Some(known) = catalog.existing_ledger(ledger).await? else { return Ok(false) };
-        let intent = Intent { moves: plans::improve(targets, &known.value), ..Intent::default() };
+        let moves = plans::improve(targets, &known.value);
+        let mut intent = Intent { moves, ..Intent::default() };
+        intent.prune(&known.value);
         Ok(!intent.moves.is_empty()
             && catalog.plan_moves(&known, None, &intent, &targets.roster).await?.is_some())
     }

@@ -1,6 +1,6 @@
 //! Carries out the [moves](inkfast_catalog::moves) that have this bookie as their target.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,9 +11,7 @@ use inkfast_catalog::moves::{Intent, Intents, Move, Outcome};
 use inkfast_catalog::roster::{Roster, RosterEntry};
 use inkfast_control::planner::Planner;
 use inkfast_protocol::log::VersionedLedger;
-use inkfast_protocol::lost::LostEntries;
 use inkfast_protocol::{BookieId, LedgerId, MetadataVersion, Versioned};
-use inkfast_wire::Backoff;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -27,10 +25,10 @@ const LEDGERS_MAX: usize = 64;
 const BYTES_MAX: u64 = 16 << 20;
 /// What each intent adds to the time between two looks at all of them.
 const PAUSE_PER_INTENT: Duration = Duration::from_micros(20);
-/// The backoff while a move cannot be published, or its ledger is being erased.
-const BACKOFF: Backoff = Backoff::from_millis(5, 1000);
-/// How often the bookie tries to publish a move before it gives up.
-const TRIES_MAX: usize = 32;
+/// The time before a pull is repeated, because the metadata has changed or the ledger is being erased.
+const CONFLICT_PAUSE: Duration = Duration::from_millis(50);
+/// The time before a pull is repeated after an error of the metastore.
+const ERROR_PAUSE: Duration = Duration::from_secs(1);
 
 /// The pulls of a bookie.
 struct Pulls {
@@ -45,7 +43,6 @@ struct Pulls {
 #[derive(Clone, Copy)]
 struct Pull {
     ledger: LedgerId,
-    version: MetadataVersion,
     urgency: u32,
     bytes: u64,
 }
@@ -66,25 +63,28 @@ pub(crate) async fn run(
     let mut pause = Duration::ZERO;
     loop {
         while let Some(pull) = pulls.next() {
-            let (pulling, handle) = abortable(replicas.pull(pull, claims));
-            pulls.running.insert(pull.ledger, (pull, handle));
+            let Some(intent) = intents.borrow().all.get(&pull.ledger).cloned() else { continue };
+            let (ledger, version) = (pull.ledger, intent.version);
+            let (pulling, handle) = abortable(replicas.pull(ledger, intent, claims));
+            pulls.running.insert(ledger, (pull, handle));
             tasks.push(async move {
-                let pulled = pulling.await;
-                if let Ok(Err(error)) = &pulled {
-                    tracing::warn!(ledger = %pull.ledger, %error, "cannot record a move, retrying");
-                    sleep(Duration::from_secs(1)).await;
+                match pulling.await {
+                    Ok(Ok(true)) => return (ledger, Some(version)),
+                    Ok(Err(error)) => {
+                        tracing::warn!(%ledger, %error, "cannot record a move, retrying");
+                        sleep(ERROR_PAUSE).await;
+                    }
+                    _ => sleep(CONFLICT_PAUSE).await,
                 }
-                if !matches!(pulled, Ok(Ok(true))) {
-                    // The receiver lives as long as the bookie.
-                    let _ = abandoned.send(pull.ledger).await;
-                }
-                (pull, matches!(pulled, Ok(Ok(_))))
+                // The receiver lives as long as the bookie.
+                let _ = abandoned.send(ledger).await;
+                (ledger, None)
             });
         }
         tokio::select! {
-            Some((pull, is_done)) = tasks.next() => {
-                pulls.running.remove(&pull.ledger);
-                pulls.done.extend(is_done.then_some((pull.ledger, pull.version)));
+            Some((ledger, published)) = tasks.next() => {
+                pulls.running.remove(&ledger);
+                pulls.done.extend(published.map(|version| (ledger, version)));
             }
             Ok(()) = intents.changed() => {}
             changed = roster.next() => latest = Some(changed),
@@ -125,12 +125,10 @@ impl Pulls {
         self.done
             .retain(|ledger, done| intents.all.get(ledger).is_some_and(|it| it.version == *done));
         self.queue.clear();
-        for (&ledger, Versioned { version, value }) in
-            intents.all.iter().rev().filter(|(_, it)| is_wanted(it))
-        {
+        for (&ledger, intent) in intents.all.iter().rev().filter(|(_, it)| is_wanted(it)) {
             if !self.done.contains_key(&ledger) && !self.running.contains_key(&ledger) {
-                let bytes = value.bytes(|target| target == self.bookie);
-                self.queue.push(Pull { ledger, version: *version, urgency: value.urgency, bytes });
+                let bytes = intent.value.bytes(|target| target == self.bookie);
+                self.queue.push(Pull { ledger, urgency: intent.value.urgency, bytes });
             }
         }
         self.queue.sort_by_key(|pull| pull.urgency);
@@ -152,68 +150,35 @@ impl Pulls {
 }
 
 impl OwnReplicas {
-    /// Pulls the bookie's replica of a ledger, and publishes it or says why not. Returns whether it was published.
-    async fn pull(&self, pull: Pull, claims: &Claims) -> Result<bool, Error> {
-        let (catalog, ledger, mut backoff) = (self.client.catalog(), pull.ledger, BACKOFF);
-        let (mut claim, mut verified) = (None, HashSet::new());
-        let mut failure = None;
-        for tries in 0.. {
-            claim = claim.or_else(|| claims.claim(ledger));
-            let (intent, known) =
-                tokio::try_join!(catalog.intent(ledger), catalog.existing_ledger(ledger))?;
-            let Some(intent) =
-                intent.filter(|it| own_moves(&it.value, self.bookie).next().is_some())
-            else {
-                break;
+    /// Pulls the bookie's replica of a ledger, and publishes it or says why not. Returns whether it was published. The
+    /// claim lasts from before the entries are verified until then.
+    async fn pull(
+        &self,
+        ledger: LedgerId,
+        intent: Versioned<Intent>,
+        claims: &Claims,
+    ) -> Result<bool, Error> {
+        let Some(_claim) = claims.claim(ledger) else { return Ok(false) };
+        let (catalog, mut rest) = (self.client.catalog(), Intent::default());
+        if let Some(known) = catalog.existing_ledger(ledger).await? {
+            let Err(error) = self.fetch_moves(&known, &intent.value).await else {
+                let target = (self.bookie, self.process);
+                return Ok(catalog.publish_moves(target, &known, &intent).await?);
             };
-            let mut rest = Intent::default();
-            if let Some(known) = known {
-                if tries >= TRIES_MAX {
-                    failure.get_or_insert_with(|| "its metadata keeps changing".to_owned());
-                }
-                if claim.is_some() && failure.is_none() {
-                    match self.fetch_moves(&known, &intent.value, &mut verified).await {
-                        Ok(())
-                            if catalog
-                                .publish_moves((self.bookie, self.process), &known, &intent)
-                                .await? =>
-                        {
-                            return Ok(!verified.is_empty());
-                        }
-                        fetched => failure = fetched.err().map(|error| error.to_string()),
-                    }
-                }
-                let Some(why) = &failure else {
-                    backoff.wait().await;
-                    continue;
-                };
-                tracing::warn!(%ledger, error = why, "cannot pull a replica");
-                rest = intent.value;
-                let failed = Outcome::Failed(format!("bookie {}: {why}", self.bookie));
-                let own = rest.moves.iter_mut().filter(|it| it.target == self.bookie);
-                own.for_each(|it| it.outcome = Some(failed.clone()));
-            }
-            if catalog.replace_intent(ledger, intent.version, &rest).await? {
-                break;
+            tracing::warn!(%ledger, %error, "cannot pull a replica");
+            rest = intent.value;
+            for own in rest.moves.iter_mut().filter(|it| it.target == self.bookie) {
+                own.outcome = Some(Outcome::Failed(format!("bookie {}: {error}", self.bookie)));
             }
         }
+        catalog.replace_intent(ledger, intent.version, &rest).await?;
         Ok(false)
     }
 
-    /// Fetches the entries of the bookie's moves. `verified` has the places that it has completed under its claim,
-    /// each with the entries that it has left out.
-    async fn fetch_moves(
-        &self,
-        known: &VersionedLedger,
-        intent: &Intent,
-        verified: &mut HashSet<(u64, usize, LostEntries)>,
-    ) -> Result<(), Error> {
+    /// Fetches the entries of the bookie's moves that it does not have yet.
+    async fn fetch_moves(&self, known: &VersionedLedger, intent: &Intent) -> Result<(), Error> {
         for planned in own_moves(intent, self.bookie) {
-            let place = (planned.fragment.get(), planned.place, known.value.lost_entries());
-            let Some(mut span) = planned.span(&known.value).filter(|_| !verified.contains(&place))
-            else {
-                continue;
-            };
+            let Some(mut span) = planned.span(&known.value) else { continue };
             let store = self.store(known.value.ledger).await?;
             let mut has_room = planned.bytes <= self.directories.room_bytes();
             while let Some(range) = next_missing(&store, &known.value, &mut span).await? {
@@ -225,7 +190,6 @@ impl OwnReplicas {
                 }
                 self.fetcher.fetch(known, span.place, range).await?;
             }
-            verified.insert(place);
         }
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! Wraps the guard of the metastore. It signs each transaction for the auditor, and stalls processes in the middle
-//! of a trim, where a fault at a random time would rarely hit them.
+//! Wraps the guard of the metastore. It checks the invariants of moves. For an audit, it also signs each transaction,
+//! and stalls processes in the middle of a trim, where a fault at a random time would rarely hit them.
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
@@ -13,6 +13,7 @@ use inkfast_protocol::LedgerMetadata;
 use inkfast_protocol::log::LogMetadata;
 use inkfast_wire::{PeerName, Role};
 
+use crate::invariants::only_holders_vouch;
 use crate::world::{elapsed, stall};
 
 const SENDER_KEY: &str = "sender";
@@ -28,7 +29,9 @@ thread_local! {
 
 /// Decides as [`CatalogGuard`] does.
 #[derive(Debug)]
-pub(crate) struct AuditedGuard;
+pub(crate) struct SimulatedGuard {
+    pub(crate) is_audited: bool,
+}
 
 /// Who has sent a transaction, and when the leader has proposed it.
 #[derive(Debug)]
@@ -59,14 +62,18 @@ impl Sender {
     }
 }
 
-impl Guard for AuditedGuard {
+impl Guard for SimulatedGuard {
     fn judge(
         &self,
         caller: &PeerName,
         transaction: &Transaction,
         read: &ReadKey<'_>,
     ) -> Result<Verdict, StateError> {
-        CatalogGuard.judge(caller, transaction, read)
+        let verdict = CatalogGuard.judge(caller, transaction, read)?;
+        if !matches!(verdict, Verdict::Refused(_)) {
+            only_holders_vouch::check(transaction, read)?;
+        }
+        Ok(verdict)
     }
 
     fn complete(
@@ -76,7 +83,7 @@ impl Guard for AuditedGuard {
         read: &ReadKey<'_>,
     ) -> Result<Transaction, StateError> {
         let added = CatalogGuard.complete(caller, transaction, read)?;
-        if transaction.writes.is_empty() {
+        if !self.is_audited || transaction.writes.is_empty() {
             return Ok(added);
         }
         // The client reads the log again after this, to see whether it is done.
@@ -95,7 +102,8 @@ impl Guard for AuditedGuard {
         read: &ReadKey<'_>,
     ) -> Result<Verdict, StateError> {
         // This is the last read before the transaction of a trim.
-        if caller.role == Role::Bookie
+        if self.is_audited
+            && caller.role == Role::Bookie
             && let Some(log) = log_of_oldest_segment(found, read)
         {
             maybe_stall(caller, log);

@@ -3,18 +3,14 @@
 //!
 //! The metastore's guard checks both, because it sees each transaction together with the state that it applies to.
 
-use inkfast_catalog::{CatalogGuard, Key};
-use inkfast_metastore::guard::{Guard, ReadKey, Verdict};
+use inkfast_catalog::Key;
+use inkfast_metastore::guard::ReadKey;
 use inkfast_metastore::state::StateError;
-use inkfast_metastore::{Condition, KeyValue, Transaction, Write};
+use inkfast_metastore::{Condition, Transaction, Write};
 use inkfast_protocol::LedgerMetadata;
-use inkfast_wire::PeerName;
 
-/// Decides as [`CatalogGuard`] does. A violation ends the metastore's process.
-#[derive(Debug)]
-pub(crate) struct CheckingGuard;
-
-fn check(transaction: &Transaction, read: &ReadKey<'_>) -> Result<(), StateError> {
+/// Checks a transaction that the guard permits. A violation ends the metastore's process.
+pub(crate) fn check(transaction: &Transaction, read: &ReadKey<'_>) -> Result<(), StateError> {
     for condition in &transaction.conditions {
         let expected = match condition {
             Condition::At { version, .. } => Some(*version),
@@ -51,45 +47,4 @@ fn check(transaction: &Transaction, read: &ReadKey<'_>) -> Result<(), StateError
         }
     }
     Ok(())
-}
-
-impl Guard for CheckingGuard {
-    fn judge(
-        &self,
-        caller: &PeerName,
-        transaction: &Transaction,
-        read: &ReadKey<'_>,
-    ) -> Result<Verdict, StateError> {
-        let verdict = CatalogGuard.judge(caller, transaction, read)?;
-        if !matches!(verdict, Verdict::Refused(_)) {
-            check(transaction, read)?;
-        }
-        Ok(verdict)
-    }
-
-    fn complete(
-        &self,
-        caller: &PeerName,
-        transaction: &Transaction,
-        read: &ReadKey<'_>,
-    ) -> Result<Transaction, StateError> {
-        CatalogGuard.complete(caller, transaction, read)
-    }
-
-    fn judge_read(
-        &self,
-        caller: &PeerName,
-        found: &KeyValue,
-        read: &ReadKey<'_>,
-    ) -> Result<Verdict, StateError> {
-        CatalogGuard.judge_read(caller, found, read)
-    }
-
-    fn block(&self, caller: &PeerName, read: &ReadKey<'_>) -> Result<Option<String>, StateError> {
-        CatalogGuard.block(caller, read)
-    }
-
-    fn judge_sequence(&self, caller: &PeerName, name: &str) -> Verdict {
-        CatalogGuard.judge_sequence(caller, name)
-    }
 }

@@ -6,6 +6,7 @@ use futures::TryStreamExt;
 use inkfast::{Client, EntryId, Error, LedgerId, LogOptions, Replication};
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_control::health::{Daemons, Health, StopCheck};
+use inkfast_disk::Disk;
 use inkfast_metastore::RemoteMetastore;
 
 use super::placement::start;
@@ -149,7 +150,7 @@ fn entries_that_a_forced_close_has_given_up_return_with_their_bookies() {
             scenario.append(ledger, 30).unwrap();
             [first, second].into_iter().for_each(|bookie| scenario.cluster.stop(bookie));
             scenario.run_for(1);
-            scenario.as_admin(machine, async move |admin| {
+            let closed = scenario.as_admin(machine, async move |admin| {
                 admin.recover_ledger(ledger).await.unwrap_err();
                 let remains = admin.examine_remains(ledger).await.unwrap();
                 let closed = admin.force_end(&remains, "a test".to_owned()).await.unwrap();
@@ -158,16 +159,36 @@ fn entries_that_a_forced_close_has_given_up_return_with_their_bookies() {
                     matches!(lost, Err(Error::EntriesLost { from, .. }) if from.get() == 3),
                     "{lost:?}"
                 );
+                closed
             });
             [first, second].into_iter().for_each(|bookie| scenario.cluster.start(bookie));
             scenario.run_for(5);
             scenario.as_admin(machine, async move |admin| {
-                let whole = admin.accept_losses(&admin.examine_losses(ledger).await.unwrap()).await;
-                assert_eq!(
-                    whole.unwrap().read(..).try_collect::<Vec<_>>().await.unwrap().len(),
-                    30
-                );
+                admin.accept_losses(&admin.examine_losses(ledger).await.unwrap()).await.unwrap();
+                // This reader has the metadata from before.
+                assert_eq!(closed.read(..).try_collect::<Vec<_>>().await.unwrap().len(), 30);
             });
+        },
+    );
+}
+
+#[test]
+fn a_forced_close_keeps_the_entries_of_a_bookie_that_cannot_store_the_fence() {
+    simulate(
+        "regressions::losses::a_forced_close_keeps_the_entries_of_a_bookie_that_cannot_store_the_fence",
+        || {
+            let (mut scenario, machine, _) = start(&[(None, None)]);
+            let (ledger, [holder]) = scenario.create(machine, Replication::new(1, 1, 1).unwrap());
+            scenario.append(ledger, 40).unwrap();
+            scenario.run_for(5);
+            let disk = scenario.cluster.disk(holder, 0);
+            disk.list().unwrap().iter().for_each(|name| disk.fail_syncs(name, true));
+            let remains = scenario.as_admin(machine, async move |admin| {
+                admin.recover_ledger(ledger).await.unwrap_err();
+                admin.examine_remains(ledger).await.unwrap()
+            });
+            assert_eq!(remains.missing.len(), 1, "{remains:?}");
+            assert!(remains.last == Some(EntryId::new(39)) && remains.lost.is_empty());
         },
     );
 }

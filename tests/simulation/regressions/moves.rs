@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use futures::future::{join_all, try_join_all};
-use inkfast::{Client, CreateOptions, LedgerId, LogOptions, Replication};
+use inkfast::{Client, CreateOptions, LedgerId, LedgerMetadata, LogOptions, Replication};
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_control::planner::Planner;
 use inkfast_control::withdrawal::Withdrawal;
 use tokio::time::sleep;
 
-use super::placement::{bookies_of, start};
+use super::placement::start;
 use crate::process::simulate;
 use crate::scenario::METASTORE;
 
@@ -31,6 +31,13 @@ async fn write(client: &Client, [ensemble, write, ack]: [usize; 3]) -> LedgerId 
 async fn assert_readable(client: &Client, ledger: LedgerId) {
     let entries = client.open_ledger(ledger).await.unwrap().read(..).try_collect::<Vec<_>>().await;
     assert_eq!(entries.unwrap().len(), ENTRIES);
+}
+
+/// Waits until the metadata of a ledger meets a condition.
+async fn await_ledger(client: &Client, ledger: LedgerId, is_met: impl Fn(&LedgerMetadata) -> bool) {
+    while !is_met(&client.ledger_metadata(ledger).await.unwrap()) {
+        sleep(Duration::from_millis(100)).await;
+    }
 }
 
 /// A bookie erases the only replica of a ledger after it has moved away. At each step of that, it is moved back.
@@ -63,6 +70,7 @@ fn a_replica_that_moves_back_during_its_erasure_is_complete() {
                 let move_back = async |(step, ledger): (u64, _)| {
                     sleep(Duration::from_millis(step * 100)).await;
                     planner.transfer(ledger, &[(spare, first)].into()).await.unwrap();
+                    // No event shows that an erasure does not happen.
                     sleep(Duration::from_secs(30)).await;
                     assert_readable(&client, ledger).await;
                 };
@@ -72,11 +80,31 @@ fn a_replica_that_moves_back_during_its_erasure_is_complete() {
     );
 }
 
+/// The lease of the killed process still runs when the new one sees the intent.
+#[test]
+fn a_target_that_restarts_carries_out_its_move() {
+    simulate("regressions::moves::a_target_that_restarts_carries_out_its_move", || {
+        let (mut scenario, machine, ids) = start(&[(None, None); 2]);
+        let ledger = scenario.as_admin(machine, async |client| write(&client, [1, 1, 1]).await);
+        let [source] = scenario.ensemble(machine, ledger);
+        let (from, to) = (ids[&source], ids[&(3 - source)]);
+        scenario.cluster.kill(3 - source, None);
+        scenario.as_admin(machine, async move |client| {
+            Planner::new(&client).begin_transfer(ledger, &[(from, to)].into(), 1).await.unwrap();
+        });
+        scenario.cluster.start(3 - source);
+        scenario.as_admin(machine, async move |client| {
+            await_ledger(&client, ledger, |it| it.bookies().contains(&to)).await;
+            assert_readable(&client, ledger).await;
+        });
+    });
+}
+
 /// Without a spare bookie, the bookies of a striped ledger can only exchange their places.
 #[test]
 fn bookies_swap_places_to_spread_a_ledger_over_racks() {
     simulate("regressions::moves::bookies_swap_places_to_spread_a_ledger_over_racks", || {
-        let (mut scenario, machine, _) = start(&[(None, None); 4]);
+        let (mut scenario, machine, ids) = start(&[(None, None); 4]);
         let ledger = scenario.as_admin(machine, async |client| {
             let options =
                 CreateOptions::default().with_replication(Replication::new(4, 2, 2).unwrap());
@@ -96,7 +124,10 @@ fn bookies_swap_places_to_spread_a_ledger_over_racks() {
             scenario.cluster.label(bookie, Some(rack), None);
         }
         scenario.restart_bookies();
-        scenario.run_for(30);
+        let before = ensemble.map(|bookie| ids[&bookie]);
+        scenario.as_admin(machine, async move |client| {
+            await_ledger(&client, ledger, |it| it.fragments[0].ensemble != before).await;
+        });
         ensemble[..2].iter().for_each(|bookie| scenario.cluster.kill(*bookie, None));
         scenario.as_admin(machine, async move |client| assert_readable(&client, ledger).await);
     });
@@ -124,11 +155,9 @@ fn closed_segments_follow_the_options_of_their_log_out_of_a_drained_group() {
                 for machine in 1..=3 {
                     catalog.set_drained(ids[&machine], true).await.unwrap();
                 }
-                sleep(Duration::from_secs(15)).await;
-                assert_eq!(
-                    bookies_of(&client, "orders").await,
-                    BTreeSet::from_iter((4..=6).map(|it| ids[&it]))
-                );
+                let ledger = catalog.log("orders").await.unwrap().unwrap().value.last().ledger;
+                let new_group = BTreeSet::from_iter((4..=6).map(|it| ids[&it]));
+                await_ledger(&client, ledger, |it| it.bookies() == new_group).await;
                 let segment = log.segments().await.unwrap().remove(0).metadata.unwrap();
                 assert_eq!(segment.placement().group, "new".parse().ok());
             });

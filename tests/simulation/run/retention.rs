@@ -17,7 +17,7 @@ use inkfast_protocol::{LedgerMetadata, LedgerState};
 use tokio::time::sleep;
 
 use super::{FAULTS_DURATION, Report, Run};
-use crate::audit::guard::{AuditedGuard, stall_until};
+use crate::audit::guard::{SimulatedGuard, stall_until};
 use crate::audit::{Audit, Removal, Rights};
 use crate::cluster::{Cluster, Shape};
 use crate::faults;
@@ -52,7 +52,7 @@ pub(crate) fn run(seed: u64, only: Option<&[usize]>) -> Report {
     };
     let mut cluster = Cluster::new(seed, shape, Box::new(program));
     crate::trace::start();
-    cluster.guard = &AuditedGuard;
+    cluster.guard = &SimulatedGuard { is_audited: true };
     shape.clients().for_each(|client| cluster.kill(client, None));
     let mut run = Run { cluster, oracle, may_fail: BTreeSet::new() };
     run.audit(&audit, &mut random, only);

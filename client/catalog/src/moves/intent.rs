@@ -57,12 +57,15 @@ impl Intent {
     }
 
     /// Drops the moves that no longer fit the ledger.
+    ///
+    /// Bookies swap no places in a ledger with lost entries. These may return while a target waits for the others.
     pub fn prune(&mut self, ledger: &LedgerMetadata) {
         self.moves.retain(|it| it.span(ledger).is_some());
         let sources: BTreeSet<_> = self.moves.iter().map(|it| (it.fragment, it.source)).collect();
+        let can_swap = ledger.lost_entries().is_empty();
         self.moves.retain(|it| {
             !ledger.fragment_of(it.fragment).ensemble.contains(&it.target)
-                || sources.contains(&(it.fragment, it.target))
+                || can_swap && sources.contains(&(it.fragment, it.target))
         });
     }
 

@@ -94,6 +94,12 @@ impl Fixture {
     }
 }
 
+fn lose_first_entry(ledger: &mut LedgerMetadata) {
+    let mut collector = inkfast_protocol::lost::Collector::new(ledger);
+    collector.push(true);
+    ledger.set_lost_entries(&collector.finish(), "admin", 0);
+}
+
 #[tokio::test]
 async fn the_source_erases_only_after_the_target_has_published_and_verified() {
     let it = Fixture::new().await;
@@ -155,10 +161,29 @@ async fn no_bookie_erases_what_may_be_the_last_replica_of_a_lost_entry() {
     let it = Fixture::new().await;
     let mut known = it.known().await;
     let (version, mut damaged) = (known.version, known.value.clone());
-    let mut collector = inkfast_protocol::lost::Collector::new(&damaged);
-    collector.push(true);
-    damaged.set_lost_entries(&collector.finish(), "admin", 0);
+    lose_first_entry(&mut damaged);
     it.catalog.replace(&mut known, version, damaged).await.unwrap();
     it.verify(SOURCE).await;
     assert!(it.erasure(TARGET).await.is_none());
+}
+
+#[tokio::test]
+async fn bookies_swap_no_places_in_a_ledger_with_lost_entries() {
+    let mut ledger = Fixture::new().await.known().await.value;
+    ledger.replication = inkfast_protocol::Replication::new(2, 1, 1).unwrap();
+    ledger.fragments[0].ensemble = vec![SOURCE, TARGET];
+    let moves = [(0, SOURCE, TARGET), (1, TARGET, SOURCE)].map(|(place, source, target)| Move {
+        fragment: EntryId::FIRST,
+        place,
+        source,
+        target,
+        bytes: 0,
+        outcome: None,
+    });
+    let mut intent = Intent { moves: moves.into(), ..Intent::default() };
+    intent.prune(&ledger);
+    assert_eq!(intent.moves.len(), 2);
+    lose_first_entry(&mut ledger);
+    intent.prune(&ledger);
+    assert_eq!(intent.moves, []);
 }
