@@ -134,10 +134,12 @@ impl Corrections {
             return Ok(false);
         }
         let Some(known) = catalog.existing_ledger(ledger).await? else { return Ok(false) };
-        let moves = plans::improve(targets, &known.value);
-        let mut intent = Intent { moves, ..Intent::default() };
-        intent.prune(&known.value);
+        let intent = Intent { moves: plans::improve(targets, &known.value), ..Intent::default() };
+        let mut possible = intent.clone();
+        possible.prune(&known.value);
+        // A part of the plan may be no improvement.
         Ok(!intent.moves.is_empty()
+            && possible == intent
             && catalog.plan_moves(&known, None, &intent, &targets.roster).await?.is_some())
     }
 

@@ -107,8 +107,19 @@ pub(crate) async fn run(
 
 impl Claims {
     /// Claims a ledger, unless it is claimed.
-    pub(super) fn claim(&self, ledger: LedgerId) -> Option<Claim> {
+    fn claim(&self, ledger: LedgerId) -> Option<Claim> {
         self.0.lock().insert(ledger).then(|| Claim(self.clone(), ledger))
+    }
+
+    /// Claims a ledger as soon as it is free.
+    pub(super) async fn wait_for(&self, ledger: LedgerId) -> Claim {
+        let mut backoff = Backoff::from_millis(5, 1000);
+        loop {
+            match self.claim(ledger) {
+                Some(claim) => return claim,
+                None => backoff.wait().await,
+            }
+        }
     }
 }
 

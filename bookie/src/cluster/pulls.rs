@@ -13,11 +13,12 @@ use inkfast_control::planner::Planner;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::{BookieId, LedgerId, MetadataVersion, Versioned};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::fetch::next_missing;
 use super::moved_replicas::Claims;
 use super::own_replicas::OwnReplicas;
+use crate::directories::BY_OPERATOR;
 
 /// How many ledgers are pulled at once.
 const LEDGERS_MAX: usize = 64;
@@ -25,8 +26,10 @@ const LEDGERS_MAX: usize = 64;
 const BYTES_MAX: u64 = 16 << 20;
 /// What each intent adds to the time between two looks at all of them.
 const PAUSE_PER_INTENT: Duration = Duration::from_micros(20);
-/// The time before a pull is repeated, because the metadata has changed or the ledger is being erased.
+/// The time before a pull is repeated, because the metadata has changed.
 const CONFLICT_PAUSE: Duration = Duration::from_millis(50);
+/// How long a pull waits for the erasure of its ledger.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time before a pull is repeated after an error of the metastore.
 const ERROR_PAUSE: Duration = Duration::from_secs(1);
 
@@ -158,10 +161,17 @@ impl OwnReplicas {
         intent: Versioned<Intent>,
         claims: &Claims,
     ) -> Result<bool, Error> {
-        let Some(_claim) = claims.claim(ledger) else { return Ok(false) };
+        let claim = timeout(CLAIM_TIMEOUT, claims.wait_for(ledger)).await;
         let (catalog, mut rest) = (self.client.catalog(), Intent::default());
         if let Some(known) = catalog.existing_ledger(ledger).await? {
-            let Err(error) = self.fetch_moves(&known, &intent.value).await else {
+            let refuse = |why: &str| Err(Error::Invalid(why.to_owned()));
+            let is_withdrawn = *self.directories.read_only_by_operator().borrow();
+            let fetched = match claim {
+                Err(_) => refuse("the erasure of an earlier replica does not end"),
+                Ok(_) if is_withdrawn => refuse(BY_OPERATOR),
+                Ok(_) => self.fetch_moves(&known, &intent.value).await,
+            };
+            let Err(error) = fetched else {
                 let target = (self.bookie, self.process);
                 return Ok(catalog.publish_moves(target, &known, &intent).await?);
             };

@@ -6,7 +6,7 @@ use std::ops::{Bound, Range, RangeBounds, RangeInclusive};
 use std::time::Duration;
 
 use inkfast_protocol::reader::{Preferences, Reader, ReaderAction};
-use inkfast_protocol::{BookieId, Entry, EntryId, LedgerId};
+use inkfast_protocol::{BookieId, Entry, EntryId, LedgerId, Versioned};
 use inkfast_wire::Backoff;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
@@ -111,7 +111,7 @@ async fn try_read(
 ) -> Result<(), Error> {
     check_readable(reader, last).await?;
     loop {
-        let metadata = reader.metadata();
+        let Versioned { version, value: metadata } = reader.versioned_metadata();
         let ledger = metadata.ledger;
         let (place, asked_last) = reader.replica.unzip();
         let lost_entries = metadata.lost_entries();
@@ -119,7 +119,7 @@ async fn try_read(
         if let Some(Range { start: from, end: to }) = hole.clone().filter(|it| it.start == *next) {
             // An admin may have revoked the loss since the metadata was read.
             let newest = reader.catalog.ledger(ledger).await?;
-            if newest.value.lost_entries() != lost_entries {
+            if newest.version > version && newest.value.lost_entries() != lost_entries {
                 reader.note_metadata(newest);
                 continue;
             }
@@ -150,8 +150,9 @@ async fn try_read(
         let ensemble = &newest.value.fragment_of(*next).ensemble;
         let has_changed = *ensemble != metadata.fragment_of(*next).ensemble
             || newest.value.lost_entries() != lost_entries;
+        let is_newer = newest.version > version;
         reader.note_metadata(newest);
-        if !has_changed {
+        if !(is_newer && has_changed) {
             return ended;
         }
         tracing::info!(%ledger, %lost, "entry unreadable on this ensemble, retrying on the new one");

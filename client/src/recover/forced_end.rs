@@ -64,13 +64,23 @@ pub(crate) async fn examine(
     // A fragment begins only after every entry before it is confirmed.
     let before = fragment.first.previous();
     let mut remains = Remains::new(metadata, before, fragment.length_before);
+    let mut gone = BTreeSet::new();
     for (bookie, found, refusal) in join_all(asked).await {
         if let Some(why) = refusal.as_ref().and_then(denial) {
             // The bookie may have later entries, and is not lost.
             return Err(Error::PermissionDenied(why.to_owned()));
         }
         remains.missing.extend(refusal.map(|refusal| (bookie, refusal)));
-        let Some((confirmed, last)) = found else { continue };
+        let Some((confirmed, last)) = found else {
+            gone.insert(bookie);
+            continue;
+        };
+        let last = last.map_err(|why| {
+            Error::Invalid(format!(
+                "bookie {bookie} has entries of ledger {ledger}, and cannot read them now ({why}): repeat the \
+                 command later, or stop that bookie to give them up"
+            ))
+        })?;
         remains.confirmed = remains.confirmed.max(confirmed);
         if let Some(last) = last.filter(|last| Some(last.id()) > remains.last) {
             remains.last = Some(last.id());
@@ -78,7 +88,7 @@ pub(crate) async fn examine(
             remains.confirmed = remains.confirmed.max(last.header().last_add_confirmed);
         }
     }
-    remains.with_losses(connections, catalog).await
+    remains.with_losses(connections, catalog, gone).await
 }
 
 /// Finds the lost entries of a closed ledger.
@@ -91,7 +101,7 @@ pub(crate) async fn examine_closed(
     let LedgerState::Closed { last, length } = metadata.value.state else {
         return Err(Error::Invalid(format!("ledger {ledger} is not closed: recover it first")));
     };
-    Remains::new(metadata, last, length).with_losses(connections, catalog).await
+    Remains::new(metadata, last, length).with_losses(connections, catalog, BTreeSet::new()).await
 }
 
 impl Remains {
@@ -100,13 +110,13 @@ impl Remains {
         Self { metadata, last, length, confirmed: last, missing, lost, awaited }
     }
 
-    /// Adds the lost entries. The admin gives up the `missing` bookies by closing the ledger without them.
+    /// Adds the lost entries. The admin gives up the bookies that are `gone` by closing the ledger without them.
     async fn with_losses(
         self,
         connections: &Connections,
         catalog: &Catalog,
+        mut gone: BTreeSet<BookieId>,
     ) -> Result<Self, Error> {
-        let mut gone: BTreeSet<_> = self.missing.iter().map(|(bookie, _)| *bookie).collect();
         for bookie in self.metadata.value.bookies() {
             gone.extend(catalog.is_decommissioned(bookie).await?.then_some(bookie));
         }
@@ -117,25 +127,25 @@ impl Remains {
 }
 
 /// Returns the last add confirmed that a bookie knows, and its last entry from `first` on with an
-/// intact replica.
+/// intact replica. The inner error is that of a bookie that has responded, and then cannot tell.
 async fn examine_bookie(
     connections: &Connections,
     bookie: BookieId,
     (ledger, first): (LedgerId, EntryId),
     fence: bool,
-) -> Result<(Option<EntryId>, Option<Entry>), Refusal> {
+) -> Result<(Option<EntryId>, Result<Option<Entry>, Refusal>), Refusal> {
     let status = connections.status(bookie, ledger, fence, connections.deadlines().add).await?;
     let confirmed = status.last_add_confirmed.map(EntryId::new);
     let mut end = status.last_entry.map(EntryId::new);
     while let Some(last) = end.filter(|last| *last >= first) {
         let from = first.max(EntryId::new(last.get().saturating_sub(STEP_ENTRIES - 1)));
         let entries = (from.get()..=last.get()).map(EntryId::new).collect();
-        if let Some(found) = last_copy(connections, bookie, ledger, entries).await? {
-            return Ok((confirmed, Some(found)));
+        match last_copy(connections, bookie, ledger, entries).await {
+            Ok(None) => end = from.previous(),
+            found => return Ok((confirmed, found)),
         }
-        end = from.previous();
     }
-    Ok((confirmed, None))
+    Ok((confirmed, Ok(None)))
 }
 
 /// Returns the last of some entries that a bookie has an intact replica of.
@@ -148,9 +158,7 @@ async fn last_copy(
     let mut found = Ok(None);
     let note = |response: ReadResponse| match response.copy {
         Ok(entry) if found.is_ok() => found = Ok(Some(entry)),
-        Err(refusal) if response.is_unresponsive || denial(&refusal).is_some() => {
-            found = Err(refusal)
-        }
+        Err(refusal) if response.is_unresponsive || !refusal.is_missing() => found = Err(refusal),
         _ => {}
     };
     losses::read(connections, bookie, ledger, entries, note).await;

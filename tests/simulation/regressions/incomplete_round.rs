@@ -21,7 +21,8 @@ fn a_bookie_tries_again_to_complete_its_copies() {
         scenario.cluster.kill(one, None);
         scenario.cluster.kill(two, None);
         scenario.cluster.start(without);
-        scenario.run_for(5);
+        // This is long enough for the first fetch to fail.
+        scenario.run_for(30);
         scenario.cluster.start(one);
         scenario.cluster.start(two);
         scenario.run_for(60);

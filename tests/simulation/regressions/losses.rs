@@ -192,3 +192,24 @@ fn a_forced_close_keeps_the_entries_of_a_bookie_that_cannot_store_the_fence() {
         },
     );
 }
+
+#[test]
+fn a_read_error_does_not_shorten_a_forced_close() {
+    simulate("regressions::losses::a_read_error_does_not_shorten_a_forced_close", || {
+        let (mut scenario, machine, _) = start(&[(None, None); 3]);
+        let (ledger, [holder, others @ ..]) = scenario.create::<3>(machine, Replication::DEFAULT);
+        scenario.append(ledger, 40).unwrap();
+        scenario.run_for(10);
+        // The holder has no entry in its cache afterwards.
+        scenario.restart_bookies();
+        others.into_iter().for_each(|bookie| scenario.cluster.stop(bookie));
+        let disk = scenario.cluster.disk(holder, 0);
+        let journal = disk.list().unwrap().into_iter().filter(|name| name.starts_with("log-"));
+        journal.for_each(|name| disk.fail_reads(&name, true));
+        let remains = scenario.as_admin(machine, async move |admin| {
+            admin.recover_ledger(ledger).await.unwrap_err();
+            admin.examine_remains(ledger).await
+        });
+        assert!(remains.unwrap_err().to_string().contains("cannot read them now"));
+    });
+}

@@ -50,7 +50,8 @@ fn a_replica_that_moves_back_during_its_erasure_is_complete() {
             scenario.cluster.stop(2);
             scenario.run_for(1);
             let ledgers = scenario.as_admin(machine, async |client| {
-                join_all((0..60).map(|_| write(&client, [1, 1, 1]))).await
+                // The bookie judges these in several waves, and erases them after the last.
+                join_all((0..200).map(|_| write(&client, [1, 1, 1]))).await
             });
             scenario.cluster.start(2);
             scenario.run_for(5);
@@ -68,7 +69,7 @@ fn a_replica_that_moves_back_during_its_erasure_is_complete() {
             scenario.as_admin(machine, async move |client| {
                 let planner = Planner::new(&client);
                 let move_back = async |(step, ledger): (u64, _)| {
-                    sleep(Duration::from_millis(step * 100)).await;
+                    sleep(Duration::from_millis(step * 40)).await;
                     planner.transfer(ledger, &[(spare, first)].into()).await.unwrap();
                     // No event shows that an erasure does not happen.
                     sleep(Duration::from_secs(30)).await;

@@ -55,7 +55,7 @@ pub(crate) fn findings(losses: &Losses, logs: &Logs) -> Vec<Finding> {
             };
         let text = format!(
             "{what} have no complete replica: if this persists and no lost disk can return, run `inkfast ledger \
-             recover {ledger} --accept-loss`, which gives up only the entries that no bookie has"
+             recover {ledger} --accept-loss`, which shows the entries that no bookie has, and gives them up with --yes"
         );
         Finding { logs: log.iter().cloned().collect(), ..Finding::unhealthy(text) }
     };

@@ -132,7 +132,7 @@ pub(crate) fn replace(
         (true, false) => Err(Error::Invalid(format!(
             "cannot re-replicate ledger {id}: all bookies of some entries are down; start one of them, or if they \
              are lost, run `inkfast bookie decommission ID --accept-loss` for each, and then `inkfast ledger recover \
-             {id} --accept-loss`"
+             {id} --accept-loss --yes`"
         ))),
         (true, true) => {
             let group =
