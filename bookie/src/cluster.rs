@@ -1,8 +1,9 @@
 //! What the bookie does about itself in the cluster: its registration, its own replicas, its mirror, and the detection
-//! of a previous process or of rolled-back directories. The work for the whole cluster is in [`inkfast_control`].
+//! of a previous process or of a rollback. The work for the whole cluster is in [`inkfast_control`].
 
 pub(crate) mod fetch;
 pub(crate) mod garbage_collection;
+pub(crate) mod history;
 pub(crate) mod mirror;
 pub(crate) mod moved_replicas;
 pub(crate) mod newcomer;

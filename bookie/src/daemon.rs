@@ -38,11 +38,10 @@ use crate::directories::{LedgerDirectories, OpenedDirectories};
 use crate::memory_budget::{DEFAULT_BYTES, MIN_BYTES};
 use crate::service::BookieService;
 use crate::service::access::LedgerAccess;
-use crate::service::writers::Writers;
 use crate::store::NewLedgerId;
 use crate::store::maintenance::{compaction, scrub};
 
-use claim::{check_history, claim_directories, started_with};
+use claim::{check_directories, claim_directories, started_with};
 pub use config::{Config, Options};
 
 mod claim;
@@ -105,31 +104,33 @@ impl Bookie {
         config.rack = config.rack.as_deref().and_then(rack_label);
         let process = Uuid::new_v4();
         let metastore = Endpoint::client(&config.net, &config.identity, process, None)?;
-        let remote = RemoteMetastore::new(&metastore, config.metastore.clone(), DEFAULT_TIMEOUT);
-        let remote = Arc::new(remote);
+        let members = config.metastore.clone();
+        let remote = Arc::new(RemoteMetastore::new(&metastore, members, DEFAULT_TIMEOUT));
         let catalog = Catalog::new(Arc::clone(&remote) as Arc<dyn Metastore>);
-        let (claimed, predecessor) =
+        let (claimed, predecessor, history) =
             claim_directories(&config, options, &metastore, &remote, &catalog).await?;
         let (bookie, OpenedDirectories { directories, store_tasks, monitor }) =
             open_directories(&config, &catalog, claimed).await?;
         let endpoint = listen(&config, &bookie).await?;
         // Before the first stream is served.
-        let (states, writers) = check_history(&remote, predecessor, process, &directories).await?;
+        let (states, writers) =
+            check_directories(&remote, (predecessor, options), process, &directories).await?;
         retention::begin(&catalog).await;
-        let mut maintenance =
-            start_maintenance(&directories, catalog.clone(), bookie.id, config.scrub_rate);
         let client = repair_client(&metastore, &catalog, &config);
+        let replicas = OwnReplicas {
+            fetcher: Fetcher::new(client.clone(), bookie.id),
+            client,
+            bookie: bookie.id,
+            process,
+            directories: directories.clone(),
+            writers,
+            history,
+        };
+        let mut maintenance = start_maintenance(&replicas, config.scrub_rate);
         let (failures, unenforced) = watch::channel(Vec::new());
-        let repairs = start_repairs(&directories, client, &writers, bookie.id, process, failures);
-        maintenance.extend(repairs);
-        let parts = (directories.clone(), writers, unenforced);
-        let service = serve_clients(
-            endpoint.clone(),
-            metastore.clone(),
-            parts,
-            catalog.clone(),
-            options.max_clients,
-        );
+        maintenance.extend(start_repairs(replicas.clone(), failures));
+        let endpoints = (endpoint.clone(), metastore.clone());
+        let service = serve_clients(endpoints, replicas.clone(), unenforced, options.max_clients);
         let registrar = Registrar {
             metastore: remote,
             bookie: bookie.id,
@@ -138,14 +139,14 @@ impl Bookie {
             certificate: Some(config.identity),
             space: directories.space(),
             read_only: directories.read_only(),
+            is_refusing: replicas.history.is_refusing(),
             lease: options.lease,
             process,
             started: started_with(&directories, &states),
             directories: directories.clone(),
         };
-        let (registered, is_registered) = oneshot::channel();
-        let (stop_registrar, stop) = oneshot::channel();
-        let (stop_marks, last_marks) = oneshot::channel();
+        let [(registered, is_registered), (stop_registrar, stop), (stop_marks, last_marks)] =
+            std::array::from_fn(|_| oneshot::channel());
         let marks =
             stale_directories::publish_marks(catalog, bookie.id, directories, states, last_marks);
         let (newer, replaced) = mpsc::channel(1);
@@ -166,10 +167,7 @@ impl Bookie {
             replaced,
         };
         // This waits if the metastore has become unavailable. The registrar logs that.
-        match is_registered.await {
-            Ok(()) => Ok(started),
-            Err(_) => Err(started.failed().await),
-        }
+        if is_registered.await.is_ok() { Ok(started) } else { Err(started.failed().await) }
     }
 
     /// Returns the address that the bookie listens on.
@@ -221,20 +219,15 @@ impl Bookie {
 
 /// Serves clients, subject to the ACLs.
 async fn serve_clients(
-    endpoint: Endpoint,
-    metastore: Endpoint,
-    (directories, writers, unenforced): (
-        LedgerDirectories,
-        Writers,
-        watch::Receiver<Vec<UnenforcedPolicy>>,
-    ),
-    catalog: Catalog,
+    (endpoint, metastore): (Endpoint, Endpoint),
+    OwnReplicas { client, directories, writers, history, .. }: OwnReplicas,
+    unenforced: watch::Receiver<Vec<UnenforcedPolicy>>,
     max_clients: usize,
 ) {
-    let (access, follow) = LedgerAccess::load(catalog).await;
+    let (access, follow) = LedgerAccess::load(client.catalog().clone()).await;
     let service = BookieService::new(directories, access)
         .with_writers(writers)
-        .with_metastore(metastore)
+        .with_metastore(metastore, history)
         .with_unenforced(unenforced);
     tokio::select! {
         () = serve_with(endpoint, service, max_clients) => {}
@@ -346,17 +339,15 @@ fn new_ledger_ids(catalog: Catalog) -> NewLedgerId {
     })
 }
 
-fn start_maintenance(
-    directories: &LedgerDirectories,
-    catalog: Catalog,
-    bookie: BookieId,
-    scrub_rate: Option<u64>,
-) -> Vec<Task> {
+fn start_maintenance(replicas: &OwnReplicas, scrub_rate: Option<u64>) -> Vec<Task> {
+    let OwnReplicas { client, history, bookie, directories, .. } = replicas;
+    let (catalog, bookie) = (client.catalog(), *bookie);
     let mirror = Task::new(
         "catalog mirror",
-        tokio::spawn(mirror::run(catalog.clone(), directories.clone())),
+        tokio::spawn(mirror::run(catalog.clone(), history.clone(), directories.clone())),
     );
-    let collection = garbage_collection::run(catalog, bookie, directories.clone());
+    let collection =
+        garbage_collection::run(catalog.clone(), history.clone(), bookie, directories.clone());
     let mut tasks = vec![mirror, Task::new("garbage collection", tokio::spawn(collection))];
     for (store, free_space) in directories.stores_with_free_space() {
         let compaction = compaction::run(store.clone(), free_space);
@@ -394,22 +385,11 @@ fn repair_client(metastore: &Endpoint, catalog: &Catalog, config: &Config) -> Cl
 
 /// Starts the tasks that complete, move and remove replicas, and the retention of logs.
 fn start_repairs(
-    directories: &LedgerDirectories,
-    client: Client,
-    writers: &Writers,
-    bookie: BookieId,
-    process: Uuid,
+    replicas: OwnReplicas,
     unenforced: watch::Sender<Vec<UnenforcedPolicy>>,
 ) -> [Task; 8] {
+    let OwnReplicas { client, bookie, directories, .. } = replicas.clone();
     let planner = Planner::new(&client);
-    let replicas = OwnReplicas {
-        client: client.clone(),
-        fetcher: Fetcher::new(client.clone(), bookie),
-        bookie,
-        process,
-        directories: directories.clone(),
-        writers: writers.clone(),
-    };
     let (awaiting, awaiting_end) = watch::channel(BTreeSet::new());
     let checks = replica_checks::run(replicas.clone(), awaiting);
     let retention = retention::run(client, planner.roster.clone(), bookie, unenforced);
@@ -417,7 +397,7 @@ fn start_repairs(
     let (claims, (abandon, abandoned)) = (Claims::default(), mpsc::channel(ABANDONED_PULLS_MAX));
     let pulls = pulls::run(replicas.clone(), planner.clone(), claims.clone(), abandon);
     let removal = moved_replicas::run(replicas.clone(), claims, abandoned);
-    let operator = read_only::run(planner.roster.clone(), bookie, directories.clone());
+    let operator = read_only::run(planner.roster.clone(), bookie, directories);
     let repairs = repair::run(planner, bookie, awaiting_end);
     [
         Task::new("read-only setting", tokio::spawn(operator)),

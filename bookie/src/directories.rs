@@ -4,6 +4,7 @@
 //! `assignment` finds or chooses it.
 
 use std::convert::Infallible;
+use std::io;
 use std::mem;
 use std::ops::Deref;
 use std::path::Path;
@@ -13,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::{join_all, select};
+use inkfast_catalog::history::History;
 use inkfast_disk::{Executor, MinFree, Space};
 use inkfast_protocol::gate::AddSource;
 use inkfast_protocol::{LedgerId, Refusal};
@@ -41,7 +43,7 @@ mod health;
 pub(crate) mod identity;
 mod incarnation;
 pub(crate) mod mirror_file;
-mod numbers;
+pub(crate) mod numbers;
 pub(crate) mod open_directory;
 pub(crate) mod ownership;
 #[cfg(test)]
@@ -63,6 +65,8 @@ struct Shared {
     has_lost_replicas: AtomicBool,
     /// The revision of the mirror of the catalog, while that is kept up to date.
     mirrored: watch::Sender<Option<u64>>,
+    /// Whether a directory has a mirror that was set aside.
+    has_set_aside: AtomicBool,
     /// Ends the mirror's pause between two writes.
     mirror_awaited: Notify,
     assignments: Mutex<Assignments>,
@@ -146,6 +150,7 @@ impl LedgerDirectories {
             unavailable: unavailable.iter().map(ToString::to_string).collect(),
             has_lost_replicas: AtomicBool::new(false),
             mirrored: watch::Sender::default(),
+            has_set_aside: AtomicBool::new(false),
             mirror_awaited: Notify::new(),
             assignments: Mutex::default(),
             by_operator,
@@ -236,13 +241,13 @@ impl LedgerDirectories {
         self.0.open.iter().map(|directory| (&directory.store, directory.gauge.free_space()))
     }
 
-    /// Refuses the writers of all ledgers below this id as fenced. When it returns, all that they
-    /// added before is answered, unless a disk hangs.
-    pub(crate) async fn fence_writers_below(&self, first: LedgerId) {
-        // Errors are ignored: a store that has failed acknowledges nothing more, and a hanging disk
-        // must not keep the others from being used.
+    /// Refuses the writers of all ledgers below this id as fenced. Fails unless all that they added before is answered.
+    pub(crate) async fn fence_writers_below(&self, first: LedgerId) -> Result<(), Refusal> {
         let fencing = self.stores().map(|store| store.fence_writers_below(first));
-        join_all(fencing.map(|fencing| timeout(RESPONSE_TIMEOUT, fencing))).await;
+        let fenced = join_all(fencing.map(|fencing| timeout(RESPONSE_TIMEOUT, fencing))).await;
+        let late =
+            || Refusal::Unknown("a disk has not finished the adds before the fence".to_owned());
+        fenced.into_iter().try_for_each(|fenced| fenced.map_err(|_| late())?)
     }
 
     /// Sets whether writers are refused because an operator wants that.
@@ -311,6 +316,33 @@ impl LedgerDirectories {
     /// Returns whether the mirror is kept up to date.
     pub(crate) fn has_mirror(&self) -> bool {
         self.0.mirrored.borrow().is_some()
+    }
+
+    /// Returns whether a directory has a mirror that was set aside.
+    pub(crate) fn has_set_aside(&self) -> bool {
+        self.0.has_set_aside.load(Ordering::Relaxed)
+    }
+
+    /// Sets the mirrors aside that a restore has lost, or removes those that it has used. Fails if that is not done in
+    /// the directory that gets the `next` mirror.
+    pub(crate) async fn follow_restore(&self, history: &History, next: &Path) -> io::Result<()> {
+        let mut has_any = false;
+        for directory in self.open_directories() {
+            let history = history.clone();
+            let following = directory.on_disk(move |disk| {
+                mirror_file::follow_restore(&*disk, &history)?;
+                mirror_file::list_set_aside(&*disk)
+            });
+            match following.await {
+                Ok(set_aside) => has_any |= !set_aside.is_empty(),
+                Err(error) if directory.path() == next => return Err(error),
+                Err(error) => {
+                    tracing::warn!(dir = %directory.path().display(), %error, "cannot set a mirror aside");
+                }
+            }
+        }
+        self.0.has_set_aside.store(has_any, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Sets the revision of the mirror, and returns the one before.

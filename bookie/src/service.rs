@@ -14,6 +14,7 @@ use tokio::sync::Semaphore;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::cluster::history::HistoryCheck;
 use crate::directories::{LedgerDirectories, LedgerStore};
 
 use access::LedgerAccess;
@@ -57,6 +58,7 @@ pub(crate) struct BookieService {
     is_standby: bool,
     /// The endpoint of the bookie's connections to the metastore.
     metastore: Option<Endpoint>,
+    history: Option<HistoryCheck>,
 }
 
 impl Service for BookieService {
@@ -73,9 +75,13 @@ impl Service for BookieService {
                 {
                     bookie.serve_restore(&frame, stream).await
                 }
-                kind::LIST_HOLDINGS => bookie.serve_holdings(&frame, stream).await,
+                kind::LIST_HOLDINGS if !self.is_standby || peer.name.role == Role::Admin => {
+                    bookie.serve_holdings(&frame, stream).await
+                }
                 _ if self.is_standby => {
-                    let why = "the bookie is starting, and waits for the metastore".to_owned();
+                    let why = self.history.as_ref().map(HistoryCheck::describe).unwrap_or_default();
+                    let why =
+                        format!("the bookie is starting, and waits for the metastore ({why})");
                     refuse(&mut stream.sender, Refusal::Unknown(why)).await
                 }
                 kind::OPEN_SESSION => bookie.serve_adds(frame, stream).await,
@@ -85,7 +91,7 @@ impl Service for BookieService {
                 kind::CHECK_REPLICAS => bookie.serve_replicas(&frame, stream).await,
                 kind::GET_ENDS => bookie.serve_ends(&frame, stream).await,
                 kind::GET_LOAD => bookie.serve_load(stream).await,
-                kind::PROBE => bookie.serve_probe(stream).await,
+                kind::PROBE => bookie.serve_probe(&frame, stream).await,
                 other => {
                     let refusal =
                         bad_request(format!("a stream cannot begin with a frame of kind {other}"));
@@ -123,11 +129,12 @@ impl BookieService {
             unsent,
             is_standby: false,
             metastore: None,
+            history: None,
             unenforced: None,
         }
     }
 
-    /// Returns the service of a bookie that waits for the metastore. It knows no ACLs, so only admins may connect.
+    /// Returns the service of a bookie that waits for the metastore. It knows no ACLs, so it serves only admins.
     pub(crate) fn standby(directories: LedgerDirectories) -> Self {
         Self { is_standby: true, ..Self::new(directories, LedgerAccess::default()) }
     }
@@ -137,9 +144,10 @@ impl BookieService {
         Self { writers, ..self }
     }
 
-    /// Sets the endpoint that is to refuse the old members of the metastore once a restore has begun.
-    pub(crate) fn with_metastore(self, endpoint: Endpoint) -> Self {
-        Self { metastore: Some(endpoint), ..self }
+    /// Sets the endpoint that is to refuse the old members of the metastore once a restore has begun, and the check
+    /// of its history.
+    pub(crate) fn with_metastore(self, endpoint: Endpoint, history: HistoryCheck) -> Self {
+        Self { metastore: Some(endpoint), history: Some(history), ..self }
     }
 
     /// Sets the source of the retention policies that the bookie reports as unenforced.

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures::future::{BoxFuture, FutureExt};
 use inkfast_disk::{Disk, Executor, is_shortage};
 use inkfast_protocol::messages::Load;
-use inkfast_protocol::{EntryId, LedgerId, Refusal};
+use inkfast_protocol::{EntryId, LedgerId, Refusal, WriterId};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use uuid::Uuid;
@@ -234,6 +234,23 @@ impl Store {
             Err(index) => LedgerStatus::of(self.indexed(index, ledger).await?),
         };
         if status.deleted { Err(Refusal::Deleted) } else { Ok(status) }
+    }
+
+    /// Returns whether the store has entries of another ledger with this id than the one of this writer. A metastore
+    /// that was rolled back issues ids again.
+    pub(crate) async fn has_namesake(
+        &self,
+        ledger: LedgerId,
+        writer: WriterId,
+    ) -> Result<bool, Refusal> {
+        let is_other = match self.status(ledger).await {
+            Err(Refusal::Deleted) => false,
+            status => status?.writer.is_some_and(|stored| stored != writer),
+        };
+        if is_other {
+            tracing::error!(%ledger, "the metastore has issued a ledger id twice: keeping the entries");
+        }
+        Ok(is_other)
     }
 
     /// Returns whether the store has records of a ledger. One whose first record was on its way to

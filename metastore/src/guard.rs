@@ -53,6 +53,13 @@ pub trait Guard: Debug + Send + Sync {
         Ok(Transaction::new())
     }
 
+    /// Returns a transaction that the leader commits before the first change of each term. The changes from then on are
+    /// an *era*, whose random id is `era`. A metastore that was rolled back never continues an era, so a record of
+    /// the eras tells its history from the original one.
+    fn begin_era(&self, _era: u64, _read: &ReadKey<'_>) -> Result<Transaction, StateError> {
+        Ok(Transaction::new())
+    }
+
     /// Authorizes reading a single key. Scans and watches are not checked.
     fn judge_read(
         &self,

@@ -208,4 +208,15 @@ pub trait Metastore: Send + Sync {
     fn newest_generation(&self) -> u64 {
         0
     }
+
+    /// Describes the outcome of this client's last request to each member.
+    #[doc(hidden)]
+    fn describe_members(&self) -> String {
+        String::new()
+    }
+
+    /// Returns the id of the [era](guard::Guard::begin_era) of this client's latest commit, or 0 if it is unknown.
+    fn latest_era(&self) -> u64 {
+        0
+    }
 }

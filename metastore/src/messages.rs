@@ -265,6 +265,18 @@ pub fn answer_from_frame(frame: Frame) -> Result<Result<Answer, Error>, String> 
     decode_answer(frame.body)
 }
 
+/// Encodes the response to a transaction that was committed in an era.
+#[doc(hidden)]
+pub fn committed_frame(version: Version, era: u64) -> Frame {
+    let body = Some(AnswerBody::Committed(version.get()));
+    Frame::message(KIND_ANSWER, &proto::Answer { body, era })
+}
+
+/// Returns the era in the response to a committed transaction.
+pub(crate) fn era_in(frame: &Frame) -> u64 {
+    proto::Answer::decode(frame.body.clone()).map_or(0, |answer| answer.era)
+}
+
 /// Encodes the response to [`Request::Status`]. The release is part of the handshake instead.
 #[doc(hidden)]
 pub fn status_frame(report: MemberReport) -> Frame {
@@ -275,11 +287,12 @@ pub fn status_frame(report: MemberReport) -> Frame {
         rack,
         capacity_bytes,
         free_bytes,
+        backup_failure: report.backup_failure,
         certificate_renew_at_ms: certificate.as_ref().and_then(|it| it.renew_at_ms),
         certificate_rejected: certificate.and_then(|it| it.rejected),
         ..status.into()
     });
-    Frame::message(KIND_ANSWER, &proto::Answer { body: Some(body) })
+    Frame::message(KIND_ANSWER, &proto::Answer { body: Some(body), era: 0 })
 }
 
 /// Decodes the response to [`Request::Status`], or returns why it is none.
@@ -303,6 +316,7 @@ pub(crate) fn status_from_frame(frame: Frame) -> Result<MemberReport, String> {
         rack: message.rack,
         capacity_bytes: message.capacity_bytes,
         free_bytes: message.free_bytes,
+        backup_failure: message.backup_failure,
     })
 }
 
@@ -337,7 +351,7 @@ pub(crate) fn encode_answer(answer: Result<Answer, Error>) -> Vec<u8> {
             AnswerBody::Unavailable(why)
         }
     };
-    proto::Answer { body: Some(body) }.encode_to_vec()
+    proto::Answer { body: Some(body), era: 0 }.encode_to_vec()
 }
 
 /// Decodes the body of an answer, or returns why it is not valid.

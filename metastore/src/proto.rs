@@ -77,6 +77,9 @@ pub mod request {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Answer {
+    /// With `committed`: the id of the leader's era, if it records eras.
+    #[prost(fixed64, tag = "16")]
+    pub era: u64,
     #[prost(
         oneof = "answer::Body",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
@@ -342,6 +345,9 @@ pub struct Status {
     /// The free space on it. Earlier releases omit it.
     #[prost(uint64, optional, tag = "17")]
     pub free_bytes: ::core::option::Option<u64>,
+    /// Why the member's last scheduled backup has failed, if it has.
+    #[prost(string, optional, tag = "18")]
+    pub backup_failure: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Member {

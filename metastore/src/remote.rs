@@ -5,6 +5,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -343,6 +344,14 @@ impl Metastore for RemoteMetastore {
 
     fn newest_generation(&self) -> u64 {
         self.endpoint.newest_generation()
+    }
+
+    fn describe_members(&self) -> String {
+        self.leader.members().describe()
+    }
+
+    fn latest_era(&self) -> u64 {
+        self.leader.era.load(Ordering::Relaxed)
     }
 }
 

@@ -59,6 +59,8 @@ pub struct MemberReport {
     pub capacity_bytes: Option<u64>,
     /// The free space on it.
     pub free_bytes: Option<u64>,
+    /// Why the member's last scheduled backup has failed, if it has.
+    pub backup_failure: Option<String>,
 }
 
 /// A member of a metastore.

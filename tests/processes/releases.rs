@@ -211,6 +211,8 @@ fn commands_and_options_of_earlier_releases_exist() {
 /// bracket says that it takes a value.
 fn flags(help: &str) -> Vec<String> {
     let names = help.trim().split("  ").next().unwrap_or_default();
+    // A value may have become optional.
+    let names = &names.replace(" [<", " <")[..];
     let (names, value) = names.split_once(" <").map_or((names, ""), |(names, _)| (names, " <"));
     names.split(", ").map(|name| format!("{name}{value}")).collect()
 }

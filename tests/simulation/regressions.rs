@@ -16,6 +16,7 @@ mod placement;
 mod restores;
 mod returned_bookie;
 mod roll;
+mod rollbacks;
 mod runs;
 mod stale_bookie;
 mod tail_of_a_log;

@@ -169,7 +169,7 @@ class ServerOperator(Operator):
         await self.cluster.run("status", *WAIT)
 
     async def restore_metastore(self) -> None:
-        """metastore/docs/backup.md, "Restore": from any scheduled backup, or from the bookies alone."""
+        """metastore/docs/backup.md, "Recover": from any scheduled backup, or from the bookies alone."""
         cluster = self.cluster
         await until("a scheduled backup", lambda: any(cluster.backups.glob("*/*.backup")))
         lost_at = time.monotonic()
@@ -179,17 +179,13 @@ class ServerOperator(Operator):
         await self.linger(10)
         first, *others = self.random.sample(cluster.members, len(cluster.members))
         backups, choice = sorted(cluster.backups.glob("*/*.backup")), self.random.random()
-        source = ["restore", backups[int(choice * len(backups))]] if self.random.random() < 0.7 else ["rebuild"]
+        source = [backups[int(choice * len(backups))]] if self.random.random() < 0.7 else []
         bookies = ",".join(bookie.address for bookie in cluster.bookies)
-        output = await cluster.run("metastore", *source, "--dir", first.directory, "--bookies", bookies)
+        output = await cluster.run("metastore", "recover", *source, "--dir", first.directory, "--bookies", bookies)
         report("  " + output.strip().replace("\n", "\n" + " " * 20))
         for log in self.workloads.logs:
             log.restored(lost_at)
         await cluster.start(first, joins=False)
-        # The mirrors may lack a decommission that came in the last moment.
-        for bookie in cluster.retired:
-            if bookie.address in output:
-                await cluster.run("bookie", "decommission", bookie.address)
         await cluster.run("status", *WAIT)
         for member in others:
             await cluster.start(member)

@@ -8,7 +8,7 @@ use inkfast::{Client, Error};
 use inkfast_catalog::CatalogError;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::{
-    CheckReplicas, ReplicaProgress, ReplicaSpans, ReplicasProgress, kind,
+    CheckReplicas, Probe, ReplicaProgress, ReplicaSpans, ReplicasProgress, kind,
 };
 use inkfast_protocol::replica::Progress;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, Refusal};
@@ -123,10 +123,18 @@ async fn probe(connections: &Connections, bookie: &mut Bookie) {
     let began = Instant::now();
     let mut backoff = RECHECK_BACKOFF;
     while let Some(registration) = bookie.registration() {
-        match crate::probe::run(connections, bookie.id, registration).await {
+        match crate::probe::run(
+            connections,
+            bookie.id,
+            registration,
+            Probe { verifies_history: true },
+        )
+        .await
+        {
             Ok(result) => {
                 bookie.faults = result.faults;
                 bookie.has_mirror = result.has_mirror;
+                bookie.has_set_aside = result.has_set_aside;
                 return;
             }
             Err(_) if began.elapsed() < LAG_MAX => backoff.wait().await,

@@ -43,6 +43,10 @@ pub struct Bookie {
     pub faults: Vec<String>,
     /// Whether the bookie has responded that it keeps a mirror of the catalog.
     pub has_mirror: bool,
+    /// Whether the bookie has responded that it has set aside a mirror that is newer than a restored backup.
+    pub has_set_aside: bool,
+    /// Why the bookie is not registered, if it has responded.
+    pub why_unregistered: Option<String>,
     /// Whether the bookie has responded that it still refills a data directory.
     pub is_refilling: bool,
     records: BTreeMap<LedgerId, ReplicaRecord>,
@@ -157,6 +161,8 @@ impl Bookie {
             unresponsive: None,
             faults: Vec::new(),
             has_mirror: false,
+            has_set_aside: false,
+            why_unregistered: None,
             is_refilling: false,
             records,
         }

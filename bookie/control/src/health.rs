@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::future::{BoxFuture, FutureExt, try_join};
+use futures::future::{BoxFuture, FutureExt, join_all, try_join};
 use inkfast::internal::unix_time_ms;
 use inkfast::{Client, Error};
 use inkfast_catalog::rebalances::RebalanceProgress;
+use inkfast_catalog::roster::{Roster, RosterEntry};
 use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_metastore::RemoteMetastore;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata};
@@ -18,7 +19,7 @@ use crate::failover::Obstacle;
 use crate::logs::Logs;
 use crate::text::{NAMED_MAX, Sample, up_to};
 use crate::topology::{Misplacement, Topology};
-use crate::{audit, clocks};
+use crate::{audit, clocks, probe};
 
 use losses::Losses;
 
@@ -35,6 +36,7 @@ pub(crate) mod members;
 mod misplaced;
 mod outage;
 mod readiness;
+mod recovery;
 pub(crate) mod stop;
 mod warnings;
 
@@ -108,16 +110,18 @@ impl Health {
             logs.observe(ledger);
             observe(ledger);
         };
-        let (members, audited, loads) = tokio::join!(
+        let (members, audited, loads, mut reasons) = tokio::join!(
             Members::read(store),
             audit::run(client, &mut bookies, &mut observe),
             clocks::loads(client, &roster),
+            ask_unregistered(client, &roster),
         );
+        bookies.iter_mut().for_each(|it| it.why_unregistered = reasons.remove(&it.id));
         let audit::Findings { open_ends, undecodable } = audited?;
         let members = members?;
         let missing_since_restore = catalog.blocking_since_restore().await?;
         let (causes, blocked_logs) = causes::find(&members, &bookies, &logs, unix_time_ms());
-        let mut findings = Vec::from_iter(of_restore(&missing_since_restore));
+        let mut findings = Vec::from_iter(recovery::of_missing(&missing_since_restore));
         findings.extend(causes);
         let losses = losses::find(&suspects, &bookies);
         findings.extend(losses::findings(&losses, &logs));
@@ -126,6 +130,12 @@ impl Health {
         findings.extend(warnings::of_logs(&logs));
         findings.extend(warnings::of_clocks(&clocks::readings(&roster, &loads)));
         findings.extend(warnings::of_retention(catalog.is_retention_paused().await?, &loads));
+        findings.extend(recovery::of_backup(&bookies, &logs));
+        findings.extend(recovery::of_doubt(&bookies, &logs));
+        // The bookies have reported a rollback during their probes.
+        if let Some(rollback) = recovery::of_rollback(&catalog.history().await?, &bookies) {
+            findings = vec![rollback];
+        }
         let rebalances = catalog.rebalances().await?;
         findings.sort_by_key(|finding| finding.severity);
         let health = Self {
@@ -145,16 +155,14 @@ impl Health {
     }
 }
 
-fn of_restore(missing: &BTreeSet<BookieId>) -> Option<Finding> {
-    let missing: Vec<_> = missing.iter().map(ToString::to_string).collect();
-    (!missing.is_empty()).then(|| {
-        Finding::unhealthy(format!(
-            "the metastore was restored, and logs with a possible gap cannot be taken over until these \
-             bookies have registered: {}; start them, or run `inkfast bookie decommission ID` if they \
-             are lost",
-            missing.join(", ")
-        ))
-    })
+/// Returns why each bookie that responds at its last address is not registered.
+async fn ask_unregistered(client: &Client, roster: &Roster) -> BTreeMap<BookieId, String> {
+    let absent = roster.bookies.iter().filter(|(_, it)| !it.is_running && !it.is_replaced);
+    let ask = async |(id, entry): (&BookieId, &RosterEntry)| {
+        let connections = client.bookies().connections();
+        Some((*id, probe::unregistered(connections, *id, &entry.registration).await?))
+    };
+    join_all(absent.map(ask)).await.into_iter().flatten().collect()
 }
 
 /// Describes the ledgers that running bookies are missing entries of, and names the first ones with their logs.

@@ -4,7 +4,11 @@ use inkfast::internal::{Connections, refusal, unreachable};
 use inkfast_catalog::Registration;
 use inkfast_protocol::messages::{DISK_PROBE_TIMEOUT, Probe, ProbeResult, kind};
 use inkfast_protocol::{BookieId, Refusal};
-use inkfast_wire::Frame;
+use inkfast_wire::{Connection, Frame};
+use tokio::time::{Duration, timeout};
+
+/// How long a bookie that is not registered has to accept a connection. It is usually down.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Has a bookie test its disks, and returns why its replicas may be unavailable.
 ///
@@ -14,10 +18,18 @@ pub(crate) async fn run(
     connections: &Connections,
     bookie: BookieId,
     registration: &Registration,
+    probe: Probe,
 ) -> Result<ProbeResult, Refusal> {
-    let connection = connections.connect_anew(bookie, registration).await?;
+    ask(connections, connections.connect_anew(bookie, registration).await?, probe).await
+}
+
+async fn ask(
+    connections: &Connections,
+    connection: Connection,
+    probe: Probe,
+) -> Result<ProbeResult, Refusal> {
     let deadline = DISK_PROBE_TIMEOUT + connections.deadlines().add;
-    let response = connection.request(Frame::message(kind::PROBE, &Probe {}), deadline).await;
+    let response = connection.request(Frame::message(kind::PROBE, &probe), deadline).await;
     connection.close("the probe has ended");
     let response = response.map_err(unreachable)?;
     match response.kind {
@@ -31,5 +43,19 @@ pub(crate) async fn registered(
     connections: &Connections,
     bookie: BookieId,
 ) -> Result<ProbeResult, Refusal> {
-    run(connections, bookie, &connections.registration(bookie).await?).await
+    run(connections, bookie, &connections.registration(bookie).await?, Probe::default()).await
+}
+
+/// Asks a bookie that is not registered why. Returns none unless it responds at its last address.
+pub(crate) async fn unregistered(
+    connections: &Connections,
+    bookie: BookieId,
+    last: &Registration,
+) -> Option<String> {
+    let connecting = timeout(CONNECT_TIMEOUT, connections.connect_anew(bookie, last));
+    let connection = connecting.await.ok()?.ok()?;
+    Some(match ask(connections, connection, Probe::default()).await {
+        Ok(result) => result.metastore,
+        Err(refusal) => refusal.to_string(),
+    })
 }

@@ -1,16 +1,17 @@
 //! The restore of a lost metastore from the bookies, with or without a backup.
 //!
-//! 1. The newest mirror of the catalog that a bookie has replaces the backup, if it is newer.
+//! 1. The newest mirror of the catalog that a bookie has replaces the backup, unless that continues its history.
 //! 2. The bookies fence all writers, so that nothing is confirmed that the next step does not see.
 //! 3. The bookies list their ledgers, by which the [`Plan`] rolls the catalog forward.
 //! 4. Each open ledger is closed at the last entry that may have been confirmed.
 
 use std::collections::BTreeMap;
 
-use futures::future::{BoxFuture, FutureExt, join_all, try_join_all};
+use futures::future::{BoxFuture, FutureExt, join_all};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast::Error;
 use inkfast_catalog::mirror::Snapshot;
+use inkfast_metastore::state::LEAP;
 use inkfast_protocol::rebuild::{Closing, set_length};
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 use inkfast_wire::Endpoint;
@@ -21,10 +22,12 @@ use source::Source;
 pub use plan::{LOST_AND_FOUND, Plan};
 pub use report::{InForce, Report};
 
+pub(crate) mod doubt;
 pub(crate) mod fate;
 mod plan;
 mod report;
 mod source;
+mod undo;
 
 /// How many ledgers are closed at once.
 const CLOSINGS_MAX: usize = 128;
@@ -36,7 +39,8 @@ pub struct Request {
     pub backup: Snapshot,
     /// The addresses of bookies. Further ones are taken from the catalog.
     pub bookies: Vec<String>,
-    /// The lowest ledger id of the new metastore, which must be above every id and revision of the old one.
+    /// The first number of the new metastore, unless the bookies have seen a higher one. A restore without the bookies
+    /// takes this number from the clock.
     pub first_number: u64,
     /// Whether to fence no writer. The plan must not be written then.
     pub is_dry_run: bool,
@@ -49,6 +53,8 @@ pub struct Request {
 pub struct Prepared {
     /// The catalog of the new metastore.
     pub plan: Plan,
+    /// Its generation, and the lowest id and revision that it may issue.
+    pub first_number: u64,
     /// The bookie whose mirror the plan starts from, instead of the backup.
     pub mirror: Option<String>,
     /// Why each bookie that was asked and has not responded has failed, by its address.
@@ -62,7 +68,7 @@ struct Sources<'a> {
     endpoint: &'a Endpoint,
     responding: BTreeMap<BookieId, Source>,
     failures: BTreeMap<String, String>,
-    /// How many of the given addresses have not responded.
+    /// How many of the given addresses have not responded, and how many bookies have failed later.
     silent_addresses: usize,
 }
 
@@ -81,63 +87,49 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
     };
     sources.add(bookies.into_iter().map(|address| (None, vec![address])).collect()).await;
     sources.silent_addresses = sources.failures.len();
-    let mut mirror = None;
-    let mut asked = Vec::new();
-    // A mirror may name a bookie that has a newer one.
-    loop {
-        let addresses = snapshot.addresses().filter(|(id, _)| !sources.responding.contains_key(id));
-        let addresses: Vec<_> =
-            addresses.map(|(id, at)| (Some(id), at)).filter(|it| !asked.contains(it)).collect();
-        asked.extend(addresses.clone());
-        sources.add(addresses).await;
-        let Some(newest) =
-            sources.newest_mirror().filter(|it| it.mirror_revision() > snapshot.revision)
-        else {
-            break;
-        };
-        snapshot.update(newest.read_mirror().await?);
-        mirror = Some(newest.address.clone());
-    }
-    let has_mirror = sources.newest_mirror().is_some_and(|it| it.mirror_revision() > 0);
-    sources.check(&snapshot, first_number, is_dry_run)?;
+    let mirror = sources.find_catalog(&mut snapshot).await?;
+    let has_mirror = sources.responding.values().any(|it| it.mirror_revision() > 0);
+    sources.check(is_dry_run)?;
+    let seen = sources.responding.values().map(Source::highest_number);
+    let mut first_number = above(first_number, seen.fold(snapshot.revision, u64::max))?;
     sources.responding.retain(|id, _| !snapshot.is_decommissioned(*id));
+    sources.responding.values_mut().for_each(|source| source.compare(&snapshot));
+    let set_aside = sources.set_aside(&snapshot).await?;
     let is_anyone_unsure =
         !sources.failures.is_empty() || !sources.responding.values().all(Source::is_complete);
-    if is_anyone_unsure && !is_dry_run && !accepts_loss {
-        // A restore that is refused should fence no writer.
-        let inventory = sources.inventory(None, has_mirror).await?;
+    // A restore that is refused should fence no writer.
+    let mut is_trial = is_dry_run || is_anyone_unsure && !accepts_loss;
+    let (mut plan, is_exact) = loop {
+        let inventory = sources.inventory((!is_trial).then_some(first_number), has_mirror).await?;
         let is_exact = inventory.can_close;
-        let plan = Plan::new(snapshot.clone(), inventory)?;
-        if plan.report().risks_loss() {
-            return Ok(Prepared { plan, mirror, failures: sources.failures, is_exact });
+        let plan = Plan::new(snapshot.clone(), &set_aside, inventory)?;
+        let fenced_below = first_number;
+        first_number = above(first_number, plan.highest_ledger())?;
+        let is_refused = !accepts_loss && plan.report().risks_loss();
+        if is_dry_run || is_refused || !is_trial && first_number == fenced_below {
+            break (plan, is_exact);
         }
-    }
-    let fence_below = (!is_dry_run).then_some(first_number);
-    let inventory = sources.inventory(fence_below, has_mirror).await?;
-    if inventory.ledgers.keys().any(|ledger| ledger.get() >= first_number) {
-        return Err(clock_is_behind());
-    }
-    let is_exact = inventory.can_close;
-    let mut plan = Plan::new(snapshot, inventory)?;
-    if plan.highest_ledger().is_some_and(|ledger| ledger.get() >= first_number) {
-        return Err(clock_is_behind());
-    }
+        is_trial = false;
+    };
     let closings =
         plan.closings().map(|(id, closing)| sources.close(id, closing, plan.holdings(id)));
     let closings =
         stream::iter(closings.map(FutureExt::boxed)).buffer_unordered(CLOSINGS_MAX).boxed();
     let closed: Vec<_> = closings.try_collect().await?;
     closed.into_iter().for_each(|metadata| plan.set_closed(metadata));
+    plan.check_segments()?;
     if !is_dry_run && (accepts_loss || !plan.report().risks_loss()) {
-        plan.permit_writing();
+        plan.permit_writing(first_number);
     }
-    Ok(Prepared { plan, mirror, failures: sources.failures, is_exact })
+    Ok(Prepared { plan, first_number, mirror, failures: sources.failures, is_exact })
 }
 
-fn clock_is_behind() -> Error {
-    let why = "this machine's clock is behind an earlier restore: set it; if it is correct, wait 35 minutes for \
-               each recent restore without --bookies";
-    Error::Invalid(why.to_owned())
+/// Returns a first number that is above one which the old metastore has issued.
+fn above(first_number: u64, issued: u64) -> Result<u64, Error> {
+    let first = if issued < first_number { first_number } else { issued.saturating_add(LEAP) };
+    let exhausted =
+        || Error::Invalid(format!("a bookie has seen the id {issued}, and no higher one is left"));
+    LedgerId::new(first).map(LedgerId::get).ok_or_else(exhausted)
 }
 
 impl Sources<'_> {
@@ -152,11 +144,60 @@ impl Sources<'_> {
         }
     }
 
-    fn newest_mirror(&self) -> Option<&Source> {
-        self.responding.values().max_by_key(|source| source.mirror_revision())
+    /// Finds all bookies that the catalog names, and replaces the backup by the best mirror. Returns the address of the
+    /// bookie that has it.
+    async fn find_catalog(&mut self, snapshot: &mut Snapshot) -> Result<Option<String>, Error> {
+        let (mut mirror, mut asked, mut read) = (None, Vec::new(), Vec::new());
+        // A mirror may name a bookie that has a better one.
+        loop {
+            let addresses =
+                snapshot.addresses().filter(|(id, _)| !self.responding.contains_key(id));
+            let addresses: Vec<_> =
+                addresses.map(|(id, at)| (Some(id), at)).filter(|it| !asked.contains(it)).collect();
+            asked.extend(addresses.clone());
+            self.add(addresses).await;
+            // A bookie that has followed a rolled-back metastore may have the highest revision.
+            let newest = |is_original: bool| {
+                let sources = self.responding.values().filter(|it| it.mirror_revision() > 0);
+                let sources = sources.filter(|it| !is_original || it.has_refused_rollback());
+                sources.max_by_key(|it| it.mirror_revision()).map(|it| (it, is_original))
+            };
+            let mut unread = [newest(false), newest(true)].into_iter().flatten();
+            let Some((source, is_original)) =
+                unread.find(|(it, as_original)| !read.contains(&(it.id, *as_original)))
+            else {
+                return Ok(mirror);
+            };
+            if !is_original {
+                read.retain(|(_, as_original)| !as_original);
+            }
+            read.push((source.id, is_original));
+            let (found, known) = (source.read_mirror(None).await?, snapshot.history());
+            if known.is_rolled_back || !known.includes(found.history().mark()) {
+                snapshot.update(found);
+                mirror = Some(source.address.clone());
+            }
+        }
     }
 
-    fn check(&self, snapshot: &Snapshot, first_number: u64, is_dry_run: bool) -> Result<(), Error> {
+    /// Reads the newest mirror from before each restore that has not asked the bookies. Returns the last one first.
+    /// A bookie that has not seen such a restore has not set its mirror aside.
+    async fn set_aside(&self, snapshot: &Snapshot) -> Result<Vec<Snapshot>, Error> {
+        let sources = self.responding.values();
+        let offered = sources.flat_map(|it| it.mirrors().map(move |(at, which)| (at, (it, which))));
+        let mut mirrors = Vec::<Snapshot>::new();
+        for (revision, (source, which)) in BTreeMap::from_iter(offered).into_iter().rev() {
+            let later = mirrors.last().unwrap_or(snapshot).history();
+            if later.backup_revision.is_some_and(|backup| backup < revision)
+                && revision < later.mark().first_ledger
+            {
+                mirrors.push(source.read_mirror(which).await?);
+            }
+        }
+        Ok(mirrors)
+    }
+
+    fn check(&self, is_dry_run: bool) -> Result<(), Error> {
         if self.responding.is_empty() {
             let failures: Vec<_> =
                 self.failures.iter().map(|(at, why)| format!("{at}: {why}")).collect();
@@ -172,35 +213,45 @@ impl Sources<'_> {
                 source.address
             )));
         }
-        match snapshot.revision < first_number {
-            true => Ok(()),
-            false => Err(clock_is_behind()),
-        }
+        Ok(())
     }
 
-    /// Fences the writers, and lists all ledgers. A bookie that cannot list its own no longer takes part.
+    /// Fences the writers, and lists all ledgers. A bookie that cannot do both no longer takes part.
     async fn inventory(
         &mut self,
         fence_below: Option<u64>,
         has_mirror: bool,
     ) -> Result<Inventory, Error> {
         // All fences come first: an entry that is confirmed later could be on bookies that have listed theirs.
-        try_join_all(self.responding.values_mut().map(|source| source.query(fence_below))).await?;
+        let fenced = join_all(self.responding.values_mut().map(|it| it.query(fence_below))).await;
         let mut inventory = Inventory { has_mirror, ..Inventory::default() };
-        for source in self.responding.values() {
-            match source.holdings(!has_mirror).await {
+        for (source, fenced) in self.responding.values().zip(fenced) {
+            match async {
+                fenced?;
+                source.holdings(!has_mirror).await
+            }
+            .await
+            {
                 Ok(holdings) => {
                     for (ledger, holding) in holdings {
                         inventory.ledgers.entry(ledger).or_default().insert(source.id, holding);
                     }
-                    let witness =
-                        Witness { name: source.name.clone(), is_complete: source.is_complete() };
+                    let witness = Witness {
+                        name: source.name.clone(),
+                        address: source.address.clone(),
+                        is_complete: source.is_complete(),
+                        is_foreign: source.is_foreign,
+                    };
                     inventory.bookies.insert(source.id, witness);
                 }
-                Err(error) => drop(self.failures.insert(source.address.clone(), error.to_string())),
+                Err(error) => {
+                    self.failures.insert(source.address.clone(), error.to_string());
+                    self.silent_addresses += 1;
+                }
             }
         }
         self.responding.retain(|id, _| inventory.bookies.contains_key(id));
+        self.check(true)?;
         inventory.silent_addresses = self.silent_addresses;
         inventory.can_close = self.responding.values().all(Source::can_close);
         Ok(inventory)

@@ -2,14 +2,15 @@
 //!
 //! A ledger is collected only if, at a single revision, the metastore has a deletion record for it
 //! and does not list it. Either alone proves nothing: a metastore that was restored from a backup
-//! has forgotten ledgers, and a record may have been written by mistake.
+//! has forgotten ledgers, and a record may have been written by mistake. The metastore must also have the
+//! bookie's [history](super::history), and the entries must be those of the record's writer.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use inkfast_catalog::subscription::Update;
 use inkfast_catalog::watch::DeletedLedger;
 use inkfast_catalog::{Catalog, CatalogError};
@@ -18,6 +19,7 @@ use inkfast_protocol::{BookieId, LedgerId, Refusal};
 use inkfast_wire::Backoff;
 use tokio::time::{Instant, timeout};
 
+use super::history::HistoryCheck;
 use crate::directories::LedgerDirectories;
 use crate::store::{Presence, Store};
 
@@ -35,9 +37,19 @@ const LEDGERS_MAX: usize = 256;
 const _: () = assert!(2 * LEDGERS_MAX <= TRANSACTION_OPERATIONS_MAX);
 
 /// Collects deleted ledgers for as long as the bookie runs.
-pub(crate) async fn run(catalog: Catalog, bookie: BookieId, directories: LedgerDirectories) {
-    let collector =
-        Collector { catalog, bookie, directories, has_skipped_store: AtomicBool::new(false) };
+pub(crate) async fn run(
+    catalog: Catalog,
+    history: HistoryCheck,
+    bookie: BookieId,
+    directories: LedgerDirectories,
+) {
+    let collector = Collector {
+        catalog,
+        history,
+        bookie,
+        directories,
+        has_skipped_store: AtomicBool::new(false),
+    };
     let mut collected = None;
     let mut backoff = Backoff::from_millis(2000, 5000);
     loop {
@@ -54,6 +66,7 @@ pub(crate) async fn run(catalog: Catalog, bookie: BookieId, directories: LedgerD
 
 struct Collector {
     catalog: Catalog,
+    history: HistoryCheck,
     bookie: BookieId,
     directories: LedgerDirectories,
     /// Whether a store failed or timed out, so that the round must be repeated.
@@ -127,9 +140,13 @@ impl Collector {
     async fn collect(&self, deleted: &[DeletedLedger]) -> Result<(), String> {
         for deleted in deleted.chunks(LEDGERS_MAX) {
             let due = self.due(deleted).await;
+            if due.is_empty() {
+                continue;
+            }
             self.wait_for_mirror(&due).await;
             let confirmed = self.catalog.confirm_deletions(&due).await;
             let confirmed = confirmed.map_err(|error| error.to_string())?;
+            self.history.verify().await.map_err(|error| error.to_string())?;
             self.delete(confirmed).await.map_err(|refusal| refusal.to_string())?;
         }
         Ok(())
@@ -147,10 +164,15 @@ impl Collector {
     /// ledger, or would still take some.
     async fn due(&self, deleted: &[DeletedLedger]) -> Vec<DeletedLedger> {
         let ledgers: Vec<LedgerId> = deleted.iter().map(|deleted| deleted.ledger).collect();
-        let mut due = BTreeSet::new();
+        let (mut due, mut kept) = (BTreeSet::new(), BTreeSet::new());
         for store in self.directories.stores() {
-            due.extend(self.live_ledgers(store, ledgers.clone()).await);
+            let live = BTreeSet::from_iter(self.live_ledgers(store, ledgers.clone()).await);
+            let live = deleted.iter().filter(|it| live.contains(&it.ledger));
+            for (ledger, is_same) in join_all(live.map(|it| self.is_same(store, it))).await {
+                if is_same { &mut due } else { &mut kept }.insert(ledger);
+            }
         }
+        due.retain(|ledger| !kept.contains(ledger));
         for DeletedLedger { ledger, bookies, .. } in deleted {
             if bookies.contains(&self.bookie) && self.is_absent(*ledger).await {
                 due.insert(*ledger);
@@ -167,6 +189,14 @@ impl Collector {
         }
         self.has_skipped_store.store(true, Ordering::Relaxed);
         Vec::new()
+    }
+
+    /// Returns whether a store's records are certainly not those of another ledger with the same id.
+    async fn is_same(&self, store: &Store, deleted: &DeletedLedger) -> (LedgerId, bool) {
+        let asked = timeout(RESPONSE_TIMEOUT, store.has_namesake(deleted.ledger, deleted.writer));
+        let has_namesake = asked.await.ok().and_then(Result::ok);
+        self.has_skipped_store.fetch_or(has_namesake.is_none(), Ordering::Relaxed);
+        (deleted.ledger, has_namesake == Some(false))
     }
 
     /// Returns whether the bookie certainly has no record of a ledger, not even its tombstone.
@@ -210,7 +240,9 @@ mod tests {
     use inkfast_catalog::Cookie;
     use inkfast_disk::{Disk, Executor, MemoryDisk};
     use inkfast_metastore::MemoryMetastore;
-    use inkfast_protocol::{LedgerMetadata, Replication, WriterId};
+    use inkfast_protocol::gate::AddSource;
+    use inkfast_protocol::{Entry, EntryHeader, EntryId, LedgerMetadata, Replication, WriterId};
+    use tokio::sync::mpsc;
     use tokio::time::sleep;
     use uuid::Uuid;
 
@@ -218,28 +250,54 @@ mod tests {
     use crate::directories::ownership::Directory;
     use crate::journal;
     use crate::memory_budget::DEFAULT_BYTES;
-    use crate::store::no_ledger_ids;
+    use crate::store::{AddRequest, no_ledger_ids};
 
     const BOOKIE: BookieId = BookieId(Uuid::from_u128(1));
+    const WRITER: WriterId = WriterId(Uuid::from_u128(2));
 
-    #[tokio::test(start_paused = true)]
-    async fn deletion_records_are_removed_after_another_round() {
+    /// Stores an entry of a writer, and starts to collect a ledger with its id that was created by `WRITER`.
+    async fn collect_beside(writer: Option<WriterId>) -> (Catalog, LedgerDirectories, LedgerId) {
         let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
         journal::create(&*disk, Uuid::from_u128(9)).unwrap();
         let usable = vec![(Directory { path: "d".into(), disk }, Uuid::from_u128(9))];
         let (executor, ids) = (Executor::Inline, no_ledger_ids());
         let opened = LedgerDirectories::open(usable, vec![], None, DEFAULT_BYTES, executor, ids);
         let directories = opened.await.unwrap().directories;
-        let catalog = Catalog::new(Arc::new(MemoryMetastore::new()));
+        let metastore = Arc::new(MemoryMetastore::new());
+        let catalog = Catalog::new(metastore.clone());
         catalog.add_cookie(BOOKIE, &Cookie::default()).await.unwrap();
         let ledger = catalog.next_ledger_id().await.unwrap();
-        let writer = WriterId(Uuid::from_u128(2));
+        if let Some(id) = writer {
+            let (entry, last_add_confirmed) = (EntryId::FIRST, None);
+            let header =
+                EntryHeader { ledger, entry, last_add_confirmed, length: 0, written_at_ms: 0 };
+            let source = Arc::new(AddSource::Writer { id, fragment: "brief".into() });
+            let mut requests = vec![AddRequest::first(&source, Entry::encode(header, b""))];
+            let (outcomes, mut received) = mpsc::unbounded_channel();
+            directories.store(0).add(&mut requests, &outcomes).await.unwrap();
+            received.recv().await.unwrap().result.unwrap();
+        }
         let replication = Replication::new(1, 1, 1).unwrap();
-        let metadata = LedgerMetadata::new(ledger, writer, replication, vec![BOOKIE]);
+        let metadata = LedgerMetadata::new(ledger, WRITER, replication, vec![BOOKIE]);
         catalog.create(&metadata).await.unwrap();
         catalog.delete(ledger).await.unwrap();
+        let history = HistoryCheck::load(metastore, Vec::new(), executor).await;
+        tokio::spawn(run(catalog.clone(), history, BOOKIE, directories.clone()));
+        (catalog, directories, ledger)
+    }
 
-        tokio::spawn(run(catalog.clone(), BOOKIE, directories.clone()));
+    #[tokio::test(start_paused = true)]
+    async fn the_entries_of_another_ledger_with_the_same_id_are_kept() {
+        for (writer, is_kept) in [(WRITER, false), (WriterId(Uuid::nil()), true)] {
+            let (_, directories, ledger) = collect_beside(Some(writer)).await;
+            sleep(ROUND / 2).await;
+            assert_eq!(directories.store(0).status(ledger).await.is_ok(), is_kept);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn deletion_records_are_removed_after_another_round() {
+        let (catalog, directories, ledger) = collect_beside(None).await;
         let records = async || catalog.deleted_ledgers(None).await.unwrap().0.len();
         sleep(ROUND / 2).await;
         assert_eq!(records().await, 1);

@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use inkfast::Error;
 use inkfast_catalog::Catalog;
+use inkfast_catalog::history::History;
 use inkfast_wire::Backoff;
 use prost::Message;
 use tokio::time::timeout;
 
+use super::history::HistoryCheck;
 use crate::directories::LedgerDirectories;
 use crate::directories::mirror_file::MirrorWriter;
 
@@ -16,10 +19,10 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(200);
 const BACKLOG_BYTES: usize = 8 << 10;
 
 /// Mirrors the catalog for as long as the bookie runs.
-pub(crate) async fn run(catalog: Catalog, directories: LedgerDirectories) {
+pub(crate) async fn run(catalog: Catalog, history: HistoryCheck, directories: LedgerDirectories) {
     let mut backoff = Backoff::from_millis(1000, 30_000);
     loop {
-        match write_one(&catalog, &directories).await {
+        match write_one(&catalog, &history, &directories).await {
             Ok(()) => backoff.reset(),
             Err(why) => {
                 if directories.set_mirrored(None).is_some() {
@@ -32,22 +35,35 @@ pub(crate) async fn run(catalog: Catalog, directories: LedgerDirectories) {
 }
 
 /// Writes a mirror until another one has to begin.
-async fn write_one(catalog: &Catalog, directories: &LedgerDirectories) -> Result<(), String> {
+async fn write_one(
+    catalog: &Catalog,
+    check: &HistoryCheck,
+    directories: &LedgerDirectories,
+) -> Result<(), String> {
+    let began_in = verify(check, |_| true).await?;
     // Also while space is low: that is when operators add bookies, which a restore must know.
     let directory = directories.open_directories().min_by_key(|it| it.is_read_only());
     let directory = directory.ok_or("no data directory is usable")?;
     let failed = |error| format!("cannot write to {}: {error}", directory.path().display());
+    directories.follow_restore(&began_in, directory.path()).await.map_err(failed)?;
     let mut writer = directory.on_disk(MirrorWriter::create).await.map_err(failed)?;
-    let mut feed = catalog.mirror();
+    let (mut feed, mut mirrored) = (catalog.mirror(), History::default());
     while !writer.is_bloated()
         && let Some(batch) = feed.next().await.map_err(|error| error.to_string())?
     {
+        // A watch resumes at any leader, whatever its history is.
+        let history = verify(check, Error::is_metastore_unavailable).await?;
+        if history.mark().first_ledger != began_in.mark().first_ledger {
+            break;
+        }
+        batch.advance(&mut mirrored);
         let (revision, is_small) = (batch.revision, batch.encoded_len() < BACKLOG_BYTES);
         writer = directory
             .on_disk(move |_| writer.append(&batch).map(|()| writer))
             .await
             .map_err(failed)?;
         if revision > 0 {
+            check.on_mirrored(mirrored.mark());
             directories.set_mirrored(Some(revision));
         }
         if revision > 0 && is_small {
@@ -55,4 +71,15 @@ async fn write_one(catalog: &Catalog, directories: &LedgerDirectories) -> Result
         }
     }
     Ok(())
+}
+
+/// Checks the metastore's history, and repeats that after some errors.
+async fn verify(check: &HistoryCheck, is_retried: fn(&Error) -> bool) -> Result<History, String> {
+    let mut backoff = Backoff::from_millis(50, 1000);
+    loop {
+        match check.verify().await {
+            Err(error) if is_retried(&error) => backoff.wait().await,
+            verified => return verified.map_err(|error| error.to_string()),
+        }
+    }
 }

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
+use super::history::HistoryCheck;
 use super::own_replicas::OwnReplicas;
 use crate::directories::LedgerDirectories;
 use crate::service::writers::Writers;
@@ -43,6 +44,7 @@ pub(super) struct Claim(Claims, LedgerId);
 
 struct Removal {
     catalog: Catalog,
+    history: HistoryCheck,
     bookie: BookieId,
     directories: LedgerDirectories,
     writers: Writers,
@@ -61,12 +63,13 @@ pub(crate) async fn run(
     claims: Claims,
     mut abandoned: mpsc::Receiver<LedgerId>,
 ) {
-    let OwnReplicas { client, bookie, directories, writers, .. } = replicas;
+    let OwnReplicas { client, bookie, directories, writers, history, .. } = replicas;
     let catalog = client.catalog().clone();
     let mut updates = catalog.subscribe_to_departures(bookie);
     let (departed, must_scan) = (BTreeSet::new(), vec![false; directories.stores().count()]);
     let mut removal = Removal {
         catalog,
+        history,
         bookie,
         directories,
         writers,
@@ -177,14 +180,17 @@ impl Removal {
                 Verdict::Wait => return Ok(Some((ledger, None))),
                 Verdict::Erase(erasure) => erasure,
             };
+            if store.has_namesake(ledger, erasure.ledger.writer).await? {
+                return Ok(None);
+            }
             let Some(claim) = claims.claim(ledger) else { return Ok(Some((ledger, None))) };
             let guards = (claim, writers.refuse_repairs(ledger));
             let is_confirmed = catalog.confirm_erasure(&erasure).await?;
             Ok::<_, Failure>(Some((ledger, is_confirmed.then_some((erasure.ledger, guards)))))
         });
         let outcomes: Vec<_> = judged.buffer_unordered(REQUESTS_MAX).try_collect().await?;
-        // The metastore may have been restored meanwhile.
-        let first = catalog.first_ledger_since_restore().await?;
+        // The metastore may have been restored or rolled back meanwhile.
+        let first = LedgerId::new(self.history.verify().await?.mark().first_ledger);
         let (mut ledgers, mut guards, mut bytes) = (Vec::new(), Vec::new(), 0);
         for (id, confirmed) in outcomes.into_iter().flatten().filter(|(id, _)| Some(*id) >= first) {
             let Some((ledger, guard)) = confirmed else {

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::fetch::{Fetcher, RANGE_BYTES, next_missing, not_examined, range_bytes};
+use super::history::HistoryCheck;
 use crate::directories::{LedgerDirectories, LedgerStore};
 use crate::service::writers::Writers;
 use crate::store::{Store, next_read};
@@ -42,6 +43,7 @@ pub(crate) struct OwnReplicas {
     pub(crate) process: Uuid,
     pub(crate) directories: LedgerDirectories,
     pub(crate) writers: Writers,
+    pub(crate) history: HistoryCheck,
 }
 
 /// What the completion of a replica has achieved.
@@ -103,6 +105,7 @@ impl OwnReplicas {
 
     /// Ends the limbo of the directories. The caller has completed all replicas that it concerns.
     pub(super) async fn leave_limbo(&self) -> Result<(), crate::Error> {
+        self.history.verify().await?;
         self.client.catalog().complete_directories(self.bookie, self.process).await?;
         for directory in self.directories.open_directories() {
             let left = directory.leave_limbo().await;

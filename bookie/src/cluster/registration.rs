@@ -15,6 +15,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 use uuid::Uuid;
 
+use super::history::ROLLED_BACK;
 use super::stale_directories::replaced;
 use crate::Error;
 use crate::directories::LedgerDirectories;
@@ -42,6 +43,8 @@ pub(crate) struct Registrar {
     pub(crate) space: watch::Receiver<Space>,
     /// Whether the bookie is read-only.
     pub(crate) read_only: watch::Receiver<bool>,
+    /// Whether the bookie refuses the metastore as rolled back.
+    pub(crate) is_refusing: watch::Receiver<bool>,
     /// How long the registration outlives the bookie.
     pub(crate) lease: Duration,
     pub(crate) process: Uuid,
@@ -88,6 +91,7 @@ impl Registrar {
             tokio::select! {
                 () = sleep(delay) => {}
                 Ok(()) = self.read_only.changed() => {}
+                Ok(()) = self.is_refusing.changed() => {}
                 _ = &mut stop => break,
             }
         }
@@ -133,6 +137,7 @@ impl Registrar {
         // The monitor publishes an operator's setting a moment later.
         let is_read_only = *self.read_only.borrow_and_update()
             || *self.directories.read_only_by_operator().borrow();
+        let refusal = self.is_refusing.borrow_and_update().then(|| ROLLED_BACK.to_owned());
         let certificate = self.certificate.as_ref().map(Identity::certificate_state);
         let registration = Registration {
             addresses: self.addresses.clone(),
@@ -141,9 +146,10 @@ impl Registrar {
             capacity_bytes,
             free_bytes,
             room_bytes: Some(self.directories.room_bytes()),
-            read_only: is_read_only.then(|| {
+            read_only: refusal.or_else(|| {
                 // It may have ended just now. Then the next registration follows at once.
-                self.directories.why_read_only().unwrap_or("temporarily").to_owned()
+                let why = self.directories.why_read_only().unwrap_or("temporarily");
+                is_read_only.then(|| why.to_owned())
             }),
             process: self.process.to_string(),
             certificate: self.certificate.as_ref().map(|it| it.name().name.clone()),
@@ -208,7 +214,11 @@ pub(crate) async fn fence_writers(
         directory.remember_generation(catalog.newest_generation()).await;
     }
     if let Some(first) = first {
-        directories.fence_writers_below(first).await;
+        // A hanging disk must not keep the others from being used. What it still acknowledges is from before a restore
+        // without this bookie, which has counted it as missing.
+        if let Err(refusal) = directories.fence_writers_below(first).await {
+            tracing::warn!(%refusal, "writers from before a restore may get late acknowledgements");
+        }
     }
     Ok(())
 }
@@ -286,6 +296,7 @@ mod tests {
             read_only: directories.read_only(),
             directories: directories.clone(),
             lease: DEFAULT_LEASE,
+            is_refusing: watch::channel(false).1,
             process: Uuid::from_u128(1),
             started: Vec::new(),
         };
@@ -324,6 +335,7 @@ mod tests {
             space: watch::Sender::new(Space::default()).subscribe(),
             read_only: read_only.subscribe(),
             lease: LEASE,
+            is_refusing: watch::channel(false).1,
             process: Uuid::from_u128(1),
             started: Vec::new(),
         };

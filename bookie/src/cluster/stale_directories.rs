@@ -18,6 +18,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use inkfast::Error;
+use inkfast::internal::unix_time_ms;
 use inkfast_catalog::directories::DirectoryState;
 use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_metastore::Version;
@@ -29,9 +30,11 @@ use uuid::Uuid;
 use crate::directories::LedgerDirectories;
 use crate::directories::open_directory::OpenDirectory;
 
-/// How often the durable marks are published, if they have changed. What was acknowledged after the
-/// last time may be lost unnoticed if the directory is then rolled back to that time.
+/// How often the durable marks are published, if they have changed and the metastore is available. What was
+/// acknowledged after the last time may be lost unnoticed if the directory is then rolled back to that time.
 const INTERVAL: Duration = Duration::from_secs(2);
+/// A start warns of an older mark, unless the bookie has stopped gracefully.
+const MARK_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// The start of a process with the data directories of a bookie.
 #[derive(Clone, Copy)]
@@ -40,7 +43,7 @@ pub(crate) struct Start {
     pub(crate) process: Uuid,
     /// The version of the registration that an ended process has left.
     pub(crate) registration: Option<Version>,
-    /// Whether the directories were copied from a process that ran on.
+    /// Whether the directories were copied from a process that ran on, or an operator says that they were rolled back.
     pub(crate) is_copy: bool,
 }
 
@@ -80,6 +83,7 @@ async fn check_one(
         incarnation: incarnation.max(known.incarnation) + 1,
         durable_batch,
         incomplete_below: known.incomplete_below.max(directory.stored_limbo_end().await),
+        marked_at_ms: Some(unix_time_ms()),
     };
     let record = async |state: &DirectoryState| {
         match catalog.start_directory(bookie, journal, version, state, registration).await {
@@ -112,6 +116,7 @@ async fn check_one(
         }
         directory.set_incarnation(state.incarnation, process).await;
     } else {
+        warn_of_old_mark(directory, &known);
         // In the other order a crash in between would make the directory look stale.
         if !directory.set_incarnation(state.incarnation, process).await {
             state.incarnation = known.incarnation;
@@ -128,6 +133,19 @@ async fn check_one(
         catalog.mark_replicas_below(bookie, complete_from).await?;
     }
     Ok(Some(state))
+}
+
+/// Warns of the time within which a rollback of the directory would not have been detected.
+fn warn_of_old_mark(directory: &OpenDirectory, known: &DirectoryState) {
+    let age = known.marked_at_ms.map(|at| Duration::from_millis(unix_time_ms().saturating_sub(at)));
+    if let Some(age) = age.filter(|age| *age > MARK_AGE_MAX) {
+        tracing::warn!(
+            dir = %directory.path().display(),
+            "the last durable mark is {} s old, and a rollback within that time cannot be detected: if the directory \
+             is from a snapshot, restart the bookie with --rolled-back",
+            age.as_secs()
+        );
+    }
 }
 
 /// Publishes the durable marks until the bookie stops, and a last time then. `states` are those that
@@ -148,7 +166,7 @@ pub(crate) async fn publish_marks(
             _ = &mut stop => stops = true,
         }
         for (directory, state) in directories.open_directories().zip(&mut states) {
-            match publish_mark(&catalog, bookie, directory, state).await {
+            match publish_mark(&catalog, bookie, directory, state, stops).await {
                 Ok(Published::Replaced) => return Err(replaced(directory.path())),
                 Ok(Published::Yes) => {}
                 Err(error) => tracing::debug!(%error, "cannot publish the durable mark, retrying"),
@@ -177,9 +195,10 @@ async fn publish_mark(
     bookie: BookieId,
     directory: &OpenDirectory,
     state: &mut DirectoryState,
+    is_final: bool,
 ) -> Result<Published, Error> {
     let durable_batch = directory.store.durable_batch();
-    if durable_batch == state.durable_batch {
+    if durable_batch == state.durable_batch && !is_final {
         return Ok(Published::Yes);
     }
     let (version, known) = catalog.directory(bookie, directory.journal()).await?.unzip();
@@ -189,7 +208,8 @@ async fn publish_mark(
     // A metastore that was restored from a backup may know an older state, or none.
     let known = known.filter(|known| known.incarnation == state.incarnation).unwrap_or(*state);
     // The directory may have left limbo meanwhile.
-    let next = DirectoryState { durable_batch, incomplete_below: known.incomplete_below, ..*state };
+    let (incomplete_below, marked_at_ms) = (known.incomplete_below, (!is_final).then(unix_time_ms));
+    let next = DirectoryState { durable_batch, incomplete_below, marked_at_ms, ..*state };
     match catalog.replace_directory(bookie, directory.journal(), version, &next).await {
         // Read again next time.
         Err(CatalogError::Conflict { .. }) => {}
@@ -274,7 +294,7 @@ mod tests {
             let (directories, mut states) = world.start(7).await;
             let next = states[0].incomplete_below.unwrap();
             let directory = directories.open_directories().next().unwrap();
-            publish_mark(&world.catalog, BOOKIE, directory, &mut states[0]).await.unwrap();
+            publish_mark(&world.catalog, BOOKIE, directory, &mut states[0], false).await.unwrap();
             let (_, known) = world.catalog.directory(BOOKIE, world.journal).await.unwrap().unwrap();
             assert_eq!(known.incomplete_below, Some(next));
             assert!(matches!(missing(&directories, next - 1).await, Refusal::Unknown(_)));
@@ -306,7 +326,7 @@ mod tests {
         let earlier = world.disk.copy();
         directories.store(0).fence(LedgerId::new(6).unwrap()).await.unwrap();
         let directory = directories.open_directories().next().unwrap();
-        publish_mark(&world.catalog, BOOKIE, directory, &mut states[0]).await.unwrap();
+        publish_mark(&world.catalog, BOOKIE, directory, &mut states[0], false).await.unwrap();
         drop(directories);
 
         world.roll_back(earlier);
@@ -380,7 +400,7 @@ mod tests {
         let (checked, published) = tokio::join!(
             biased;
             check(&world.catalog, start, &copy),
-            publish_mark(&world.catalog, BOOKIE, original, &mut states[0]),
+            publish_mark(&world.catalog, BOOKIE, original, &mut states[0], false),
         );
         assert!(matches!(published, Ok(Published::Yes)));
         assert!(checked.unwrap().is_none());

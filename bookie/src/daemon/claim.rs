@@ -1,8 +1,8 @@
 //! Startup checks: which bookie owns the directories, whether another process uses them, and
 //! whether they are stale.
 
-use std::net::SocketAddr;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use inkfast_catalog::directories::DirectoryState;
 use inkfast_catalog::{Catalog, Cookie};
@@ -10,11 +10,13 @@ use inkfast_metastore::{Metastore, RemoteMetastore, Version};
 use inkfast_protocol::BookieId;
 use inkfast_protocol::admission::Admission;
 use inkfast_wire::Endpoint;
+use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::config::{Config, Options};
 use super::{rejoin, standby};
 use crate::Error;
+use crate::cluster::history::HistoryCheck;
 use crate::cluster::newcomer::NewBookie;
 use crate::cluster::predecessor::Predecessor;
 use crate::cluster::read_only;
@@ -25,15 +27,18 @@ use crate::directories::open_directory::OpenDirectory;
 use crate::directories::ownership::{self, CheckedDirectories, ClaimedDirectories};
 use crate::service::writers::Writers;
 
+/// How often a starting bookie looks again at a metastore that it refuses.
+const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Determines which bookie the directories belong to, or formats them for a new one. Waits for the
 /// metastore, and until no other process of the bookie is registered.
 pub(super) async fn claim_directories(
     config: &Config,
     options: Options,
     endpoint: &Endpoint,
-    metastore: &RemoteMetastore,
+    metastore: &Arc<RemoteMetastore>,
     catalog: &Catalog,
-) -> Result<(ClaimedDirectories, Predecessor), Error> {
+) -> Result<(ClaimedDirectories, Predecessor, HistoryCheck), Error> {
     let name = config.identity.name().name.clone();
     let dirs = config.dirs.clone();
     let disks = config.disks.clone();
@@ -48,8 +53,19 @@ pub(super) async fn claim_directories(
         Ok::<_, Error>((checked.generation(), checked))
     };
     let (generation, mut checked) = executor.run(check).await?;
-    let finding = find_metastore(config, endpoint, metastore, checked.cluster(), generation);
-    standby::serve_until(config, &checked, endpoint, finding).await?;
+    let disks = checked.usable().into_iter().map(|(directory, _)| directory.disk).collect();
+    let history = HistoryCheck::load(Arc::clone(metastore) as _, disks, executor).await;
+    let finding = async {
+        loop {
+            find_metastore(config, endpoint, metastore, checked.cluster(), generation).await?;
+            match history.verify().await {
+                Ok(_) => return Ok::<_, Error>(()),
+                Err(error) => tracing::debug!(%error, "metastore not verified, retrying"),
+            }
+            sleep(REFUSAL_INTERVAL).await;
+        }
+    };
+    standby::serve_until(config, &checked, (endpoint, &history), finding).await?;
     let cluster = loop {
         match metastore.cluster().await {
             Ok(cluster) => break cluster,
@@ -76,7 +92,7 @@ pub(super) async fn claim_directories(
         was_running: false,
     };
     wait_until_ended(&mut predecessor, metastore).await?;
-    Ok((claimed, predecessor))
+    Ok((claimed, predecessor, history))
 }
 
 /// Fails unless the metastore lets these directories start, as a known bookie or as a new one. Records which lost
@@ -88,7 +104,7 @@ async fn admit(
     catalog: &Catalog,
     checked: &mut CheckedDirectories,
 ) -> Result<(), Error> {
-    let (name, addresses) = (&config.identity.name().name, own_addresses(config));
+    let (name, addresses) = (&config.identity.name().name, config.own_addresses());
     if options.rejoins_in_place && checked.bookie().is_none() {
         checked.rejoined = rejoin::last_at(catalog, &addresses).await?;
     }
@@ -140,16 +156,6 @@ async fn find_metastore(
     })
 }
 
-/// Returns the addresses that the bookie will register, as far as the system does not choose them.
-fn own_addresses(config: &Config) -> Vec<String> {
-    if !config.advertise.is_empty() {
-        return config.advertise.clone();
-    }
-    // Registrations have the form of a socket's address.
-    let listen: Option<SocketAddr> = config.listen.parse().ok();
-    listen.filter(|address| address.port() != 0).iter().map(ToString::to_string).collect()
-}
-
 /// Waits until no other process of the bookie is registered, and for the metastore. Returns the version of
 /// the registration that an ended process has left.
 async fn wait_until_ended(
@@ -167,9 +173,9 @@ async fn wait_until_ended(
 /// Determines which records may be missing because the directories or the metastore were rolled
 /// back, and records that this process now uses the directories. Returns their states, and the
 /// writers that may be admitted. Waits for the metastore.
-pub(super) async fn check_history(
+pub(super) async fn check_directories(
     metastore: &RemoteMetastore,
-    mut predecessor: Predecessor,
+    (mut predecessor, options): (Predecessor, Options),
     process: Uuid,
     directories: &LedgerDirectories,
 ) -> Result<(Vec<DirectoryState>, Writers), Error> {
@@ -187,7 +193,8 @@ pub(super) async fn check_history(
     read_only::apply(&roster, predecessor.bookie, directories);
     loop {
         let registration = wait_until_ended(&mut predecessor, metastore).await?;
-        let Predecessor { bookie, was_running: is_copy, .. } = predecessor;
+        let Predecessor { bookie, was_running, .. } = predecessor;
+        let is_copy = was_running || options.is_rolled_back;
         let start = Start { bookie, process, registration, is_copy };
         match check_start(&catalog, start, directories).await {
             Err(Error::Catalog(error)) => wait_if_unavailable(metastore, error).await?,
@@ -200,7 +207,7 @@ pub(super) async fn check_history(
     }
 }
 
-/// Makes one attempt of [`check_history`]. Returns none if another process has registered in the meantime.
+/// Makes one attempt of [`check_directories`]. Returns none if another process has registered in the meantime.
 async fn check_start(
     catalog: &Catalog,
     start: Start,

@@ -1,5 +1,6 @@
 //! The settings of a bookie.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -46,6 +47,18 @@ pub struct Config {
     pub disks: Disks,
 }
 
+impl Config {
+    /// Returns the addresses that the bookie will register, as far as the system does not choose them.
+    pub fn own_addresses(&self) -> Vec<String> {
+        if !self.advertise.is_empty() {
+            return self.advertise.clone();
+        }
+        // Registrations have the form of a socket's address.
+        let listen: Option<SocketAddr> = self.listen.parse().ok();
+        listen.filter(|address| address.port() != 0).iter().map(ToString::to_string).collect()
+    }
+}
+
 /// Advanced settings of a bookie. Later releases may add fields.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
@@ -65,6 +78,9 @@ pub struct Options {
     pub rejoins_in_place: bool,
     /// The bookie's group. It stores only the ledgers of that group. By default, it stores those without one.
     pub group: Option<Group>,
+    /// Whether the directories are from a snapshot, and may lack entries that the bookie has acknowledged. The bookie
+    /// then refills them, although it may not have detected the rollback.
+    pub is_rolled_back: bool,
 }
 
 impl Options {
@@ -102,6 +118,13 @@ impl Options {
         self.group = group;
         self
     }
+
+    /// Sets [`is_rolled_back`](Self::is_rolled_back).
+    #[must_use]
+    pub const fn with_rolled_back(mut self, is_rolled_back: bool) -> Self {
+        self.is_rolled_back = is_rolled_back;
+        self
+    }
 }
 
 impl Default for Options {
@@ -112,6 +135,7 @@ impl Default for Options {
             max_clients: DEFAULT_MAX_CLIENTS,
             rejoins_in_place: false,
             group: None,
+            is_rolled_back: false,
         }
     }
 }

@@ -62,7 +62,8 @@ pub(super) async fn wait_until_absent(
     tracing::warn!(%bookie, addresses, "waiting for the lease of the previous process to expire");
     if is_running_at(endpoint, bookie, found.addresses).await {
         return refused(format!(
-            "the bookie is still registered at {addresses}, and responds; stop it"
+            "the bookie is still registered at {addresses}, and responds; check that this is the bookie whose disk is \
+             lost, and only then stop it"
         ));
     }
     while catalog.registration(bookie).await?.is_some() {

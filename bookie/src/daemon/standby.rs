@@ -4,11 +4,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use inkfast_wire::{DEFAULT_MAX_CLIENTS, Endpoint, Role, ServerConfig, serve_with};
+use inkfast_wire::{DEFAULT_MAX_CLIENTS, Endpoint, ServerConfig, serve_with};
 use tokio::time::{sleep, timeout};
 
 use super::config::Config;
 use crate::Error;
+use crate::cluster::history::HistoryCheck;
 use crate::directories::ownership::CheckedDirectories;
 use crate::directories::{LedgerDirectories, OpenedDirectories};
 use crate::memory_budget::MIN_BYTES;
@@ -24,7 +25,7 @@ const RELEASE_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) async fn serve_until<T>(
     config: &Config,
     checked: &CheckedDirectories,
-    outgoing: &Endpoint,
+    (outgoing, history): (&Endpoint, &HistoryCheck),
     metastore: impl Future<Output = T>,
 ) -> T {
     let mut metastore = pin!(metastore);
@@ -37,11 +38,12 @@ pub(super) async fn serve_until<T>(
     let found = match open(config, checked).await {
         Ok(Some((endpoint, OpenedDirectories { directories, .. }))) => {
             tracing::info!(
-                "no metastore found yet: serving only `inkfast metastore restore` and `rebuild`"
+                "no usable metastore found yet: serving only `inkfast metastore recover`"
             );
             let serving = serve_with(
                 endpoint.clone(),
-                BookieService::standby(directories).with_metastore(outgoing.clone()),
+                BookieService::standby(directories)
+                    .with_metastore(outgoing.clone(), history.clone()),
                 DEFAULT_MAX_CLIENTS,
             );
             let found = tokio::select! {
@@ -86,7 +88,7 @@ async fn open(
         instance: bookie.id.0,
         cluster: bookie.cluster,
         reset_key: bookie.reset_key,
-        roles: &[Role::Admin],
+        roles: super::ROLES,
     };
     Ok(Some((Endpoint::server(&config.net, &config.identity, server).await?, opened)))
 }

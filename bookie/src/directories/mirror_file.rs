@@ -7,12 +7,14 @@
 //! | 4 | the CRC32C of length, revision and batch |
 //! | ... | the encoded batch |
 //!
-//! The file ends before its first invalid record. A new mirror replaces it once that is consistent.
+//! The file ends before its first invalid record. A new mirror replaces it once that is consistent. A mirror that was
+//! set aside has its revision in its name.
 
 use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use inkfast_catalog::history::{History, Mark};
 use inkfast_catalog::mirror::MirrorBatch;
 use inkfast_disk::{Disk, DiskFile};
 use prost::Message;
@@ -20,6 +22,7 @@ use prost::Message;
 /// Earlier releases ignore hidden files.
 const FILE: &str = ".mirror";
 const NEW_FILE: &str = ".mirror.new";
+const SET_ASIDE: &str = ".mirror.at-";
 const HEADER_BYTES: usize = 16;
 
 /// Writes a new mirror.
@@ -73,9 +76,11 @@ impl MirrorWriter {
 }
 
 impl MirrorReader {
-    /// Opens the mirror of a directory, and returns its revision too; none if it has no consistent one.
-    pub(crate) fn open(disk: &dyn Disk) -> Option<(u64, Self)> {
-        let mut reader = Self { file: disk.open(FILE).ok()?, offset: 0 };
+    /// Opens the mirror of a directory, or one that was set aside. Returns its revision too; none if there is no
+    /// consistent one.
+    pub(crate) fn open(disk: &dyn Disk, set_aside: Option<u64>) -> Option<(u64, Self)> {
+        let name = set_aside.map_or_else(|| FILE.to_owned(), |it| format!("{SET_ASIDE}{it}"));
+        let mut reader = Self { file: disk.open(&name).ok()?, offset: 0 };
         let (revision, _) = std::iter::from_fn(|| reader.next()).last()?;
         (revision > 0).then_some((revision, Self { offset: 0, ..reader }))
     }
@@ -99,6 +104,41 @@ impl MirrorReader {
     }
 }
 
+/// Returns the state that the mirror of a directory has; none if there is no consistent one.
+pub(crate) fn mark(disk: &dyn Disk) -> Option<Mark> {
+    let mut reader = MirrorReader { file: disk.open(FILE).ok()?, offset: 0 };
+    let mut history = History::default();
+    while let Some((_, batch)) = reader.next() {
+        MirrorBatch::decode(batch).ok()?.advance(&mut history);
+    }
+    Some(history.mark()).filter(|mark| mark.revision > 0)
+}
+
+/// Returns the revisions of the mirrors that were set aside.
+pub(crate) fn list_set_aside(disk: &dyn Disk) -> io::Result<Vec<u64>> {
+    Ok(disk.list()?.iter().filter_map(|name| name.strip_prefix(SET_ASIDE)?.parse().ok()).collect())
+}
+
+/// Sets the mirror aside if it has changes that a restore from a backup alone has lost. Removes such mirrors after a
+/// restore that has asked the bookies.
+pub(crate) fn follow_restore(disk: &dyn Disk, history: &History) -> io::Result<()> {
+    let Some(backup_revision) = history.backup_revision else {
+        let remove = |revision| disk.remove(&format!("{SET_ASIDE}{revision}"));
+        return list_set_aside(disk)?.into_iter().try_for_each(remove);
+    };
+    let is_lost = |mark: &Mark| {
+        mark.first_ledger < history.mark().first_ledger && mark.revision > backup_revision
+    };
+    let Some(Mark { revision, .. }) = mark(disk).filter(is_lost) else { return Ok(()) };
+    tracing::warn!(
+        revision,
+        backup_revision,
+        "setting aside a mirror that is newer than the restored backup"
+    );
+    disk.rename(FILE, &format!("{SET_ASIDE}{revision}"))?;
+    disk.sync_names()
+}
+
 fn checksum(header: &[u8], body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(header), body)
 }
@@ -112,14 +152,14 @@ mod tests {
     fn write(disk: &MemoryDisk, revisions: &[u64]) {
         let mut writer = MirrorWriter::create(Arc::new(disk.clone())).unwrap();
         for &revision in revisions {
-            writer.append(&MirrorBatch { revision, rows: Vec::new() }).unwrap();
+            writer.append(&MirrorBatch { revision, ..MirrorBatch::default() }).unwrap();
         }
     }
 
     #[test]
     fn only_a_consistent_mirror_replaces_the_one_before() {
         let disk = MemoryDisk::new();
-        let revision = || MirrorReader::open(&disk).map(|(revision, _)| revision);
+        let revision = || MirrorReader::open(&disk, None).map(|(revision, _)| revision);
         write(&disk, &[0, 5, 7]);
         write(&disk, &[0, 0]);
         disk.crash(Unsynced::Lost);

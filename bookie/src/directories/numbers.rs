@@ -13,17 +13,21 @@ const BYTES: usize = 12;
 
 /// The file of a number.
 #[derive(Clone, Copy)]
-pub(super) struct NumberFile(&'static str);
+pub(crate) struct NumberFile(&'static str);
 
 /// The newest generation of the metastore that the bookie knows. Each restore raises it, and a bookie that
 /// restarts must not go back to members from before.
 pub(super) const GENERATION: NumberFile = NumberFile(".metastore-generation");
 /// While the directory is in limbo, the first ledger that cannot have lost entries.
 pub(super) const LIMBO_END: NumberFile = NumberFile(".incomplete-below");
+/// The revision that the bookie had seen when it found that the metastore lacked it.
+pub(crate) const REFUSED_ROLLBACK: NumberFile = NumberFile(".refused-rollback");
+/// The revision that the bookie had seen when another one found that about the metastore that it followed.
+pub(crate) const FOLLOWED_ROLLBACK: NumberFile = NumberFile(".followed-rollback");
 
 impl NumberFile {
     /// Reads the number. Blocks.
-    pub(super) fn read(self, disk: &dyn Disk) -> u64 {
+    pub(crate) fn read(self, disk: &dyn Disk) -> u64 {
         let mut contents = [0; BYTES];
         if disk.open(self.0).and_then(|file| file.read_at(0, &mut contents)).is_err() {
             return 0;
@@ -42,7 +46,7 @@ impl NumberFile {
     }
 
     /// Writes a number durably, unless the file has one that is at least as high. Blocks.
-    pub(super) fn raise(self, disk: &dyn Disk, number: u64) -> io::Result<()> {
+    pub(crate) fn raise(self, disk: &dyn Disk, number: u64) -> io::Result<()> {
         if number <= self.read(disk) {
             return Ok(());
         }

@@ -278,7 +278,9 @@ impl Replay<'_, '_> {
         shown.map_err(|why| {
             JournalError::refused(segment, format!("the record at offset {offset}: {why}"))
         })?;
-        self.position.sequence = self.position.sequence.max(batch.sequence);
+        // The rest of a batch may be corrupt, and then the durable mark must not count it as present.
+        let complete = batch.sequence - u64::from(flags & FLAG_LAST == 0);
+        self.position.sequence = self.position.sequence.max(complete);
         Ok(())
     }
 

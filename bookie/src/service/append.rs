@@ -27,6 +27,7 @@ use super::access::LedgerAccess;
 use super::outcomes::send_outcomes;
 use super::writers::Writers;
 use super::{BookieService, Served, bad_request, refuse};
+use crate::cluster::history::HistoryCheck;
 use crate::directories::{BY_OPERATOR, LedgerDirectories};
 use crate::store::{AddRequest, Outcome, Outcomes};
 
@@ -71,6 +72,7 @@ impl BookieService {
 pub(super) struct AddStream {
     directories: LedgerDirectories,
     writers: Writers,
+    history: Option<HistoryCheck>,
     access: LedgerAccess,
     /// Finds the sessions whose client may not write their ledgers any more.
     checking: FuturesUnordered<BoxFuture<'static, (u32, Result<(), Refusal>)>>,
@@ -105,6 +107,7 @@ impl AddStream {
         Self {
             directories: bookie.directories.clone(),
             writers: bookie.writers.clone(),
+            history: bookie.history.clone(),
             access: bookie.access.clone(),
             checking: FuturesUnordered::new(),
             sessions: IndexMap::default(),
@@ -246,11 +249,15 @@ impl AddStream {
         let (directories, access) = (self.directories.clone(), self.access.clone());
         let (ledger, resumes_at) = (session.ledger, session.resumes_at);
         let (writers, is_writer) = (self.writers.clone(), session.is_writer());
+        let (history, era) = (self.history.clone(), open.era);
         tracing::debug!(%ledger, "add session opened");
         self.sessions.insert(number, session);
         // Finding the store may take a look at every disk, and admitting a writer a read of the metastore. The
         // other sessions must not wait for that.
         let find = async move {
+            if let Some(history) = history {
+                history.admit(era).await?;
+            }
             access.check_change(ledger, &[Right::Write], directories.knows(ledger)).await?;
             let store = directories.assign(ledger).await?;
             if !is_writer {

@@ -1,16 +1,21 @@
 //! The requests of a restore of the metastore. Only admins may make them.
 
+use std::cmp::max_by_key;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use inkfast_protocol::messages::{Inspect, Inspection, Survey, SurveyResult, kind};
+use inkfast_catalog::history::Mark;
+use inkfast_disk::Disk;
+use inkfast_protocol::messages::{Inspect, Inspection, ReadMirror, Survey, SurveyResult, kind};
 use inkfast_protocol::{Entry, EntryId, LedgerId, Refusal};
-use inkfast_wire::{FRAME_HEADER_BYTES, Frame, FrameBatch, Stream};
+use inkfast_wire::{Endpoint, FRAME_HEADER_BYTES, Frame, FrameBatch, Stream};
 use tokio::time::timeout;
 
 use super::{BookieService, Served, bad_request, refuse, send};
 use crate::directories::LedgerStore;
-use crate::directories::mirror_file::MirrorReader;
+use crate::directories::mirror_file::{MirrorReader, list_set_aside, mark};
+use crate::directories::numbers::REFUSED_ROLLBACK;
 use crate::directories::open_directory::OpenDirectory;
 
 /// How long the metastore may take to show that it is running.
@@ -23,7 +28,7 @@ impl BookieService {
         let response = match request.kind {
             kind::SURVEY => self.survey(request).await,
             kind::INSPECT => self.inspect(request).await,
-            _ => return self.send_mirror(stream).await,
+            _ => return self.send_mirror(request.decode()?, stream).await,
         };
         match response {
             Ok(response) => {
@@ -46,17 +51,33 @@ impl BookieService {
             for directory in self.directories.open_directories() {
                 directory.remember_generation(first.get()).await;
             }
-            self.directories.fence_writers_below(first).await;
+            self.directories.fence_writers_below(first).await?;
         } else if let Some(catalog) = self.access.catalog() {
             let read = timeout(METASTORE_TIMEOUT, catalog.first_ledger_since_restore());
             has_metastore = matches!(read.await, Ok(Ok(_)));
         }
-        let mirror_revision = self.newest_mirror().await.map_or(0, |(revision, ..)| revision);
-        let is_complete = self.directories.has_all_entries().await;
-        Ok(Frame::message(
-            kind::SURVEY_RESULT,
-            &SurveyResult { has_metastore, is_complete, mirror_revision },
-        ))
+        let mut result = SurveyResult {
+            has_metastore,
+            is_complete: self.directories.has_all_entries().await,
+            generation: self.metastore.as_ref().map_or(0, Endpoint::newest_generation),
+            ..SurveyResult::default()
+        };
+        let (mut newest, mut refused_at) = (Mark::default(), 0);
+        for directory in self.directories.open_directories() {
+            let read = |disk: Arc<dyn Disk>| {
+                (mark(&*disk), REFUSED_ROLLBACK.read(&*disk), list_set_aside(&*disk))
+            };
+            let (mirrored, seen, set_aside) = directory.on_disk(read).await;
+            newest = max_by_key(newest, mirrored.unwrap_or_default(), |it| it.revision);
+            refused_at = refused_at.max(seen);
+            result.set_aside.extend(set_aside.map_err(|it| Refusal::Unknown(it.to_string()))?);
+            let journal = directory.journal().to_string();
+            result.durable_batches.insert(journal, directory.store.durable_batch());
+        }
+        result.has_refused_rollback = refused_at > newest.first_ledger;
+        (result.mirror_revision, result.mirror_era) = (newest.revision, newest.era);
+        result.mirror_first_ledger = newest.first_ledger;
+        Ok(Frame::message(kind::SURVEY_RESULT, &result))
     }
 
     async fn inspect(&self, request: &Frame) -> Result<Frame, Refusal> {
@@ -77,8 +98,8 @@ impl BookieService {
         Ok(Frame::message(kind::INSPECTION, &inspection))
     }
 
-    async fn send_mirror(&self, mut stream: Stream) -> Served {
-        let mut mirror = self.newest_mirror().await;
+    async fn send_mirror(&self, request: ReadMirror, mut stream: Stream) -> Served {
+        let mut mirror = self.newest_mirror(request.set_aside).await;
         while let Some((_, mut reader, directory)) = mirror {
             let (batch, reader) = directory.on_disk(move |_| (reader.next(), reader)).await;
             let Some((revision, batch)) = batch else { break };
@@ -91,10 +112,13 @@ impl BookieService {
         Ok(())
     }
 
-    async fn newest_mirror(&self) -> Option<(u64, MirrorReader, &OpenDirectory)> {
+    async fn newest_mirror(
+        &self,
+        set_aside: Option<u64>,
+    ) -> Option<(u64, MirrorReader, &OpenDirectory)> {
         let mut mirrors = Vec::new();
         for directory in self.directories.open_directories() {
-            let opened = directory.on_disk(|disk| MirrorReader::open(&*disk)).await;
+            let opened = directory.on_disk(move |disk| MirrorReader::open(&*disk, set_aside)).await;
             mirrors.extend(opened.map(|(revision, reader)| (revision, reader, directory)));
         }
         mirrors.into_iter().max_by_key(|(revision, ..)| *revision)
@@ -112,4 +136,53 @@ async fn length_through(
     let entry =
         frame.and_then(|it| Entry::decode(Bytes::from(it).slice(FRAME_HEADER_BYTES..)).ok());
     Ok(entry.map(|entry| entry.header().length))
+}
+
+#[cfg(test)]
+mod tests {
+    use inkfast_disk::{Executor, MemoryDisk};
+    use inkfast_protocol::EntryHeader;
+    use inkfast_protocol::gate::AddSource;
+    use tokio::sync::mpsc;
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::directories::LedgerDirectories;
+    use crate::directories::ownership::Directory;
+    use crate::journal;
+    use crate::memory_budget::MIN_BYTES;
+    use crate::service::access::LedgerAccess;
+    use crate::store::{AddRequest, no_ledger_ids};
+
+    #[tokio::test]
+    async fn a_fence_that_is_not_drained_is_refused() {
+        let disk = MemoryDisk::new();
+        journal::create(&disk, Uuid::nil()).unwrap();
+        let usable =
+            vec![(Directory { path: "d".into(), disk: Arc::new(disk.clone()) }, Uuid::nil())];
+        let opened = LedgerDirectories::open(
+            usable,
+            vec![],
+            None,
+            MIN_BYTES,
+            Executor::Threads,
+            no_ledger_ids(),
+        );
+        let bookie = BookieService::new(opened.await.unwrap().directories, LedgerAccess::default());
+        let segment = disk.list().unwrap().into_iter().filter(|it| it.starts_with("log-")).max();
+        let hanging = disk.hang_syncs(&segment.unwrap());
+        let (ledger, entry) = (LedgerId::new(7).unwrap(), EntryId::FIRST);
+        let header =
+            EntryHeader { ledger, entry, last_add_confirmed: None, length: 0, written_at_ms: 0 };
+        let add = AddRequest::first(&Arc::new(AddSource::Recovery), Entry::encode(header, b""));
+        let (outcomes, _received) = mpsc::unbounded_channel();
+        bookie.directories.store(0).add(&mut vec![add], &outcomes).await.unwrap();
+
+        let request = Frame::message(kind::SURVEY, &Survey { fence_below: Some(8) });
+        for _ in 0..2 {
+            assert!(bookie.survey(&request).await.is_err());
+        }
+        drop(hanging);
+        assert!(bookie.survey(&request).await.is_ok());
+    }
 }

@@ -10,7 +10,7 @@ use indexmap::IndexMap;
 use indexmap::map::RawEntryApiV1;
 use inkfast_protocol::gate::{Gate, GateAction, Record};
 use inkfast_protocol::prefetch::Footprint;
-use inkfast_protocol::{EntryId, LedgerId, Run};
+use inkfast_protocol::{EntryId, LedgerId, Run, WriterId};
 
 use super::locations::Locations;
 use crate::index::{EntryLocation, StoredLedger};
@@ -50,6 +50,8 @@ pub(crate) struct LedgerStatus {
     /// Whether the fence is on disk.
     pub(crate) fenced: bool,
     pub(super) deleted: bool,
+    /// The writer that is stored with the entries.
+    pub(crate) writer: Option<WriterId>,
 }
 
 /// The status of a ledger, and the location of its last entry if that is known.
@@ -79,9 +81,9 @@ pub(crate) struct LedgerUpdate {
 impl LedgerStatus {
     /// Returns the status of a ledger that is not in memory.
     pub(super) fn of(indexed: Option<StoredLedger>) -> Self {
-        let StoredLedger { last_add_confirmed, last, fenced, deleted, .. } =
+        let StoredLedger { last_add_confirmed, last, fenced, deleted, writer, .. } =
             indexed.unwrap_or_default();
-        Self { last_add_confirmed, last, fenced, deleted }
+        Self { last_add_confirmed, last, fenced, deleted, writer: writer.map(|it| it.0) }
     }
 }
 
@@ -183,6 +185,7 @@ impl Ledger {
             last: self.durable.stored.last,
             fenced: self.gate.is_fenced(),
             deleted: self.durable.stored.deleted,
+            writer: self.durable.stored.writer.as_ref().map(|it| it.0),
         }
     }
 

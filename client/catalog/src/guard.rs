@@ -77,6 +77,10 @@ impl Guard for CatalogGuard {
         Change::new(caller, transaction, read)?.complete()
     }
 
+    fn begin_era(&self, era: u64, read: &ReadKey<'_>) -> Result<Transaction, StateError> {
+        crate::history::begin_era(era, read)
+    }
+
     fn judge_read(
         &self,
         caller: &PeerName,

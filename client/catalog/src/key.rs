@@ -10,9 +10,9 @@ use uuid::Uuid;
 use crate::CatalogError;
 use crate::moves::Intent;
 use crate::proto::{
-    AnnouncedLeader, ClientAccess, CloseTimes, Cookie, CursorOwner, DirectoryState, LogRetention,
-    MissingEntries, RebalanceProgress, Registration, RepairSettings, RollRequest, StoredOptions,
-    StoredProperties,
+    AnnouncedLeader, ClientAccess, CloseTimes, Cookie, CursorOwner, DirectoryState, Eras,
+    LogRetention, MissingEntries, RebalanceProgress, Registration, RepairSettings, RollRequest,
+    StoredOptions, StoredProperties,
 };
 use crate::value::Value;
 
@@ -160,6 +160,12 @@ keys! {
     FirstLedger = "restored/first-ledger" => LedgerId, All, No, No;
     /// exists from a restore until an admin resumes retention.
     RetentionPaused = "restored/retention-paused" => (), All, No, No;
+    /// the revision of the backup, if the last restore has not asked the bookies.
+    BackupRevision = "restored/backup-revision" => u64, All, No, No;
+    /// the latest eras of the metastore's [history](crate::history). Its leaders write it.
+    Eras = "restored/eras" => Eras, All, No, No;
+    /// exists from when a bookie finds that the metastore was rolled back, until a restore.
+    RolledBack = "restored/rolled-back" => (), All, No, Once;
 }
 
 /// Who may read and write the keys of a kind. Admins may do everything.
@@ -251,7 +257,7 @@ impl Key {
     }
 
     /// Returns the id of the log that the key belongs to.
-    pub(crate) const fn log_id(&self) -> Option<LedgerId> {
+    pub const fn log_id(&self) -> Option<LedgerId> {
         match self {
             Self::Cursor(log, _)
             | Self::CursorOwner(log, _)
@@ -402,6 +408,9 @@ mod tests {
             (Key::Rebalance(uuid), "rebalances/UUID"),
             (Key::FirstLedger, "restored/first-ledger"),
             (Key::RetentionPaused, "restored/retention-paused"),
+            (Key::BackupRevision, "restored/backup-revision"),
+            (Key::Eras, "restored/eras"),
+            (Key::RolledBack, "restored/rolled-back"),
         ];
         assert_eq!(keys.iter().map(|(key, _)| key.kind()).collect::<Vec<_>>(), Kind::ALL);
         for (key, text) in keys {

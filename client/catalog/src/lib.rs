@@ -47,6 +47,7 @@ pub mod erasure;
 mod error;
 mod group_commit;
 pub mod guard;
+pub mod history;
 pub mod incomplete;
 mod key;
 pub mod leaders;

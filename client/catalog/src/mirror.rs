@@ -3,7 +3,7 @@
 //! It is a sequence of batches. The first ones are the pages of a scan, and the others the changes since that scan
 //! began. The keys are consistent after each batch that has a revision.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures::stream::{StreamExt, TryStreamExt};
@@ -11,6 +11,7 @@ use inkfast_metastore::{KeyValue, Page, Version};
 use inkfast_protocol::{BookieId, LedgerId};
 use tokio::time::{Duration, timeout};
 
+use crate::history::{self, History, with_start};
 pub use crate::proto::MirrorBatch;
 use crate::proto::MirrorRow;
 use crate::subscription::{Subscription, Update};
@@ -22,8 +23,7 @@ use crate::{Catalog, CatalogError, Key, Kind, Listing, Registration};
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Leased keys do not outlive a restore, the bookies verify all replicas again, and moves are planned again.
-const SKIPPED: [Kind; 5] =
-    [Kind::Replica, Kind::Intent, Kind::Registration, Kind::Leader, Kind::Rebalance];
+const SKIPPED: [Kind; 4] = [Kind::Replica, Kind::Intent, Kind::Leader, Kind::Rebalance];
 
 /// The keys of the catalog at one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,6 +32,8 @@ pub struct Snapshot {
     pub revision: u64,
     /// The value of each key.
     pub keys: BTreeMap<String, Bytes>,
+    /// The bookies that were registered. The mirrors of release 0.1.3 do not tell.
+    pub registered: Option<BTreeSet<BookieId>>,
 }
 
 /// The revision to watch from, or changes: each with its revision, and its row if the key is mirrored.
@@ -59,8 +61,7 @@ impl Catalog {
         };
         // One watch of all keys, so that no transaction is split.
         let updates = self.subscribe(vec![String::new()], read, |changes| {
-            let rows =
-                changes.into_iter().map(|it| (it.revision, row(it.key, it.now.map(|it| it.value))));
+            let rows = changes.into_iter().map(|it| (it.revision, row(it.key, it.now)));
             Some(Update::Changes(rows.collect()))
         });
         let (catalog, zero) = (self.clone(), Version::new(0));
@@ -88,12 +89,8 @@ impl MirrorFeed {
             && let Some(Page { entries, more, revision }) = pages.try_next().await?
         {
             self.scanned_at = revision;
-            let rows = entries.into_iter().filter_map(|it| row(it.key, Some(it.value))).collect();
-            return Ok(Some(if more {
-                MirrorBatch { revision: 0, rows }
-            } else {
-                self.batch(rows)
-            }));
+            let rows = entries.into_iter().filter_map(|it| row(it.key.clone(), Some(it))).collect();
+            return Ok(Some(if more { MirrorBatch::new(0, rows) } else { self.batch(rows) }));
         }
         loop {
             let update = match self.is_consistent {
@@ -111,22 +108,41 @@ impl MirrorFeed {
 
     fn batch(&mut self, rows: Vec<MirrorRow>) -> MirrorBatch {
         self.is_consistent = self.followed_to >= self.scanned_at;
-        MirrorBatch { revision: if self.is_consistent { self.followed_to.get() } else { 0 }, rows }
+        MirrorBatch::new(if self.is_consistent { self.followed_to.get() } else { 0 }, rows)
+    }
+}
+
+impl MirrorBatch {
+    fn new(revision: u64, mut rows: Vec<MirrorRow>) -> Self {
+        let registrations =
+            rows.extract_if(.., |it| it.key.starts_with(Kind::Registration.prefix()));
+        let emptied = |row: MirrorRow| MirrorRow { value: row.value.map(|_| Bytes::new()), ..row };
+        Self { revision, registrations: registrations.map(emptied).collect(), rows }
+    }
+
+    /// Brings the history of a mirror up to this batch.
+    pub fn advance(&self, history: &mut History) {
+        history.revision = self.revision;
+        self.rows.iter().for_each(|row| history.set(&row.key, row.value.as_deref()));
     }
 }
 
 impl Snapshot {
     /// Returns the snapshot of a backup. It keeps the keys that are not the catalog's.
     pub fn of_backup(revision: Version, entries: Vec<KeyValue>) -> Self {
-        let is_kept = |it: &KeyValue| {
-            it.lease.is_none() && Key::parse(&it.key).is_none_or(|it| is_mirrored(&it))
+        let is_kept = |it: &KeyValue| match Key::parse(&it.key) {
+            Some(Key::Registration(_)) => true,
+            key => it.lease.is_none() && key.is_none_or(|it| !SKIPPED.contains(&it.kind())),
         };
-        let keys = entries.into_iter().filter(is_kept).map(|it| (it.key, it.value));
-        Self { revision: revision.get(), keys: keys.collect() }
+        let rows = entries.into_iter().filter(is_kept).map(with_start);
+        let rows = rows.map(|it| MirrorRow { key: it.key, value: Some(it.value) }).collect();
+        let mut snapshot = Self::default();
+        snapshot.apply(MirrorBatch::new(revision.get(), rows));
+        snapshot
     }
 
     /// Applies the next batch of a mirror.
-    pub fn apply(&mut self, MirrorBatch { revision, rows }: MirrorBatch) {
+    pub fn apply(&mut self, MirrorBatch { revision, rows, registrations }: MirrorBatch) {
         self.revision = revision;
         for MirrorRow { key, value } in rows {
             match value {
@@ -134,13 +150,34 @@ impl Snapshot {
                 None => self.keys.remove(&key),
             };
         }
+        for MirrorRow { key, value } in registrations {
+            let Some(bookie) = Key::parse(&key).and_then(|key| key.bookie()) else { continue };
+            let registered = self.registered.get_or_insert_default();
+            match value {
+                Some(_) => registered.insert(bookie),
+                None => registered.remove(&bookie),
+            };
+        }
     }
 
-    /// Replaces the keys of the catalog by those of a newer snapshot.
-    pub fn update(&mut self, mut newer: Self) {
+    /// Replaces the keys of the catalog by those of another snapshot.
+    pub fn update(&mut self, mut other: Self) {
         self.keys.retain(|key, _| Key::parse(key).is_none());
-        self.keys.append(&mut newer.keys);
-        self.revision = newer.revision;
+        self.keys.append(&mut other.keys);
+        (self.revision, self.registered) = (other.revision, other.registered);
+    }
+
+    /// Returns the history of the snapshot.
+    pub fn history(&self) -> History {
+        let mut history = History::default();
+        history.revision = self.revision;
+        self.with_prefix(history::PREFIX).for_each(|(key, value)| history.set(key, Some(value)));
+        history
+    }
+
+    /// Returns the last registration of a bookie.
+    pub fn last_registration(&self, bookie: BookieId) -> Option<Registration> {
+        Registration::decode_value(self.keys.get(&Key::LastRegistration(bookie).to_string())?).ok()
     }
 
     /// Returns the last known addresses of each bookie.
@@ -162,23 +199,22 @@ impl Snapshot {
 
     /// Returns the last known address of a bookie.
     pub fn address_of(&self, bookie: BookieId) -> Option<String> {
-        self.addresses().find(|(id, _)| *id == bookie)?.1.into_iter().next()
+        self.last_registration(bookie)?.addresses.into_iter().next()
     }
 
     /// Returns the keys of a kind.
     pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = (Key, &Bytes)> {
-        let from = self.keys.range(kind.prefix().to_owned()..);
-        let found = from.take_while(move |(key, _)| key.starts_with(kind.prefix()));
-        found.filter_map(|(key, value)| Some((Key::parse(key)?, value)))
+        self.with_prefix(kind.prefix()).filter_map(|(key, value)| Some((Key::parse(key)?, value)))
+    }
+
+    fn with_prefix(&self, prefix: &'static str) -> impl Iterator<Item = (&String, &Bytes)> {
+        self.keys.range(prefix.to_owned()..).take_while(move |(key, _)| key.starts_with(prefix))
     }
 }
 
-fn row(key: String, value: Option<Bytes>) -> Option<MirrorRow> {
+fn row(key: String, now: Option<KeyValue>) -> Option<MirrorRow> {
     // Most keys are skipped, and need not be parsed.
     let is_skipped = SKIPPED.iter().any(|kind| key.starts_with(kind.prefix()));
-    (!is_skipped && Key::parse(&key).is_some()).then_some(MirrorRow { key, value })
-}
-
-fn is_mirrored(key: &Key) -> bool {
-    !SKIPPED.contains(&key.kind())
+    (!is_skipped && Key::parse(&key).is_some())
+        .then(|| MirrorRow { key, value: now.map(|it| with_start(it).value) })
 }

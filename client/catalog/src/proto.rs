@@ -21,6 +21,9 @@ pub struct DirectoryState {
     /// Ledgers with lower ids may be missing entries and fences, because the directory was rolled back.
     #[prost(uint64, optional, tag = "3")]
     pub incomplete_below: ::core::option::Option<u64>,
+    /// When `durable_batch` was recorded, as Unix time in milliseconds. Absent after a graceful stop, when it is final.
+    #[prost(uint64, optional, tag = "4")]
+    pub marked_at_ms: ::core::option::Option<u64>,
 }
 /// The writer of a log that has announced itself. Its key expires with the writer's lease.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -189,6 +192,22 @@ pub struct RollRequest {
     #[prost(uint64, tag = "2")]
     pub ledger: u64,
 }
+/// The latest eras of the metastore, the oldest first.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Eras {
+    #[prost(message, repeated, tag = "1")]
+    pub eras: ::prost::alloc::vec::Vec<Era>,
+}
+/// The changes that one process has made as the leader of one term.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Era {
+    /// A random number other than 0.
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    /// The era's first revision. It is 0 for the last era, which has begun with the version of the key.
+    #[prost(uint64, tag = "2")]
+    pub start: u64,
+}
 /// A part of a bookie's mirror of the catalog.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MirrorBatch {
@@ -198,6 +217,9 @@ pub struct MirrorBatch {
     /// The keys that were scanned or have changed.
     #[prost(message, repeated, tag = "2")]
     pub rows: ::prost::alloc::vec::Vec<MirrorRow>,
+    /// The registrations among them, without their contents. They are no part of a restored catalog.
+    #[prost(message, repeated, tag = "3")]
+    pub registrations: ::prost::alloc::vec::Vec<MirrorRow>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MirrorRow {

@@ -41,6 +41,12 @@ pub fn fence_writers(rows: &mut impl RowsMut) -> Result<(), StateError> {
     })
 }
 
+/// Records that a backup was restored without the bookies. They then set their newer mirrors aside.
+pub fn note_backup(rows: &mut impl RowsMut, revision: u64) -> Result<(), StateError> {
+    let record = Transaction::new().put(Key::BackupRevision, encode_number(revision));
+    apply(rows, Operation::Commit(record)).map(drop)
+}
+
 /// Records the first ledger id of a restored metastore. Pauses retention, because its policies and cursors may be
 /// older than those that were in force.
 pub(crate) fn begin_generation(rows: &mut impl RowsMut) -> Result<(), StateError> {
@@ -49,7 +55,9 @@ pub(crate) fn begin_generation(rows: &mut impl RowsMut) -> Result<(), StateError
     let first = apply(rows, next_id)?.sequence().map_err(state_error)?.start;
     let first = LedgerId::new(first)
         .ok_or_else(|| StateError("the cluster has run out of ledger ids".to_owned()))?;
-    let mut record = Transaction::new().put(Key::FirstLedger, encode_number(first.get()));
+    let history = [Key::Eras, Key::RolledBack, Key::BackupRevision];
+    let record = history.into_iter().fold(Transaction::new(), Transaction::delete);
+    let mut record = record.put(Key::FirstLedger, encode_number(first.get()));
     if !state::scan(rows, &Scan { limit: 1, ..Scan::new(Kind::Retention.prefix()) })?
         .entries
         .is_empty()
@@ -130,17 +138,20 @@ impl Catalog {
         for found in places.iter().filter(|found| found.version > restored) {
             missing.remove(&bookie_in(&found.key)?);
         }
+        // A bookie that was given up keeps its cookie until its ledgers have moved.
+        for bookie in missing.clone() {
+            if self.is_decommissioned(bookie).await? {
+                missing.remove(&bookie);
+            }
+        }
         Ok(missing)
     }
 
-    /// Returns the [missing bookies](Self::missing_since_restore) that an operator must attend to.
-    ///
-    /// Releases before 0.1.2 raised no generation in a restore, and their bookies recorded no registration. A
-    /// bookie that registered after such a restore and was lost later looks missing, but blocks no takeover once
-    /// every log was taken over.
+    /// Returns the [missing bookies](Self::missing_since_restore) if the restore has not asked them, or if a log with a
+    /// possible gap waits for them.
     pub async fn blocking_since_restore(&self) -> Result<BTreeSet<BookieId>, CatalogError> {
         let missing = self.missing_since_restore().await?;
-        if missing.is_empty() || self.newest_generation() > 0 {
+        if missing.is_empty() || self.history().await?.backup_revision.is_some() {
             return Ok(missing);
         }
         // A log whose metadata cannot be decoded may be waiting too.
@@ -173,7 +184,7 @@ mod tests {
     use crate::test_ledger;
 
     #[tokio::test]
-    async fn a_restore_without_a_generation_blocks_only_while_a_log_awaits_its_takeover() {
+    async fn a_restore_blocks_only_while_a_log_awaits_its_takeover() {
         let catalog = Catalog::new(Arc::new(MemoryMetastore::new()));
         let ledger = test_ledger::create_ledger(&catalog).await.value;
         let bookie = BookieId(Uuid::new_v4());

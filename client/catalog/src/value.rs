@@ -6,9 +6,9 @@ use inkfast_protocol::{LedgerId, LedgerMetadata, MetadataError, MetadataVersion,
 use prost::Message;
 
 use crate::proto::{
-    AnnouncedLeader, ClientAccess, CloseTimes, Cookie, CursorOwner, DirectoryState, LogRetention,
-    MissingEntries, RebalanceProgress, Registration, RepairSettings, RollRequest, StoredOptions,
-    StoredProperties,
+    AnnouncedLeader, ClientAccess, CloseTimes, Cookie, CursorOwner, DirectoryState, Eras,
+    LogRetention, MissingEntries, RebalanceProgress, Registration, RepairSettings, RollRequest,
+    StoredOptions, StoredProperties,
 };
 use crate::{CatalogError, rack_label};
 
@@ -49,7 +49,7 @@ macro_rules! messages {
 
 messages!(AnnouncedLeader, ClientAccess, CloseTimes, Cookie, CursorOwner, DirectoryState);
 messages!(LogRetention, MissingEntries, RebalanceProgress, RepairSettings, RollRequest);
-messages!(StoredOptions, StoredProperties);
+messages!(Eras, StoredOptions, StoredProperties);
 
 impl Value for LedgerMetadata {
     fn decode_value(bytes: &[u8]) -> Result<Self, Undecodable> {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use inkfast_metastore::{Change, KeyValue, Version};
 use inkfast_protocol::log::VersionedLedger;
-use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, MetadataVersion};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, MetadataVersion, WriterId};
 
 use crate::store::{at, bookie_in, ledger_in, provided, store_version};
 use crate::subscription::{Subscription, Update};
@@ -27,6 +27,8 @@ pub struct DeletedLedger {
     pub version: Version,
     /// The bookies of the ledger's ensembles when it was deleted. Others may have entries too.
     pub bookies: BTreeSet<BookieId>,
+    /// The ledger's writer.
+    pub writer: WriterId,
 }
 
 impl Catalog {
@@ -144,7 +146,12 @@ impl DeletedLedger {
     fn parse(found: &KeyValue) -> Result<Self, CatalogError> {
         let metadata = LedgerMetadata::of(found)?;
         let ledger = ledger_in(&found.key)?;
-        Ok(Self { ledger, version: found.version, bookies: metadata.bookies() })
+        Ok(Self {
+            ledger,
+            version: found.version,
+            bookies: metadata.bookies(),
+            writer: metadata.writer,
+        })
     }
 }
 

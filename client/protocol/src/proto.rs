@@ -68,6 +68,10 @@ pub struct OpenSession {
     /// admits the session like that of a recovery.
     #[prost(bytes = "vec", optional, tag = "6")]
     pub original_writer: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+    /// The era of the metastore that created the ledger, or 0 if it is unknown. The bookie accepts the writer only if
+    /// that era belongs to the history that it follows.
+    #[prost(fixed64, tag = "7")]
+    pub era: u64,
 }
 /// A fragment, as bookies store it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -141,6 +145,9 @@ pub struct SegmentLabel {
     /// Whether positions were skipped before this segment.
     #[prost(bool, tag = "6")]
     pub gap: bool,
+    /// The revision at which the segment was added to the log, or 0 if it is unknown.
+    #[prost(uint64, tag = "7")]
+    pub revision: u64,
 }
 /// Requests entries. The bookie responds to each in order, with the entry or with Refused.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -425,7 +432,11 @@ pub struct ReplicaProgress {
 }
 /// Asks the bookie to test its data directories. The bookie responds with ProbeResult.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Probe {}
+pub struct Probe {
+    /// Whether the bookie also checks that the metastore has everything that it has seen there.
+    #[prost(bool, tag = "1")]
+    pub verifies_history: bool,
+}
 /// The outcome of a health probe.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProbeResult {
@@ -435,17 +446,24 @@ pub struct ProbeResult {
     /// Whether the bookie keeps a mirror of the catalog, from which a lost metastore can be restored.
     #[prost(bool, tag = "2")]
     pub has_mirror: bool,
+    /// Whether the bookie has set aside a mirror that is newer than a restored backup.
+    #[prost(bool, tag = "3")]
+    pub has_set_aside: bool,
+    /// The outcomes of the bookie's last requests to the metastore. They tell why it is not registered.
+    #[prost(string, tag = "4")]
+    pub metastore: ::prost::alloc::string::String,
 }
 /// Asks what the bookie can contribute to a restore of the metastore. Only admins may ask. The bookie responds with
 /// SurveyResult.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Survey {
-    /// If set, the bookie first fences the writers of all ledgers with lower ids, until it restarts.
+    /// If set, the bookie first fences the writers of all ledgers with lower ids, until it restarts. It refuses the
+    /// request unless all of their adds have ended.
     #[prost(uint64, optional, tag = "1")]
     pub fence_below: ::core::option::Option<u64>,
 }
 /// What a bookie can contribute to a restore.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SurveyResult {
     /// Whether a metastore has just responded to the bookie.
     #[prost(bool, tag = "1")]
@@ -456,11 +474,36 @@ pub struct SurveyResult {
     /// The revision of the bookie's mirror of the catalog, or 0 if it has none.
     #[prost(uint64, tag = "3")]
     pub mirror_revision: u64,
+    /// The newest generation of the metastore that the bookie knows.
+    #[prost(uint64, tag = "4")]
+    pub generation: u64,
+    /// Whether the bookie has refused a metastore that lacks the history of this mirror.
+    #[prost(bool, tag = "5")]
+    pub has_refused_rollback: bool,
+    /// The revisions of the mirrors that the bookie has set aside after restores from backups alone.
+    #[prost(uint64, repeated, tag = "6")]
+    pub set_aside: ::prost::alloc::vec::Vec<u64>,
+    /// The era of the mirror's revision, if it has one.
+    #[prost(fixed64, optional, tag = "7")]
+    pub mirror_era: ::core::option::Option<u64>,
+    /// The first ledger id since the last restore that the mirror knows, or 0.
+    #[prost(uint64, tag = "8")]
+    pub mirror_first_ledger: u64,
+    /// The last batch in the journal of each directory, by the journal's id as text.
+    #[prost(btree_map = "string, uint64", tag = "9")]
+    pub durable_batches: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
 }
 /// Requests the bookie's mirror of the catalog. Only admins may ask. The bookie responds with a frame for each batch,
 /// and finishes the stream.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReadMirror {}
+pub struct ReadMirror {
+    /// If set, the revision of a mirror that was set aside.
+    #[prost(uint64, optional, tag = "1")]
+    pub set_aside: ::core::option::Option<u64>,
+}
 /// Asks which entries of a ledger the bookie stores. Only admins may ask. The bookie responds with Inspection.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Inspect {

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use futures::TryFutureExt;
 use inkfast_catalog::METASTORE_BACKOFF;
-use inkfast_protocol::log::{Segment, VersionedLog, check_name};
+use inkfast_protocol::log::{GAP, Segment, VersionedLog, check_name};
 use inkfast_protocol::{Entry, EntryId, LedgerId, MetadataVersion};
 use tokio::time::sleep;
 
@@ -207,10 +207,21 @@ impl Scan {
             to if position < to => Err(Error::Lost { log: name.to_string(), from: position, to }),
             to => Ok(Readable::Ended(to)),
         };
+        // A tail waits for the takeover, which leaves the gap.
+        let may_have_lost_end = log.restored && end.is_some() && position < segment.first + GAP;
         match (readable, log.segments.get(index + 1)) {
             (Ok(Readable::Entries(entries)), _) => {
                 self.segment = Some(OpenedSegment { segment, entries });
                 return Ok(Opened::Segment);
+            }
+            // The log may have been taken over since it was read.
+            (Ok(_), None) if may_have_lost_end && !is_new => self.log = None,
+            (Ok(readable), None) if may_have_lost_end => {
+                let (from, to) = match readable {
+                    Readable::Ended(from) => (from, from + GAP),
+                    _ => (position, segment.first + GAP),
+                };
+                return Err(Error::Lost { log: name.to_string(), from, to });
             }
             (Ok(Readable::Nothing), _) => return Ok(Opened::End),
             (Ok(Readable::Ended(from)), Some(next)) => {

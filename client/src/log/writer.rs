@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use inkfast_catalog::unwritable::UnwritableBookie;
-use inkfast_protocol::log::{OpenSegment, Seal};
+use inkfast_protocol::log::{Link, OpenSegment, Seal};
 use inkfast_protocol::writer::{WriteError, Writer};
 use inkfast_protocol::{LedgerId, LedgerState, MetadataVersion};
 use tokio::sync::{RwLock, RwLockReadGuard, watch};
@@ -88,7 +88,7 @@ impl LogWriter {
         let (epoch, version) = (known.value.epoch, created.version);
         let unknown = move |position| Err(Error::Unknown { epoch: epoch.get(), position });
         let confirmations = Confirmations::new(known.value.last().first, unknown);
-        let link = Some(known.value.link());
+        let link = Some(Link { revision: known.version.0, ..known.value.link() });
         let ledger = NewLedger { created, unwritable, confirmations, link };
         let writer =
             LedgerWriter::start_with(log.client.bookies(), log.client.catalog().clone(), ledger);

@@ -75,11 +75,12 @@ pub(crate) async fn examine(
             gone.insert(bookie);
             continue;
         };
-        let last = last.map_err(|why| {
-            Error::Invalid(format!(
+        let last = last.map_err(|why| match denial(&why) {
+            Some(why) => Error::PermissionDenied(why.to_owned()),
+            None => Error::Invalid(format!(
                 "bookie {bookie} has entries of ledger {ledger}, and cannot read them now ({why}): repeat the \
                  command later, or stop that bookie to give them up"
-            ))
+            )),
         })?;
         remains.confirmed = remains.confirmed.max(confirmed);
         if let Some(last) = last.filter(|last| Some(last.id()) > remains.last) {

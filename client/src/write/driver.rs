@@ -54,6 +54,8 @@ pub(crate) struct WriterDriver {
     /// How the close ended.
     closed: Option<Result<Option<EntryId>, Error>>,
     log: RollState,
+    /// The era of the metastore when it created the ledger.
+    era: u64,
     /// Is notified when an entry is confirmed, and when the writer fails or is closed.
     changed: Arc<Notify>,
     /// Is notified when the writer fails.
@@ -140,6 +142,7 @@ impl WriterDriver {
                 failure: None,
                 closed: None,
                 log: RollState { link, ..RollState::default() },
+                era: bookies.latest_era(),
                 changed: Arc::default(),
                 failed: Arc::default(),
                 this: this.clone(),

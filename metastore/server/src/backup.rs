@@ -202,10 +202,18 @@ impl NewMember {
     }
 }
 
-/// Reads a whole backup, and returns its summary and its keys. Blocks.
+/// Reads a whole backup, or the directory of a stopped member as [`backup_directory`] does. Returns the summary and
+/// the keys. Blocks.
 #[doc(hidden)]
 pub fn read_backup(file: &Path) -> Result<(BackupSummary, Vec<KeyValue>), Error> {
     let mut entries = Vec::new();
+    if file.is_dir() {
+        let summary = with_whole_log(file, |cluster, rows, meta| {
+            check::visit_keys(rows, &mut |entry| entries.push(entry))?;
+            summary(cluster, header(cluster, meta)?.1, rows, Totals::default())
+        });
+        return Ok((summary?, entries));
+    }
     let summary = check::summary(file, &mut |entry| entries.push(entry));
     Ok((summary.map_err(|why| Error::Backup { path: file.into(), why })?, entries))
 }
@@ -224,6 +232,14 @@ async fn blocking<T: Send + 'static>(
 }
 
 fn back_up(dir: &Path, path: &Path) -> Result<BackupSummary, Error> {
+    with_whole_log(dir, |cluster, rows, meta| write_file(path, cluster, rows, meta))
+}
+
+/// Shows the state of a stopped member as it would be after all entries of its log.
+fn with_whole_log(
+    dir: &Path,
+    visit: impl FnOnce(Uuid, &StateWriter<'_>, &SnapshotMeta) -> Result<BackupSummary, Error>,
+) -> Result<BackupSummary, Error> {
     let disk = directory::open_member(dir)?;
     let (log, recovered) = LogFile::open(&*disk)?;
     let database = open_state(&*disk, &recovered)?;
@@ -236,7 +252,7 @@ fn back_up(dir: &Path, path: &Path) -> Result<BackupSummary, Error> {
                 let _ = apply_entry(rows, meta, entry, &mut Vec::new())?;
             }
         }
-        Ok(write_file(path, recovered.identity.cluster, rows, meta))
+        Ok(visit(recovered.identity.cluster, rows, meta))
     })?;
     transaction.abort().map_err(state_error)?;
     summary
@@ -264,15 +280,7 @@ fn write_file(
             .and_then(|file| file.sync_all())
             .and_then(|()| sync_name(path))
             .map_err(failed)?;
-        let Totals { rows: count, bytes, .. } = chunks.totals;
-        Ok(BackupSummary {
-            cluster,
-            term: last.leader_id.term,
-            entry: last.index,
-            revision: state::revision(rows)?,
-            rows: count,
-            bytes,
-        })
+        summary(cluster, last, rows, chunks.totals)
     };
     let written = write();
     if written.is_err() {
@@ -280,6 +288,16 @@ fn write_file(
         let _ = fs::remove_file(path);
     }
     written
+}
+
+fn summary(
+    cluster: Uuid,
+    last: LogId,
+    rows: &impl Rows,
+    totals: Totals,
+) -> Result<BackupSummary, Error> {
+    let (term, entry, revision) = (last.leader_id.term, last.index, state::revision(rows)?);
+    Ok(BackupSummary { cluster, term, entry, revision, rows: totals.rows, bytes: totals.bytes })
 }
 
 /// Makes the name of a new file durable.

@@ -29,7 +29,7 @@ pub enum Error {
     /// A file is corrupt, or was not written by a metastore.
     #[error(
         "corrupt file, or not a metastore file: {why}; if it is corrupt, remove the member and \
-         join again with an empty directory, or restore a backup"
+         join again with an empty directory, or run `inkfast metastore recover` if no majority is left"
     )]
     NotAMetastore {
         /// The file, and what is wrong with it.
@@ -85,9 +85,8 @@ pub enum Error {
 pub(crate) fn diverged(member: Uuid) -> String {
     format!(
         "the history of member {member} has diverged: it has applied committed changes that the \
-         leader is missing, probably because another member was started from a disk snapshot. Save \
-         them with `inkfast metastore backup FILE --dir DIR`. Then restore that backup, or accept \
-         their loss and join again with an empty directory"
+         leader is missing, probably because another member was started from a disk snapshot. Keep \
+         this directory, stop all members, and run `inkfast metastore recover` with it as the source"
     )
 }
 

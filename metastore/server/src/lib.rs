@@ -166,6 +166,7 @@ pub struct MetastoreServer {
     consensus: Consensus,
     /// The tasks that answer requests, end leases and announce the address.
     tasks: JoinSet<()>,
+    backup_failure: Arc<parking_lot::Mutex<Option<String>>>,
 }
 
 impl MetastoreServer {
@@ -242,6 +243,7 @@ impl MetastoreServer {
             let addresses = config.join.clone();
             tasks.spawn(moved_members::find(addresses, transport, consensus.clone()));
         }
+        let backup_failure = Arc::clone(&service.backup_failure);
         let max_clients = options.max_clients.unwrap_or(DEFAULT_MAX_CLIENTS);
         tasks.spawn(serve_with(endpoint.clone(), service, max_clients));
         tracing::info!(%address, cluster = %local.identity.cluster, "metastore started");
@@ -249,7 +251,7 @@ impl MetastoreServer {
             joined = membership::join(&local, &endpoint, &storage, config.join) => joined?,
             why = consensus.failed() => return Err(Error::Ended(why)),
         }
-        Ok(Self { local, endpoint, address, storage, consensus, tasks })
+        Ok(Self { local, endpoint, address, storage, consensus, tasks, backup_failure })
     }
 
     /// Returns the address on which this member listens.
@@ -265,6 +267,12 @@ impl MetastoreServer {
     /// Returns the id of this member.
     pub fn id(&self) -> Uuid {
         self.local.identity.id
+    }
+
+    /// Sets why the last scheduled backup has failed, if it has. The member reports that with its status.
+    #[doc(hidden)]
+    pub fn set_backup_failure(&self, why: Option<String>) {
+        *self.backup_failure.lock() = why;
     }
 
     /// Waits until this member fails, and returns the reason: see [`Error::Ended`]. The process

@@ -18,6 +18,7 @@ use uuid::Uuid;
 pub(crate) mod authorization;
 mod disk_probe;
 mod disk_space;
+mod eras;
 mod leases;
 mod senders;
 mod streams;
@@ -55,7 +56,10 @@ pub(crate) struct MetastoreService {
     /// The budget of [`CLIENT_KEEP_ALIVES_MAX`].
     client_keep_alives: Arc<Semaphore>,
     clock: Arc<Mutex<CommandClock>>,
+    eras: eras::Eras,
     unknown_senders: UnknownSenders,
+    /// Why the last scheduled backup has failed, if it has.
+    pub(crate) backup_failure: Arc<Mutex<Option<String>>>,
     /// The outcome of the last test write, if it has failed or is overdue.
     disk_fault: Arc<Mutex<Option<String>>>,
     /// Decides who may change which keys. Without it, every process may change all of them.
@@ -110,6 +114,8 @@ impl MetastoreService {
             clock: Arc::new(Mutex::new(clock)),
             unknown_senders: UnknownSenders::default(),
             disk_fault: Arc::default(),
+            eras: eras::Eras::default(),
+            backup_failure: Arc::default(),
             guard: None,
             rack: None,
         };
@@ -183,6 +189,11 @@ impl MetastoreService {
     async fn change(&self, request: Uuid, operation: Operation) -> Outcome {
         let term = self.check_leading()?;
         self.check_space(&operation).await?;
+        self.begin_era(term).await?;
+        self.propose(term, request, operation).await
+    }
+
+    async fn propose(&self, term: u64, request: Uuid, operation: Operation) -> Outcome {
         let time_ms = self.now_ms(term).await?;
         let command = Command { request, time_ms, operation };
         let since = Instant::now();
@@ -241,6 +252,7 @@ impl MetastoreService {
             rack: self.rack.map(str::to_owned),
             capacity_bytes: space.map(|space| space.capacity_bytes),
             free_bytes: space.map(|space| space.free_bytes),
+            backup_failure: self.backup_failure.lock().clone(),
         }
     }
 

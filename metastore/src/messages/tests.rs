@@ -143,7 +143,7 @@ fn writes_and_conditions_of_newer_formats_are_rejected() {
     let writes = vec![proto::Write { key, kind: None }];
     let changes =
         proto::Changes { revisions: vec![proto::Revision { number: 1, writes }], seen: 1 };
-    let message = proto::Answer { body: Some(AnswerBody::Changes(changes)) };
+    let message = proto::Answer { body: Some(AnswerBody::Changes(changes)), era: 0 };
     let error = answer_from_frame(Frame::message(KIND_ANSWER, &message)).unwrap_err();
     assert!(error.contains("newer format"), "{error}");
 }

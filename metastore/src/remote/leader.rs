@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -35,6 +36,8 @@ pub(super) struct Leader {
     search: Mutex<Search>,
     /// The reason, if the search was last given up because the members deny this process access.
     denial: Mutex<Option<String>>,
+    /// The era of the latest commit.
+    pub(super) era: AtomicU64,
 }
 
 /// The leader, as far as it is known.
@@ -88,6 +91,7 @@ impl Leader {
             known: watch::Sender::new(known),
             search: Mutex::new(search),
             denial: Mutex::default(),
+            era: AtomicU64::new(0),
         }
     }
 

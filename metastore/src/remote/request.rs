@@ -2,6 +2,7 @@
 
 use std::mem;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use inkfast_wire::{Connection, Error as WireError, Frame, Stream, denied};
@@ -12,7 +13,7 @@ use super::members::Member;
 use super::{BACKOFF, REFUSALS_MAX};
 use crate::command::Answer;
 use crate::error::Error;
-use crate::messages::{Request, answer_from_frame, encode_request};
+use crate::messages::{Request, answer_from_frame, encode_request, era_in};
 
 /// The number of attempts before the backoff starts.
 const IMMEDIATE_ATTEMPTS_MAX: u32 = 3;
@@ -171,7 +172,7 @@ impl PendingRequest {
         let mut backoff = BACKOFF;
         for attempt in 1_u32.. {
             let member = leader.find().await?;
-            match leader.unless_leader_moves(&member, self.exchange(&member)).await {
+            match leader.unless_leader_moves(&member, self.exchange(leader, &member)).await {
                 Some(Ok((Err(Error::NotLeader { leader: named }), _))) => {
                     leader.redirect(&member, named.as_deref());
                 }
@@ -189,7 +190,7 @@ impl PendingRequest {
         None
     }
 
-    async fn exchange(&mut self, member: &Member) -> Result<Reply, WireError> {
+    async fn exchange(&mut self, leader: &Leader, member: &Member) -> Result<Reply, WireError> {
         self.connection = None;
         // A new connection would be closed after the handshake, and leave the outcome of a write unknown.
         member.check_not_denied()?;
@@ -204,7 +205,12 @@ impl PendingRequest {
         } else {
             (connection.request(self.frame.clone(), self.timeout).await?, None)
         };
-        let answer = answer_from_frame(answer).map_err(|why| WireError::Malformed { why })?;
+        let frame = answer;
+        let answer =
+            answer_from_frame(frame.clone()).map_err(|why| WireError::Malformed { why })?;
+        if let Ok(Answer::Committed(_)) = answer {
+            leader.era.store(era_in(&frame), Ordering::Relaxed);
+        }
         if matches!(answer, Err(Error::NotLeader { .. })) {
             self.may_be_applied = before;
         }

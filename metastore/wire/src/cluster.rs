@@ -104,7 +104,7 @@ impl KnownCluster {
         let why = format!(
             "this metastore has data from before a restore: generation {generation}, but the \
              newest is {newest}; if that member still runs, stop it, empty its directory, \
-             and start it with --join"
+             and start it with --join; if no newer member is left, run `inkfast metastore recover`"
         );
         if self.logged.swap(newest, Ordering::Relaxed) != newest {
             tracing::error!(why, "outdated metastore rejected");

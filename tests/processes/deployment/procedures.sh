@@ -53,3 +53,13 @@ cp meta.backup first.backup
 follow first-week.md "Back up"
 if cmp -s meta.backup first.backup; then fail "the second backup has not replaced the first"; fi
 verify_writers
+
+step "lose the metastore"
+for machine in n1 n2 n3; do
+    ssh $machine systemctl stop inkfast-metastore
+    ssh $machine rm -r /var/lib/inkfast/metastore
+done
+follow first-week.md "Recover the metastore"
+expect_records busy "$(confirmed busy)"
+seq 1001 1010 | inkfast log write orders
+expect_records orders 1010

@@ -3,7 +3,7 @@
 use std::fs;
 use std::ops::Range;
 
-use crate::harness::{Cluster, Daemon, Outcome, lines, wait_until};
+use crate::harness::{Cluster, Daemon, Outcome, Process, lines, wait_until};
 use crate::monitoring::{get, restart_with_http};
 
 fn write(cluster: &Cluster, log: &str, numbers: Range<u64>) {
@@ -21,6 +21,14 @@ fn run(cluster: &Cluster, args: &[&str]) -> String {
 
 fn assert_log(cluster: &Cluster, log: &str, numbers: Range<u64>) {
     assert_eq!(run(cluster, &["log", "read", log]).into_bytes(), lines(numbers), "log {log}");
+}
+
+/// Waits until the second bookie's mirror contains a text.
+fn await_mirror(cluster: &Cluster, text: &str) {
+    wait_until("the last change is mirrored", || {
+        let mirror = fs::read(cluster.bookie_dir(1).join(".mirror")).unwrap_or_default();
+        String::from_utf8_lossy(&mirror).contains(text)
+    });
 }
 
 fn lose_metastore(cluster: &mut Cluster) {
@@ -47,10 +55,7 @@ fn an_old_backup_and_two_of_three_bookies_bring_back_every_record_and_rule() {
     write(&cluster, "new", 0..5);
     run(&cluster, &["log", "trim", "trimmed", "--before", "10"]);
     run(&cluster, &["access", "block", "intruder"]);
-    wait_until("the last change is mirrored", || {
-        let mirror = fs::read(cluster.bookie_dir(1).join(".mirror")).unwrap_or_default();
-        String::from_utf8_lossy(&mirror).contains("intruder")
-    });
+    await_mirror(&cluster, "intruder");
     let dry_run = restore(&cluster, &["rebuild", "--dry-run"]).expect_success();
     assert!(String::from_utf8(dry_run).unwrap().contains("ACL of client intruder"));
     lose_metastore(&mut cluster);
@@ -113,14 +118,85 @@ fn a_restore_is_refused_while_the_metastore_runs_or_too_many_bookies_are_down() 
 fn bookies_refuse_the_directory_of_an_earlier_restore() {
     let mut cluster = Cluster::start_with_short_leases(3);
     write(&cluster, "orders", 0..10);
+    await_mirror(&cluster, "logs/orders:");
     lose_metastore(&mut cluster);
     restore(&cluster, &["rebuild"]).expect_success();
     let bookies: Vec<_> = cluster.bookies.iter().map(|it| it.address.to_string()).collect();
     run(&cluster, &["metastore", "rebuild", "--dir", "later", "--bookies", &bookies.join(",")]);
     cluster.metastore.restart();
     cluster.bookies[0].process().wait_for_log("data from before a restore");
+    wait_until("the status names the cause", || {
+        let status = cluster.cli.run(&["status"]).expect_failure(1);
+        status.contains("data from before a restore") && !status.contains("decommission")
+    });
     cluster.bookies[1].kill();
     cluster.bookies[1].respawn().wait_for_log("data from before a restore");
+}
+
+#[test]
+fn a_restore_from_a_backup_alone_can_be_undone_for_the_logs_that_were_not_taken_over() {
+    let mut cluster = Cluster::start_with_short_leases(3);
+    ["orders", "taken"].into_iter().for_each(|log| write(&cluster, log, 0..10));
+    run(&cluster, &["metastore", "backup", "backup"]);
+    ["orders", "taken", "new"].into_iter().for_each(|log| write(&cluster, log, 10..20));
+    await_mirror(&cluster, "logs/new:");
+    lose_metastore(&mut cluster);
+    let args = ["metastore", "restore", "backup", "--dir", "metastore"];
+    Process::start(cluster.home(), None, &args).wait().expect_success();
+    cluster.metastore.restart();
+    let lost = cluster.cli.run(&["log", "read", "orders"]).expect_failure(1);
+    assert!(lost.contains("may have lost records starting at position 10"), "{lost}");
+    write(&cluster, "taken", 20..30);
+    wait_until("the status says what can be recovered", || {
+        run(&cluster, &["status", "--wait", "1m"]).contains("later records of 1 log (orders)")
+    });
+
+    cluster.metastore.kill();
+    fs::rename(cluster.home().join("metastore"), cluster.home().join("old")).unwrap();
+    let report = run(&cluster, &["metastore", "recover", "--dir", "metastore", "old", "backup"]);
+    assert!(report.contains("lost+found (1)") && report.contains("next steps"), "{report}");
+    cluster.metastore.restart();
+    write(&cluster, "orders", 20..30);
+    assert_log(&cluster, "orders", 0..30);
+    assert_log(&cluster, "new", 10..20);
+    let taken = ["log", "read", "taken", "--from", "4294967306"];
+    assert_eq!(run(&cluster, &taken).into_bytes(), lines(20..30));
+}
+
+#[test]
+fn a_bookie_refills_a_directory_that_is_declared_rolled_back() {
+    let mut cluster = Cluster::start_with_short_leases(3);
+    write(&cluster, "orders", 0..10);
+    cluster.bookies[0].kill();
+    cluster.bookies[0].restart_with(&["--rolled-back"]);
+    cluster.bookies[0].process().wait_for_log("data directories refilled");
+}
+
+#[test]
+fn an_empty_bookie_rejoins_at_its_own_address_and_not_at_that_of_another() {
+    let mut cluster = Cluster::start_with_short_leases(3);
+    write(&cluster, "orders", 0..10);
+    cluster.bookies[..2].iter_mut().for_each(Daemon::kill);
+    fs::remove_dir_all(cluster.bookie_dir(0)).unwrap();
+    let (id, other) = (cluster.bookies[1].id.clone(), cluster.bookies[1].address.to_string());
+    cluster.bookies[0]
+        .respawn_with(&["--rejoin-empty", &other])
+        .wait_for_log("omit the address, or");
+    fs::remove_dir_all(cluster.bookie_dir(1)).unwrap();
+    cluster.bookies[1].restart_with(&["--rejoin-empty"]);
+    assert_eq!(cluster.bookies[1].id, id);
+}
+
+#[test]
+fn a_member_runs_without_its_backup_directory_and_the_status_warns() {
+    let mut cluster = Cluster::start(3);
+    fs::write(cluster.home().join("share"), "").unwrap();
+    cluster.metastore.kill();
+    cluster.metastore.restart_with(&["--backup-dir", "share/backups", "--backup-interval", "1s"]);
+    let warns = || run(&cluster, &["status", "--wait", "1m"]).contains("check its --backup-dir");
+    wait_until("the status warns", warns);
+    fs::remove_file(cluster.home().join("share")).unwrap();
+    wait_until("the warning ends", || !warns());
 }
 
 #[test]

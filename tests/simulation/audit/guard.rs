@@ -95,6 +95,10 @@ impl Guard for SimulatedGuard {
         Ok(added.put(SENDER_KEY, format!("{} {}", caller.name, elapsed().as_millis())))
     }
 
+    fn begin_era(&self, era: u64, read: &ReadKey<'_>) -> Result<Transaction, StateError> {
+        CatalogGuard.begin_era(era, read)
+    }
+
     fn judge_read(
         &self,
         caller: &PeerName,

@@ -122,6 +122,23 @@ impl Cluster {
         }
     }
 
+    /// Copies the disks of all members, as snapshots of their machines would.
+    pub(crate) fn snapshot_metastore(&self) -> Vec<MemoryDisk> {
+        (0..self.shape.metastores).map(|member| self.disk(member, 0).copy()).collect()
+    }
+
+    /// Starts the first members with copies of their disks. The others stay stopped.
+    pub(crate) fn roll_back_metastore(&mut self, copies: Vec<MemoryDisk>) {
+        for member in 0..self.shape.metastores {
+            self.kill(member, None);
+            self.mask(member);
+        }
+        for (member, copy) in copies.into_iter().enumerate() {
+            self.replace_disk(member, 0, copy);
+            self.unmask(member);
+        }
+    }
+
     /// Creates the first member of a new metastore, and starts all members.
     pub(crate) fn restore_metastore(&mut self, cluster: Uuid, first_number: u64, plan: Plan) {
         let member = prepare_member(&self.world.machines[0].disks(), &dir(0)).unwrap();

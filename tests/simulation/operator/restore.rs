@@ -1,11 +1,12 @@
-//! Takes backups, destroys the metastore, and restores it from the bookies with any backup or with none.
+//! Takes backups, destroys the metastore or rolls it back, and restores it from the bookies with any backup or with none.
 
 use std::time::{Duration, SystemTime};
 use std::{env, fs, process};
 
 use inkfast_catalog::mirror::Snapshot;
+use inkfast_catalog::repair::RepairSettings;
 use inkfast_control::restore::{Prepared, Request, prepare};
-use inkfast_disk::Disk;
+use inkfast_disk::{Disk, MemoryDisk};
 use inkfast_metastore_server::{first_number, read_backup};
 use inkfast_wire::Endpoint;
 use tokio::time::sleep;
@@ -19,6 +20,9 @@ use crate::world::elapsed;
 
 /// How long retention is watched before it is resumed.
 const PAUSE_TIME: Duration = Duration::from_secs(8);
+/// Makes some accesses to a disk take longer than a bookie waits for its fence.
+const STALL_SLOWNESS: u32 = 1400;
+const STALL_TIME: Duration = Duration::from_secs(30);
 
 /// Repeats the procedure until the plan ends.
 pub(super) async fn run(operator: &mut Operator, told: Told) {
@@ -29,10 +33,16 @@ pub(super) async fn run(operator: &mut Operator, told: Told) {
             operator.idle(4000).await;
             backups.extend(back_up(operator).await.ok());
         }
+        let is_rolled_back = !told.history().loses_mirrors && operator.plan.random.bool();
+        let copies = operator.shell.run(|cluster| cluster.snapshot_metastore()).await;
         operator.idle(6000).await;
+        if is_rolled_back {
+            roll_back(operator, &told, copies).await;
+        }
         let backup = backups[operator.plan.random.usize(..backups.len())].clone();
-        let away = prepare_disaster(operator, &told).await;
-        restore(operator, &told, backup).await;
+        let away = prepare_disaster(operator, &told, is_rolled_back).await;
+        let stalls_journals = operator.plan.random.u8(..3) == 0;
+        restore(operator, &told, backup, stalls_journals).await;
         if let Some(bookie) = away {
             operator.idle(5000).await;
             operator.start(bookie).await;
@@ -58,12 +68,44 @@ async fn back_up(operator: &Operator) -> Result<Snapshot, inkfast_metastore::Err
     Ok(Snapshot::of_backup(summary.revision, entries))
 }
 
+/// Starts all members, or a majority, from copies of their disks, and lets the clients use them. Each bookie keeps
+/// running or restarts, and one may be down.
+async fn roll_back(operator: &mut Operator, told: &Told, mut copies: Vec<MemoryDisk>) {
+    // The guarantees end where no mirror has a change that the copies lack.
+    let catalog = operator.session.client.catalog();
+    let settings = RepairSettings::default();
+    retry(|| catalog.set_repair_settings(&settings)).await;
+    operator.wait_until_healthy().await;
+    sleep(Duration::from_secs(1)).await;
+    let (shape, random) = (operator.session.shape, &mut operator.plan.random);
+    copies.truncate(random.usize(shape.metastores / 2 + 1..=shape.metastores));
+    let restarted: Vec<_> = shape.bookies().filter(|_| random.u8(..3) == 0).collect();
+    let down = random.bool().then(|| random.usize(shape.bookies()));
+    told.history().is_rolled_back = true;
+    let roll_back = move |cluster: &mut Cluster| {
+        restarted.iter().chain(&down).for_each(|bookie| cluster.kill(*bookie, None));
+        cluster.roll_back_metastore(copies);
+        restarted.iter().filter(|it| down != Some(**it)).for_each(|it| cluster.start(*it));
+    };
+    operator.shell.run(roll_back).await;
+    operator.idle(30_000).await;
+    if let Some(bookie) = down {
+        operator.start(bookie).await;
+    }
+    operator.session.oracle.count("metastores rolled back");
+}
+
 /// Destroys all members, and may harm the bookies too. Returns a bookie that stays down.
-async fn prepare_disaster(operator: &mut Operator, told: &Told) -> Option<usize> {
+async fn prepare_disaster(
+    operator: &mut Operator,
+    told: &Told,
+    is_rolled_back: bool,
+) -> Option<usize> {
     let shape = operator.session.shape;
     let (bookie, harm) =
         (operator.plan.random.usize(shape.bookies()), operator.plan.random.u8(..3));
-    if harm == 0 {
+    // No disk can be replaced while the bookies refuse the metastore.
+    if harm == 0 && !is_rolled_back {
         operator.wait_until_stoppable(bookie).await;
         operator.stop(bookie).await;
         operator.shell.run(move |cluster| cluster.empty_disks(bookie)).await;
@@ -102,10 +144,20 @@ async fn prepare_disaster(operator: &mut Operator, told: &Told) -> Option<usize>
     (harm == 1).then_some(bookie)
 }
 
-/// Repeats `inkfast metastore restore --bookies` until it succeeds, and starts the members.
-async fn restore(operator: &Operator, told: &Told, backup: Snapshot) {
+/// Repeats `inkfast metastore recover` until it succeeds, and starts the members. The bookies' disks may stall during
+/// the first try.
+async fn restore(operator: &Operator, told: &Told, backup: Snapshot, stalls_journals: bool) {
     let (shape, config) = (operator.session.shape, &operator.session.configs.admin);
-    let (found, first, cluster) = loop {
+    let slow_down = |slowness| {
+        operator.shell.run(move |cluster| {
+            shape.bookies().for_each(|it| cluster.machine(it).disks.set_slowness(slowness));
+        })
+    };
+    if stalls_journals {
+        slow_down(Some(STALL_SLOWNESS)).await;
+        operator.session.oracle.count("restores with stalled journals");
+    }
+    let (found, cluster) = loop {
         let endpoint =
             Endpoint::client(&config.net, &config.identity, Uuid::new_v4(), None).unwrap();
         let addresses =
@@ -114,9 +166,13 @@ async fn restore(operator: &Operator, told: &Told, backup: Snapshot) {
             (operator.shell.run(addresses).await, first_number(SystemTime::now()).unwrap());
         let request =
             Request { backup: backup.clone(), bookies, first_number: first, ..Request::default() };
-        match prepare(&endpoint, request).await {
+        let (prepared, ()) = tokio::join!(prepare(&endpoint, request), async {
+            sleep(STALL_TIME * u32::from(stalls_journals)).await;
+            slow_down(None).await;
+        });
+        match prepared {
             Ok(found) if !found.plan.report().risks_loss() => {
-                break (found, first, endpoint.cluster().unwrap());
+                break (found, endpoint.cluster().unwrap());
             }
             found => {
                 let found = found.map(|found| found.plan.report());
@@ -130,7 +186,7 @@ async fn restore(operator: &Operator, told: &Told, backup: Snapshot) {
             }
         }
     };
-    let Prepared { plan, mirror, .. } = found;
+    let Prepared { plan, mirror, first_number: first, .. } = found;
     let report = plan.report();
     tracing::info!(target: "fault", ?report, ?mirror, "the metastore is restored");
     if !report.gaps.is_empty() && !told.history().loses_mirrors {
@@ -138,6 +194,7 @@ async fn restore(operator: &Operator, told: &Told, backup: Snapshot) {
     }
     told.history().gaps.extend(report.gaps);
     told.history().fenced_below = first;
+    told.history().is_rolled_back = false;
     let oracle = &operator.session.oracle;
     oracle.count(if mirror.is_some() {
         "restores from a mirror"

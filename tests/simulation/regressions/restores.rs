@@ -6,8 +6,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use inkfast::{Error, LedgerMetadata, Log};
 use inkfast_catalog::CatalogError;
-use inkfast_control::restore::Plan;
-use inkfast_control::restore::{Request, prepare};
+use inkfast_control::restore::{Plan, Prepared, Request, prepare};
 use inkfast_metastore_server::first_number;
 use inkfast_wire::Endpoint;
 use uuid::Uuid;
@@ -17,7 +16,7 @@ use crate::scenario::Scenario;
 
 const LOG: &str = "orders";
 /// Until the servers have found each other, and the bookies have updated their mirrors and collected garbage.
-const STEP_SECONDS: u64 = 20;
+pub(super) const STEP_SECONDS: u64 = 20;
 
 #[test]
 fn a_deleted_log_does_not_return() {
@@ -81,6 +80,34 @@ fn no_record_is_confirmed_after_the_survey() {
     });
 }
 
+#[test]
+fn a_restore_needs_no_clock() {
+    simulate("regressions::restores::a_restore_needs_no_clock", || {
+        let (mut scenario, [client]) = Scenario::start(3);
+        write(&mut scenario, client, "one");
+        let (_, abandoned, _) = lose_metastore_and_survey(&mut scenario);
+        let (cluster, Prepared { first_number, plan, .. }) = survey_from(&mut scenario, 0).unwrap();
+        assert!(first_number > abandoned);
+        scenario.cluster.restore_metastore(cluster, first_number, plan);
+        scenario.run_for(STEP_SECONDS);
+        write(&mut scenario, client, "two");
+        assert_eq!(call(&mut scenario, client, read).unwrap(), ["one", "two"]);
+    });
+}
+
+#[test]
+fn bookies_that_have_stored_nothing_leave_no_gap() {
+    simulate("regressions::restores::bookies_that_have_stored_nothing_leave_no_gap", || {
+        let (mut scenario, [client]) = Scenario::start(5);
+        scenario.cluster.shape.bookies().skip(3).for_each(|idle| scenario.cluster.stop(idle));
+        scenario.run_for(1);
+        write(&mut scenario, client, "one");
+        restore(&mut scenario);
+        write(&mut scenario, client, "two");
+        assert_eq!(call(&mut scenario, client, read).unwrap(), ["one", "two"]);
+    });
+}
+
 /// Restores the metastore without the only bookie that knows the log's second segment. Returns a client, and that
 /// segment.
 fn lose_a_segment() -> (Scenario, usize, LedgerMetadata) {
@@ -113,7 +140,7 @@ fn restore_without(scenario: &mut Scenario, absent: usize) {
 }
 
 /// Destroys the metastore, and rebuilds it from the bookies.
-fn restore(scenario: &mut Scenario) {
+pub(super) fn restore(scenario: &mut Scenario) {
     let (cluster, first, plan) = lose_metastore_and_survey(scenario);
     scenario.cluster.restore_metastore(cluster, first, plan);
     scenario.run_for(STEP_SECONDS);
@@ -123,28 +150,36 @@ fn restore(scenario: &mut Scenario) {
 fn lose_metastore_and_survey(scenario: &mut Scenario) -> (Uuid, u64, Plan) {
     scenario.cluster.destroy_metastore();
     scenario.run_for(STEP_SECONDS);
+    let (cluster, Prepared { first_number, plan, .. }) = survey(scenario).unwrap();
+    assert!(!plan.report().risks_loss(), "{:?}", plan.report());
+    (cluster, first_number, plan)
+}
+
+pub(super) fn survey(scenario: &mut Scenario) -> Result<(Uuid, Prepared), Error> {
+    survey_from(scenario, first_number(SystemTime::now()).unwrap())
+}
+
+/// Prepares a restore from all bookies. Returns the cluster's id too.
+fn survey_from(scenario: &mut Scenario, first_number: u64) -> Result<(Uuid, Prepared), Error> {
     let operator = scenario.cluster.shape.operator();
     let config = scenario.cluster.configs(operator).admin;
-    let bookies = bookies(scenario).map(|bookie| scenario.cluster.address(bookie)).into();
+    let bookies = scenario.cluster.shape.bookies().map(|it| scenario.cluster.address(it)).collect();
     let surveyed = scenario.begin(operator, async move {
         let endpoint =
             Endpoint::client(&config.net, &config.identity, Uuid::new_v4(), None).unwrap();
-        let first = first_number(SystemTime::now()).unwrap();
-        let request = Request { bookies, first_number: first, ..Request::default() };
-        let plan = prepare(&endpoint, request).await.unwrap().plan;
-        (endpoint.cluster().unwrap(), first, plan)
+        let found =
+            prepare(&endpoint, Request { bookies, first_number, ..Request::default() }).await?;
+        Ok((endpoint.cluster().unwrap(), found))
     });
-    let (cluster, first, plan) = scenario.finish(surveyed);
-    assert!(!plan.report().risks_loss(), "{:?}", plan.report());
-    (cluster, first, plan)
+    scenario.finish(surveyed)
 }
 
-fn bookies(scenario: &Scenario) -> [usize; 3] {
+pub(super) fn bookies(scenario: &Scenario) -> [usize; 3] {
     Vec::from_iter(scenario.cluster.shape.bookies()).try_into().unwrap()
 }
 
 /// Adds a segment with one record, which all mirrors know.
-fn write(scenario: &mut Scenario, client: usize, record: &'static str) {
+pub(super) fn write(scenario: &mut Scenario, client: usize, record: &'static str) {
     call(scenario, client, async move |log| {
         let writer = log.take_over().await.unwrap();
         writer.append(record).await.unwrap().await.unwrap();
@@ -153,11 +188,11 @@ fn write(scenario: &mut Scenario, client: usize, record: &'static str) {
     scenario.run_for(1);
 }
 
-async fn read(log: Log) -> Result<Vec<Bytes>, Error> {
+pub(super) async fn read(log: Log) -> Result<Vec<Bytes>, Error> {
     log.read(0..).map_ok(|record| record.bytes).try_collect().await
 }
 
-fn call<F: Future<Output: Send + 'static> + Send + 'static>(
+pub(super) fn call<F: Future<Output: Send + 'static> + Send + 'static>(
     scenario: &mut Scenario,
     client: usize,
     work: impl FnOnce(Log) -> F,

@@ -45,6 +45,7 @@ async fn add(
         Remote::new(&endpoint, Target { role: Role::Bookie, instance: Some(bookie.0), addresses });
     let mut stream = remote.connection().await.ok()?.open_stream().await.ok()?;
     let open = OpenSession {
+        era: 0,
         session: 0,
         ledger: known.ledger.get(),
         writer: Some(known.writer.0.as_bytes().to_vec()),

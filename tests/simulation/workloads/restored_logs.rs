@@ -34,6 +34,8 @@ pub(crate) struct History {
     pub(crate) gaps: BTreeSet<String>,
     /// Whether mirrors may be destroyed. Then a log without records may lose its next position.
     pub(crate) loses_mirrors: bool,
+    /// Whether the metastore is rolled back. It may then issue an epoch again, whose writer gets nothing confirmed.
+    pub(crate) is_rolled_back: bool,
 }
 
 #[derive(Default)]
@@ -132,7 +134,8 @@ async fn lead(session: &Session, told: &Told, name: &str) -> Result<(), Error> {
 
 async fn take_over(session: &Session, told: &Told, log: &Log) -> Result<LogWriter, Error> {
     let writer = log.take_over().await?;
-    if !told.history().epochs.insert(writer.epoch()) {
+    let mut history = told.history();
+    if !history.epochs.insert(writer.epoch()) && !history.is_rolled_back {
         session.oracle.violation(format!("epoch {} was given out twice", writer.epoch()));
     }
     Ok(writer)

@@ -30,6 +30,13 @@ pub(crate) fn find(
         findings.extend(problems(bookie).into_iter().map(Finding::unhealthy));
         findings.extend(of_certificate(bookie, now_ms));
         findings.extend(of_replacement(bookie));
+        findings.extend(bookie.why_unregistered.as_ref().map(|why| {
+            let text = format!("bookie {} is running, but is not registered: {why}", bookie.name());
+            match bookie.ledgers.is_empty() && blocked.by_outage.describe().is_none() {
+                true => Finding::warning(text),
+                false => Finding::unhealthy(text),
+            }
+        }));
     }
     findings.extend(blocked.findings(bookies));
     if bookies.iter().len() == 0 {
@@ -81,9 +88,7 @@ fn of_replacement(bookie: &Bookie) -> Option<Finding> {
     let cause = format!("bookie {id} was replaced by another one at {}", bookie.name());
     let advice = format!("run `inkfast bookie decommission {id}`, or start it at another address");
     Some(match bookie.ledgers.len() {
-        0 => Finding::warning(format!(
-            "{cause}, and a restore of the metastore would count it as missing: {advice}"
-        )),
+        0 => Finding::warning(format!("{cause}: {advice}")),
         count => {
             let ledgers = counted(count, "under-replicated ledger");
             Finding::unhealthy(format!("{cause}, and has {ledgers}: {advice}"))

@@ -145,6 +145,10 @@ impl Members {
                 }),
             };
             findings.extend(fault.map(Finding::unhealthy));
+            if let Ok(MemberReport { backup_failure: Some(why), .. }) = &member.report {
+                let text = format!("the backups of {name} fail: {why}; check its --backup-dir");
+                findings.push(Finding::warning(text));
+            }
             if let Ok(MemberReport { certificate: Some(state), .. }) = &member.report {
                 findings.extend(Finding::of_certificate(&name, state, unix_time_ms()));
             }

@@ -25,8 +25,9 @@ pub(super) struct Outage<'a> {
 
 impl<'a> Outage<'a> {
     pub(super) fn find(members: &'a Members, all: &'a Bookies, blocked: &'a Affected) -> Self {
-        let up = || all.iter().filter(|bookie| !bookie.is_down());
-        let down = || all.iter().filter(|bookie| bookie.is_down() && !bookie.entry.is_replaced);
+        let is_silent = |it: &&Bookie| it.is_down() && it.why_unregistered.is_none();
+        let up = || all.iter().filter(move |bookie| !is_silent(bookie));
+        let down = || all.iter().filter(is_silent).filter(|bookie| !bookie.entry.is_replaced);
         let racks: BTreeSet<_> = down()
             .filter_map(rack)
             .filter(|it| up().all(|bookie| rack(bookie) != Some(it)))
@@ -63,7 +64,7 @@ impl<'a> Outage<'a> {
         let ledgers: BTreeSet<_> = self.bookies.iter().flat_map(|bookie| &bookie.ledgers).collect();
         let mut symptoms = Vec::new();
         let mut advice =
-            "restart each bookie that is down, with `--rejoin-empty ADDR` if its disk is lost"
+            "restart each bookie that is down, with `--rejoin-empty` if its disk is lost"
                 .to_owned();
         if !ledgers.is_empty() {
             symptoms.push(counted(ledgers.len(), "under-replicated ledger"));

@@ -1,11 +1,13 @@
 //! Plans the catalog of a restored metastore: the newest [`Snapshot`], rolled forward by what the bookies store.
 //!
-//! A restore destroys nothing. It completes only deletions that a tombstone or a later segment proves, and it does
-//! not revise what an earlier restore has decided.
+//! A restore destroys nothing. It completes only deletions that a tombstone or a later segment proves. It revises
+//! an earlier restore only if that has not asked the bookies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use inkfast::placement::{Rule, Site};
 use inkfast_catalog::mirror::Snapshot;
+use inkfast_catalog::settings::StoredOptions;
 use inkfast_catalog::{CatalogError, Cookie, Key, Kind, restored};
 use inkfast_metastore::state::{RowsMut, StateError};
 use inkfast_protocol::log::{Link, LogMetadata, Relinked, relink};
@@ -16,9 +18,12 @@ use inkfast_protocol::rebuild::{
 use inkfast_protocol::{BookieId, EntryId, ForcedEnd, LedgerId, LedgerMetadata, LedgerState};
 use prost::Message;
 
+use super::doubt::{Doubt, Unsure};
 use super::fate::{self, Evidence, Fate};
 use super::report::{InForce, Report};
+use super::undo::{changed_acls, undo};
 
+mod check;
 #[cfg(test)]
 mod tests;
 
@@ -49,8 +54,12 @@ pub(super) struct Inventory {
 pub(super) struct Witness {
     /// The name in its certificate.
     pub(super) name: String,
+    /// The addresses at which it has responded.
+    pub(super) address: String,
     /// Whether it has every entry that it has acknowledged.
     pub(super) is_complete: bool,
+    /// Whether it has followed another history, in which the same ids may name other ledgers.
+    pub(super) is_foreign: bool,
 }
 
 /// The catalog of the new metastore.
@@ -65,6 +74,8 @@ pub struct Plan {
     ends: BTreeMap<LedgerId, End>,
     /// The lowest ledger id since the previous restore, if there was one.
     first_since_restore: Option<LedgerId>,
+    /// The logs that a mirror from before that restore has brought back, each with the first ledger id of that time.
+    undone: BTreeMap<LedgerId, Option<LedgerId>>,
     inventory: Inventory,
     report: Report,
     /// Whether the writers are fenced, and the operator has accepted any loss.
@@ -74,24 +85,55 @@ pub struct Plan {
 /// The links that the bookies have for ledgers that the snapshot lacks, by the name of their log.
 type Links = BTreeMap<String, Vec<Link>>;
 
+impl Inventory {
+    /// Drops the tombstones of foreign bookies, and the replicas whose writer is not that of the snapshot's ledger.
+    fn forget_other_histories(&mut self, snapshot: &Snapshot) {
+        for (id, holdings) in &mut self.ledgers {
+            holdings.retain(|bookie, it| !(it.deleted && self.bookies[bookie].is_foreign));
+            let known = snapshot.keys.get(&Key::Ledger(*id).to_string());
+            let Some(known) = known.and_then(|it| LedgerMetadata::decode(it).ok()) else {
+                continue;
+            };
+            let is_same = |writer: &Vec<u8>| writer == known.writer.0.as_bytes();
+            holdings.retain(|_, holding| holding.writer.as_ref().is_none_or(is_same));
+        }
+    }
+}
+
 impl Plan {
-    /// Rolls a snapshot forward. Afterwards, each of the [`closings`](Self::closings) is to be carried out.
-    pub(super) fn new(snapshot: Snapshot, inventory: Inventory) -> Result<Self, CatalogError> {
+    /// Rolls a snapshot forward. `set_aside` has the mirrors from before restores that have not asked the bookies,
+    /// the newest first. Afterwards, each of the [`closings`](Self::closings) is to be carried out.
+    pub(super) fn new(
+        mut snapshot: Snapshot,
+        set_aside: &[Snapshot],
+        mut inventory: Inventory,
+    ) -> Result<Self, CatalogError> {
+        inventory.forget_other_histories(&snapshot);
+        let is_deleted = |snapshot: &Snapshot, ledger| {
+            let mut holdings = inventory.ledgers.get(&ledger).into_iter().flatten();
+            snapshot.keys.contains_key(&Key::Deleted(ledger).to_string())
+                || holdings.any(|(_, holding)| holding.deleted)
+        };
+        let undone = set_aside.iter().flat_map(|it| undo(&mut snapshot, it, is_deleted)).collect();
         let mut plan = Self {
             first_since_restore: snapshot.first_ledger_since_restore(),
             snapshot,
             ledgers: BTreeMap::new(),
             unclosed: BTreeMap::new(),
             ends: BTreeMap::new(),
+            undone,
             inventory,
             report: Report::default(),
             may_be_written: false,
         };
+        plan.report.changed_acls = changed_acls(&plan.snapshot, set_aside);
+        let foreign = plan.inventory.bookies.values().filter(|it| it.is_foreign);
+        plan.report.foreign_bookies = foreign.map(|it| it.address.clone()).collect();
         plan.take_known_ledgers();
         let (links, unlabelled) = plan.add_new_ledgers();
         let logs = plan.relink_logs(links)?;
-        plan.count_unsure_bookies();
-        plan.put_logs(logs, unlabelled)?;
+        let doubt = plan.find_doubt();
+        plan.put_logs(logs, unlabelled, &doubt)?;
         Ok(plan)
     }
 
@@ -121,14 +163,6 @@ impl Plan {
         self.ledgers.insert(closed.ledger, closed);
     }
 
-    pub(super) fn highest_ledger(&self) -> Option<LedgerId> {
-        self.ledgers.keys().next_back().copied()
-    }
-
-    pub(super) const fn permit_writing(&mut self) {
-        self.may_be_written = true;
-    }
-
     /// Returns what the restore has found.
     pub fn report(&self) -> Report {
         let in_force = InForce::of(&self.snapshot);
@@ -141,18 +175,6 @@ impl Plan {
     /// Panics if the plan is that of a dry run, or risks a loss that was not accepted.
     pub fn write(self, rows: &mut impl RowsMut) -> Result<(), StateError> {
         assert!(self.may_be_written, "the restore is a dry run, or its loss was not accepted");
-        for (id, ledger) in &self.ledgers {
-            assert!(ledger.state != LedgerState::Open, "the writer of ledger {id} could continue");
-            assert!(
-                !self.inventory.can_close || ledger.entry_count().is_some(),
-                "the end of ledger {id} was not determined"
-            );
-        }
-        let is_listed = |id| self.ledgers.contains_key(id);
-        assert!(
-            !self.report.deleted_ledgers.iter().any(is_listed),
-            "a listed ledger would be deleted"
-        );
         let mut snapshot = self.snapshot;
         let named = self.ledgers.values().flat_map(LedgerMetadata::bookies);
         // A bookie that is lost must be known, so that its ledgers are repaired.
@@ -183,7 +205,8 @@ impl Plan {
                 follow_moves(&mut metadata, holdings);
             } else if metadata.entry_count() > Some(0) {
                 // The mirror may be stale. Only a complete bookie proves that its replica is gone.
-                follow_moves_from(&mut metadata, holdings, |bookie| self.is_complete(bookie));
+                let is_gone = |it| self.is_complete(it) || self.snapshot.is_decommissioned(it);
+                follow_moves_from(&mut metadata, holdings, is_gone);
             }
             let fate = fate::decide(Evidence {
                 is_mirror: self.inventory.has_mirror,
@@ -213,10 +236,13 @@ impl Plan {
             if is_known || self.is_deleted(*id) || holdings.values().all(|it| it.last.is_none()) {
                 continue;
             }
-            // An earlier restore has left it out, and its log has continued without it.
-            let is_abandoned = self.precedes_restore(*id);
             let label = label(holdings);
-            match label.map(|label| label.link(*id)) {
+            let link = label.map(|label| label.link(*id));
+            // It is of another history, or an earlier restore has left it out and its log has continued without it.
+            let undone = link.flatten().and_then(|(_, link)| self.undone.get(&link.log));
+            let is_abandoned = Some(*id) < *undone.unwrap_or(&self.first_since_restore)
+                || holdings.keys().all(|bookie| self.inventory.bookies[bookie].is_foreign);
+            match link {
                 _ if is_abandoned => {}
                 Some(Some((name, link))) => links.entry(name.to_owned()).or_default().push(link),
                 Some(None) => {}
@@ -256,13 +282,13 @@ impl Plan {
             let before = known.as_ref().map(|log| (log.id, log.last().ledger));
             let is_deleted = |id| self.is_deleted(id) || self.report.vanished_ledgers.contains(&id);
             let Some(Relinked { log, ends, replaced, has_holes }) =
-                relink(known, links, is_deleted)
+                relink((known, self.snapshot.revision), links, is_deleted)
             else {
                 continue;
             };
             match before.filter(|(id, _)| *id == log.id) {
                 None => self.report.new_logs.push(name.clone()),
-                Some((_, last)) if last != log.last().ledger => {
+                Some((id, last)) if last != log.last().ledger || self.undone.contains_key(&id) => {
                     self.report.rolled_forward.push(name.clone())
                 }
                 Some(_) => {}
@@ -291,24 +317,46 @@ impl Plan {
         }
     }
 
-    /// Counts the bookies that may have acknowledged entries which they have not reported.
-    fn count_unsure_bookies(&mut self) {
+    /// Finds the bookies that may have acknowledged entries which they have not reported, and the open ledgers that
+    /// this concerns.
+    fn find_doubt(&mut self) -> Doubt {
         let open = self.unclosed.keys().filter(|id| !self.ends.contains_key(id));
         let open: Vec<_> = open.filter_map(|id| self.ledgers.get(id)).collect();
         let absent =
             self.absent_bookies(open.iter().flat_map(|it| it.last_fragment().ensemble.clone()));
-        // The snapshot may not know the newest bookies.
-        let silent = absent.len().max(self.inventory.silent_addresses);
-        let count = silent + self.incomplete_bookies().count();
-        self.report.needs_all_bookies = !self.inventory.can_close && silent > 0;
-        let is_uncertain = |it: &&&LedgerMetadata| {
-            self.inventory.can_close && it.replication.ack_quorum() <= count
+        let named: BTreeSet<_> = self.ledgers.values().flat_map(LedgerMetadata::bookies).collect();
+        // A backup does not tell what has happened since.
+        let registered = self.snapshot.registered.as_ref().filter(|_| self.inventory.has_mirror);
+        let unsure = |id: BookieId| {
+            let last = self.snapshot.last_registration(id);
+            let is_there =
+                |it: &Witness| last.iter().any(|at| at.addresses.join(", ") == it.address);
+            let unsure = Unsure {
+                site: last.as_ref().map(Site::of),
+                was_registered: !absent.contains(&id)
+                    || last.is_none() && named.contains(&id)
+                    || registered.is_none_or(|it| it.contains(&id)),
+                has_ledgers: named.contains(&id),
+                is_replaced: self.inventory.bookies.values().any(is_there),
+            };
+            (id, unsure)
         };
-        let uncertain = open.iter().filter(is_uncertain).map(|it| it.ledger).collect();
-        let unsure = absent.into_iter().chain(self.incomplete_bookies());
-        self.report.unsure_bookies = unsure.map(|id| (id, self.snapshot.address_of(id))).collect();
-        self.report.unsure_count = count;
-        self.report.uncertain_ledgers = uncertain;
+        let doubt = Doubt {
+            bookies: absent.iter().copied().chain(self.incomplete_bookies()).map(unsure).collect(),
+            // The snapshot may not know the newest bookies.
+            unknown: self.inventory.silent_addresses.saturating_sub(absent.len()),
+        };
+        let can_close = self.inventory.can_close;
+        let is_uncertain = |it: &&&LedgerMetadata| {
+            can_close && doubt.may_hide(Rule::of(it), &it.last_fragment().ensemble)
+        };
+        let (report, snapshot) = (&mut self.report, &self.snapshot);
+        report.uncertain_ledgers = open.iter().filter(is_uncertain).map(|it| it.ledger).collect();
+        report.needs_all_bookies = !can_close && absent.len() + doubt.unknown > 0;
+        let relevant = doubt.bookies.iter().filter(|(_, it)| it.was_registered || it.has_ledgers);
+        report.unsure_bookies = relevant.map(|(id, _)| (*id, snapshot.address_of(*id))).collect();
+        report.unsure_count = report.unsure_bookies.len() + doubt.unknown;
+        doubt
     }
 
     /// Stores the logs. A log whose last records may be missing gets a gap at its next takeover.
@@ -316,13 +364,19 @@ impl Plan {
         &mut self,
         logs: Vec<(String, LogMetadata)>,
         unlabelled: Option<LedgerId>,
+        doubt: &Doubt,
     ) -> Result<(), CatalogError> {
         self.report.logs = logs.len();
         for (name, mut log) in logs {
             let last = self.ledgers.get(&log.last().ledger);
             // Even after a closed segment, there may be another one that only the unsure bookies know.
+            let stored = self.snapshot.keys.get(&Key::Options(log.id).to_string());
+            let stored =
+                stored.and_then(|it| Rule::of_stored(&StoredOptions::decode(&it[..]).ok()?));
+            let mut rules = last.map(Rule::of).into_iter().chain(stored);
             let may_miss_entries = !log.sealed
-                && last.is_some_and(|it| it.replication.ack_quorum() <= self.report.unsure_count);
+                && (self.report.uncertain_ledgers.contains(&log.last().ledger)
+                    || rules.any(|rule| doubt.may_hide(rule, &[])));
             if may_miss_entries && self.inventory.can_close && !log.deleting {
                 self.report.uncertain_logs.push(name.clone());
             }

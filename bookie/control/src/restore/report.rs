@@ -40,6 +40,10 @@ pub struct Report {
     pub uncertain_logs: Vec<String>,
     /// Whether a bookie is down although the others cannot tell what depends on it.
     pub needs_all_bookies: bool,
+    /// The addresses of the bookies that have followed another history.
+    pub foreign_bookies: Vec<String>,
+    /// The clients whose ACL is not the one from before a restore that is undone.
+    pub changed_acls: BTreeSet<String>,
     /// The rules of the restored catalog.
     pub in_force: InForce,
 }

@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use inkfast::Error;
 use inkfast::internal::refusal;
+use inkfast_catalog::Key;
+use inkfast_catalog::directories::DirectoryState;
+use inkfast_catalog::history::Mark;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_protocol::messages::{
     Holding, Holdings, Inspect, Inspection, ListHoldings, ReadMirror, Survey, SurveyResult, kind,
@@ -27,6 +30,10 @@ pub(super) struct Source {
     remote: Remote,
     /// This is `None` if this process is no admin.
     state: Option<SurveyResult>,
+    /// Whether its journals end before their durable marks.
+    is_behind: bool,
+    /// Whether it has followed another history than the one that is restored.
+    pub(super) is_foreign: bool,
 }
 
 impl Source {
@@ -48,7 +55,8 @@ impl Source {
         };
         let (id, name) =
             (BookieId(connection.peer().instance), connection.peer().name.name.clone());
-        let mut source = Self { id, address, name, remote, state: None };
+        let mut source =
+            Self { id, address, name, remote, state: None, is_behind: false, is_foreign: false };
         source.query(None).await?;
         Ok(source)
     }
@@ -58,15 +66,43 @@ impl Source {
     }
 
     pub(super) fn has_metastore(&self) -> bool {
-        self.state.is_some_and(|it| it.has_metastore)
+        self.state.as_ref().is_some_and(|it| it.has_metastore)
     }
 
     pub(super) fn is_complete(&self) -> bool {
-        self.state.is_none_or(|it| it.is_complete)
+        !self.is_behind && self.state.as_ref().is_none_or(|it| it.is_complete)
+    }
+
+    /// Compares the bookie with the catalog that is restored, as its start does with a metastore.
+    pub(super) fn compare(&mut self, snapshot: &Snapshot) {
+        let Some(state) = &self.state else { return };
+        let marked = |journal: &str| {
+            let key = Key::Directory(self.id, journal.parse().ok()?).to_string();
+            Some(DirectoryState::decode(&snapshot.keys.get(&key)?[..]).ok()?.durable_batch)
+        };
+        self.is_behind = state.durable_batches.iter().any(|(id, last)| marked(id) > Some(*last));
+        let (first_ledger, era) = (state.mirror_first_ledger, state.mirror_era);
+        let mark = Mark { first_ledger, revision: state.mirror_revision, era };
+        self.is_foreign = era.is_some() && !snapshot.history().includes(mark);
     }
 
     pub(super) fn mirror_revision(&self) -> u64 {
-        self.state.map_or(0, |it| it.mirror_revision)
+        self.state.as_ref().map_or(0, |it| it.mirror_revision)
+    }
+
+    /// Returns the highest generation or revision that the bookie has seen.
+    pub(super) fn highest_number(&self) -> u64 {
+        self.state.as_ref().map_or(0, |it| it.generation.max(it.mirror_revision))
+    }
+
+    pub(super) fn has_refused_rollback(&self) -> bool {
+        self.state.as_ref().is_some_and(|it| it.has_refused_rollback)
+    }
+
+    /// Returns the revision of each of the bookie's mirrors, with the argument that [reads](Self::read_mirror) it.
+    pub(super) fn mirrors(&self) -> impl Iterator<Item = (u64, Option<u64>)> {
+        let set_aside = self.state.iter().flat_map(|it| &it.set_aside);
+        set_aside.map(|it| (*it, Some(*it))).chain([(self.mirror_revision(), None)])
     }
 
     pub(super) async fn query(&mut self, fence_below: Option<u64>) -> Result<(), Error> {
@@ -81,9 +117,10 @@ impl Source {
         Ok(())
     }
 
-    pub(super) async fn read_mirror(&self) -> Result<Snapshot, Error> {
+    /// Reads the bookie's mirror, or one that it has set aside.
+    pub(super) async fn read_mirror(&self, set_aside: Option<u64>) -> Result<Snapshot, Error> {
         let mut stream = self.remote.connection().await?.open_stream().await?;
-        stream.sender.send(&Frame::message(kind::READ_MIRROR, &ReadMirror {})).await?;
+        stream.sender.send(&Frame::message(kind::READ_MIRROR, &ReadMirror { set_aside })).await?;
         let mut snapshot = Snapshot::default();
         let late = |_| self.error("its mirror did not arrive in time");
         while let Some(frame) =
@@ -91,7 +128,7 @@ impl Source {
         {
             snapshot.apply(self.decode(&frame, kind::MIRROR_BATCH)?);
         }
-        match snapshot.revision >= self.mirror_revision() {
+        match snapshot.revision >= set_aside.unwrap_or_else(|| self.mirror_revision()) {
             true => Ok(snapshot),
             false => Err(self.error("its mirror is incomplete")),
         }

@@ -22,9 +22,7 @@ impl Store {
     /// it returns, all that they added before is answered.
     pub(crate) async fn fence_writers_below(&self, first: LedgerId) -> Result<(), Refusal> {
         // The bound only grows: a metastore from an earlier restore must not confirm what a later one lacks.
-        if self.writers_fenced_below.fetch_max(first.get(), Ordering::Relaxed) >= first.get() {
-            return Ok(());
-        }
+        self.writers_fenced_below.fetch_max(first.get(), Ordering::Relaxed);
         // The task takes this command after all adds that it admitted, and replies when everything
         // that was appended before is durable.
         self.copy_entries(Vec::new()).await

@@ -62,11 +62,19 @@ pub(crate) enum MetastoreCommand {
         #[arg(long)]
         dir: Option<PathBuf>,
     },
+    /// Recovers a lost or rolled-back metastore, into the data directory of a new first member
+    ///
+    /// Stop all members first, and leave the bookies running. Every confirmed record comes back, however old the
+    /// sources are. The cluster keeps its id, all writers are fenced, and retention is paused. Prints the remaining
+    /// steps. Needs the client configuration with admin.pem.
+    Recover(restore::RecoverArgs),
     /// Restores a lost metastore from a backup and the bookies, into the data directory of a new first member
     ///
-    /// With --bookies, every confirmed record comes back, however old the backup is. Without it, all changes
-    /// after the backup are lost. Start the new member, and let the others join it. The cluster keeps its id, all
-    /// writers are fenced, and retention is paused.
+    /// Prefer `recover`, which this equals with --bookies. Without it, the command contacts nothing, and all changes
+    /// after the backup are lost: every log gets a gap, ledgers that have moved since may be unreadable, and takeovers
+    /// wait until each bookie has registered or is decommissioned. `recover` can undo that for each log until it is
+    /// taken over. Do not restore one backup twice in this way, and check this machine's clock, which orders such
+    /// restores.
     Restore {
         /// The backup file
         file: PathBuf,
@@ -79,8 +87,8 @@ pub(crate) enum MetastoreCommand {
     },
     /// Restores a lost metastore from the bookies alone, into the data directory of a new first member
     ///
-    /// The same as `restore --bookies` without a backup. The bookies' mirrors of the metadata include ACLs,
-    /// policies and cursors.
+    /// Prefer `recover`, which this equals without a source. This command also works without admin.pem, but then
+    /// ACLs, policies and cursors are lost, and every log gets a gap.
     Rebuild {
         /// The addresses of bookies, separated by commas. List all of them if admin.pem is missing
         #[arg(long, value_delimiter = ',', required = true, value_name = "ADDR")]
@@ -97,6 +105,7 @@ pub(crate) enum MetastoreCommand {
 impl MetastoreCommand {
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         match self {
+            Self::Recover(args) => args.run(config).await,
             Self::Restore { file, bookies, args } if bookies.is_empty() => {
                 args.without_bookies(&file, config).await
             }

@@ -18,6 +18,8 @@ pub struct Link {
     pub previous: Option<LedgerId>,
     /// The segment.
     pub segment: Segment,
+    /// The revision at which it was appended, or 0 if that is unknown.
+    pub revision: u64,
 }
 
 /// A log with all segments that the bookies know.
@@ -47,21 +49,26 @@ impl LogMetadata {
 
     fn link_at(&self, index: usize) -> Link {
         let previous = index.checked_sub(1).map(|before| self.segments[before].ledger);
-        Link { log: self.id, previous, segment: self.segments[index] }
+        Link { log: self.id, previous, segment: self.segments[index], revision: 0 }
     }
 }
 
-/// Adds links to the last known state of the log with their name. Only the log with the newest segment counts.
+/// Adds links to the log with their name, as it was known at a revision. Only the log with the newest segment counts.
 /// Removes the oldest segments as far as they are deleted, but never the last one, which keeps the next position.
 ///
 /// Returns `None` if there is neither a state nor a link.
 pub fn relink(
-    known: Option<LogMetadata>,
+    (known, revision): (Option<LogMetadata>, u64),
     mut links: Vec<Link>,
     is_deleted: impl Fn(LedgerId) -> bool,
 ) -> Option<Relinked> {
-    let all = links.iter().copied().chain(known.as_ref().map(LogMetadata::link));
-    let id = all.max_by_key(|link| link.segment.ledger)?.log;
+    let all = links.iter().copied().chain(known.iter().map(|log| Link { revision, ..log.link() }));
+    // A creation may stall after it has got its id. So ids decide only if a revision is unknown.
+    let newest = all.max_by(|one, other| match one.revision.min(other.revision) {
+        0 => one.segment.ledger.cmp(&other.segment.ledger),
+        _ => one.revision.cmp(&other.revision),
+    });
+    let id = newest?.log;
     let log = known.filter(|log| log.id == id).unwrap_or(LogMetadata {
         id,
         epoch: id,

@@ -14,6 +14,7 @@ impl LedgerLabel {
             first: link.segment.first,
             epoch: link.segment.epoch.get(),
             gap: link.segment.gap,
+            revision: link.revision,
         });
         let (namespace, owner) = (metadata.namespace.clone(), metadata.owner.clone());
         let Placement { strict_racks, survive_rack_loss, group } = metadata.placement();
@@ -30,12 +31,14 @@ impl LedgerLabel {
 
     /// Returns the name of the ledger's log and its place there, or `None` unless it is a valid segment.
     pub fn link(&self, ledger: LedgerId) -> Option<(&str, Link)> {
-        let SegmentLabel { name, log, previous, first, epoch, gap } = self.segment.as_ref()?;
+        let SegmentLabel { name, log, previous, first, epoch, gap, revision } =
+            self.segment.as_ref()?;
         check_name(name).ok()?;
         let (log, epoch) = (LedgerId::new(*log)?, LedgerId::new(*epoch)?);
         let segment =
             Segment { ledger, first: *first, epoch, gap: *gap, created_at_ms: self.created_at_ms };
-        let link = Link { log, previous: previous.and_then(LedgerId::new), segment };
+        let link =
+            Link { log, previous: previous.and_then(LedgerId::new), segment, revision: *revision };
         (log <= epoch && epoch <= ledger).then_some((name, link))
     }
 }

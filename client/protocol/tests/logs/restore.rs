@@ -22,6 +22,8 @@ pub(crate) struct Past {
 
 #[derive(Clone, Default, PartialEq)]
 struct Snapshot {
+    /// The number of earlier snapshots, plus one.
+    revision: u64,
     log: Option<LogMetadata>,
     /// The number of entries of each closed ledger.
     counts: BTreeMap<LedgerId, u64>,
@@ -40,13 +42,17 @@ impl Past {
     /// Notes the state after a step.
     pub(crate) fn note(&mut self, store: &Store) {
         let counts = store.ledgers.iter();
+        let revision = self.snapshots.len() as u64;
         let now = Snapshot {
+            revision,
             log: store.log.as_ref().map(|log| log.value.clone()),
             counts: counts.filter_map(|(id, it)| Some((*id, it.metadata.entry_count()?))).collect(),
             deleted: store.deleted.clone(),
         };
         if let Some(log) = &now.log {
-            self.links.entry(log.last().ledger).or_insert_with(|| log.link());
+            self.links
+                .entry(log.last().ledger)
+                .or_insert_with(|| Link { revision: revision + 1, ..log.link() });
             let closed =
                 log.segments.iter().filter_map(|it| Some((it, *now.counts.get(&it.ledger)?)));
             let end =
@@ -61,7 +67,7 @@ impl Past {
             };
         }
         if self.snapshots.last() != Some(&now) {
-            self.snapshots.push(now);
+            self.snapshots.push(Snapshot { revision: revision + 1, ..now });
         }
     }
 
@@ -72,13 +78,8 @@ impl Past {
         let actual = self.read(log.clone(), now, &BTreeMap::new(), &now.deleted);
         let some = now.deleted.iter().filter(|id| collected >> (id.get() % 64) & 1 == 1);
         let some: BTreeSet<_> = some.copied().collect();
-        // Only metadata tells which of two logs is the later one, if the creation of one has outlasted the other.
-        let is_overtaken =
-            self.links.values().any(|it| it.log != log.id && it.segment.ledger > log.id);
-        let knows_log = |it: &&Snapshot| it.log.as_ref().is_some_and(|known| known.id == log.id);
         let none = Snapshot::default();
-        let snapshots = [&none].into_iter().chain(&self.snapshots);
-        for snapshot in snapshots.filter(|it| !is_overtaken || knows_log(it)) {
+        for snapshot in [&none].into_iter().chain(&self.snapshots) {
             // Bookies write a tombstone only once their mirror has the deletion. A backup may be older.
             let (mirrored, all) = (&snapshot.deleted, &now.deleted);
             for tombstones in [mirrored, &some, all] {
@@ -109,7 +110,7 @@ impl Past {
             self.ledgers.iter().filter(|(id, _)| !deleted.contains(id) && !known.contains(id));
         let links = new.map(|(_, (link, _))| *link).collect();
         let Relinked { log, ends, has_holes, .. } =
-            relink(snapshot.log.clone(), links, |id| deleted.contains(&id))?;
+            relink((snapshot.log.clone(), snapshot.revision), links, |id| deleted.contains(&id))?;
         Some(Restored { has_holes, ..self.read(log, snapshot, &ends, deleted) })
     }
 

@@ -5,7 +5,7 @@ use std::mem;
 use std::sync::Arc;
 
 use inkfast_catalog::unwritable::UnwritableBookie;
-use inkfast_protocol::log::{OpenSegment, VersionedLedger};
+use inkfast_protocol::log::{Link, OpenSegment, VersionedLedger};
 use inkfast_protocol::writer::{ByPlace, WriteError, Writer};
 use inkfast_protocol::{EntryId, LedgerMetadata, Refusal};
 use tokio::sync::{Notify, mpsc};
@@ -114,7 +114,8 @@ impl WriterDriver {
         self.sessions = ByPlace::from_elem(None, places);
         self.metadata_requests = metadata_requests;
         self.confirmations.continue_at(segment.log.value.last().first);
-        self.log.link = Some(segment.log.value.link());
+        self.log.link = Some(Link { revision: segment.log.version.0, ..segment.log.value.link() });
+        self.era = self.bookies.latest_era();
         self.timers.on_next_ledger();
         (self.log.roll, self.log.obstacle) = (None, None);
         let failed = failed_places(&self.bookies, &segment.ledger.value, unwritable);

@@ -42,6 +42,7 @@ impl WriterDriver {
         });
         let request =
             session_request(metadata, self.log.link, EntryId::after(self.last_add_confirmed()));
+        let request = OpenSession { era: self.era, ..request };
         let owner = Footprint::of_weak(&self.this);
         let session = AddSession { request, queue: &self.send_queue, place, on_event, owner };
         self.bookies.open_session(bookie, session);
@@ -116,11 +117,10 @@ fn session_request(
     let descriptor =
         FragmentDescriptor { label, ..FragmentDescriptor::new(metadata.replication, fragment) };
     OpenSession {
-        session: 0,
         ledger: metadata.ledger.get(),
         writer: Some(metadata.writer.0.as_bytes().to_vec()),
         fragment: Some(descriptor),
         resumes_at: Some(resumes_at.get()),
-        original_writer: None,
+        ..OpenSession::default()
     }
 }

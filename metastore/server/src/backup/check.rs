@@ -25,13 +25,7 @@ pub(super) fn summary(
         chunk.rows.iter().for_each(|row| totals.count(row));
         // One chunk has the row with the revision. In the others, it reads as 0.
         revision = revision.max(state::revision(&chunk).map_err(|error| error.0)?);
-        let mut scan = Some(Scan::new(""));
-        while let Some(next) = scan {
-            let page = state::scan(&chunk, &next).map_err(|error| error.0)?;
-            let after = page.entries.last().filter(|_| page.more).map(|last| last.key.clone());
-            scan = after.map(|after| Scan { after: Some(after), ..next });
-            page.entries.into_iter().for_each(&mut *visit);
-        }
+        visit_keys(&chunk, visit).map_err(|error| error.0)?;
         if let Some(end) = chunk.end {
             break end;
         }
@@ -42,6 +36,21 @@ pub(super) fn summary(
     let Totals { rows, bytes, .. } = totals;
     let (term, entry) = (last.leader_id.term, last.index);
     Ok(BackupSummary { cluster, term, entry, revision, rows, bytes })
+}
+
+/// Visits all keys of some rows.
+pub(super) fn visit_keys(
+    rows: &impl Rows,
+    visit: &mut dyn FnMut(KeyValue),
+) -> Result<(), StateError> {
+    let mut scan = Some(Scan::new(""));
+    while let Some(next) = scan {
+        let page = state::scan(rows, &next)?;
+        let after = page.entries.last().filter(|_| page.more).map(|last| last.key.clone());
+        scan = after.map(|after| Scan { after: Some(after), ..next });
+        page.entries.into_iter().for_each(&mut *visit);
+    }
+    Ok(())
 }
 
 impl Rows for Chunk {

@@ -286,6 +286,10 @@ impl Consensus {
     async fn change(&self, change: MembershipChange, deadline: Instant) -> Result<(), Error> {
         let mut backoff = BACKOFF;
         loop {
+            // Otherwise two leaders could each commit one half of a joint configuration. openraft does not wait.
+            if !self.has_applied_earlier_terms() {
+                self.confirm().await?;
+            }
             let left = deadline.saturating_duration_since(Instant::now());
             let raft = self.0.raft.clone();
             let changed = timeout(left, raft.change_membership(change.clone(), false)).await;

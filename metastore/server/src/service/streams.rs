@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use inkfast_metastore::messages::{Request, decode_request, into_answer_frame, status_frame};
+use inkfast_metastore::messages::{
+    Request, committed_frame, decode_request, into_answer_frame, status_frame,
+};
 use inkfast_metastore::state::{self, Answer, ChangeBatch, PROGRESS_INTERVAL, Watcher};
 use inkfast_metastore::{Error, Version};
 use inkfast_wire::{Error as WireError, Frame, Peer, Role, Service, Stream, denied};
@@ -63,6 +65,7 @@ impl MetastoreService {
                     },
                     request => match self.answer(&caller, request).await {
                         Ok(Answer::Status(status)) => status_frame(self.report(status)),
+                        Ok(Answer::Committed(at)) => committed_frame(at, self.eras.latest_id()),
                         outcome => into_answer_frame(outcome),
                     },
                 }

@@ -33,6 +33,7 @@ fn responses(states: &str) -> Vec<(String, Result<MemberReport, String>)> {
         let not_ready =
             ("bl".contains(state) || !states.contains('L')).then(|| "catching up".to_owned());
         let report = MemberReport {
+            backup_failure: None,
             status,
             release: None,
             not_ready,

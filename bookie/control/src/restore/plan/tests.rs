@@ -1,3 +1,6 @@
+use std::slice;
+
+use inkfast_protocol::log::Segment;
 use inkfast_protocol::messages::{FragmentDescriptor, LedgerLabel};
 use inkfast_protocol::{Fragment, Replication};
 use uuid::Uuid;
@@ -8,6 +11,8 @@ use crate::test_support::open_ledger;
 /// The bookie of all test ledgers, and another one.
 const NAMED: BookieId = BookieId(Uuid::from_u128(1));
 const OTHER: BookieId = BookieId(Uuid::from_u128(2));
+/// A bookie that has followed another history.
+const FOREIGN: BookieId = BookieId(Uuid::from_u128(9));
 /// The lowest ledger id since an earlier restore.
 const FIRST: u64 = 100;
 
@@ -30,7 +35,7 @@ fn mirror(segment: Option<&LedgerMetadata>) -> Snapshot {
             LogMetadata::new(it).encode().unwrap().into(),
         );
     }
-    Snapshot { revision: FIRST, keys }
+    Snapshot { revision: FIRST, keys, registered: None }
 }
 
 /// Returns the replica that a segment's writer has sent.
@@ -48,15 +53,29 @@ fn replica(segment: &LedgerMetadata) -> Holding {
 }
 
 fn plan(mirror: Snapshot, holdings: Vec<(BookieId, Holding)>) -> Plan {
-    let witness = |bookie| (bookie, Witness { name: String::new(), is_complete: true });
-    let bookies = [NAMED, OTHER].map(witness).into();
+    plan_with(mirror, &[], holdings)
+}
+
+fn plan_with(mirror: Snapshot, set_aside: &[Snapshot], holdings: Vec<(BookieId, Holding)>) -> Plan {
+    let witness = |bookie| {
+        (
+            bookie,
+            Witness {
+                name: String::new(),
+                address: String::new(),
+                is_complete: true,
+                is_foreign: bookie == FOREIGN,
+            },
+        )
+    };
+    let bookies = [NAMED, OTHER, FOREIGN].map(witness).into();
     let mut inventory =
         Inventory { bookies, has_mirror: true, can_close: true, ..Inventory::default() };
     for (bookie, holding) in holdings {
         let ledger = LedgerId::new(holding.ledger).unwrap();
         inventory.ledgers.entry(ledger).or_default().insert(bookie, holding);
     }
-    Plan::new(mirror, inventory).unwrap()
+    Plan::new(mirror, set_aside, inventory).unwrap()
 }
 
 fn log_id(plan: &Plan) -> Option<LedgerId> {
@@ -137,4 +156,43 @@ fn an_old_tombstone_deletes_nothing_while_a_replica_is_down() {
     known.fragments[0].ensemble = vec![BookieId(Uuid::from_u128(3)), NAMED];
     let tombstone = Holding { ledger: 5, deleted: true, ..Holding::default() };
     assert!(!plan(mirror(Some(&known)), vec![(NAMED, tombstone)]).is_deleted(known.ledger));
+}
+
+#[test]
+fn another_history_deletes_and_replaces_nothing() {
+    let (known, other) = (segment(FIRST), segment(FIRST + 1));
+    let tombstone = Holding { ledger: FIRST, deleted: true, ..Holding::default() };
+    let holdings = vec![(NAMED, replica(&known)), (FOREIGN, tombstone), (FOREIGN, replica(&other))];
+    let plan = plan(mirror(Some(&known)), holdings);
+    assert_eq!(log_id(&plan), Some(known.ledger));
+    assert!(plan.ledgers.contains_key(&known.ledger) && plan.report.orphans == [other.ledger]);
+}
+
+#[test]
+fn an_undo_brings_back_a_log_that_was_created_again_and_its_protection() {
+    let (deleted, live) = (segment(5), segment(7));
+    let mut earlier = mirror(Some(&live));
+    earlier.keys.remove(&Key::FirstLedger.to_string());
+    earlier.keys.insert(Key::Access("*".into()).into(), Default::default());
+    for (restored, expected) in [(true, &live), (false, &deleted)] {
+        let (mut now, log) = (mirror(Some(&deleted)), LogMetadata::new(&deleted));
+        let log = LogMetadata { restored, ..log }.encode().unwrap();
+        now.keys.insert(Key::Log("orders".into()).into(), log.into());
+        let plan = plan_with(now, slice::from_ref(&earlier), vec![(NAMED, replica(&live))]);
+        assert_eq!(log_id(&plan), Some(expected.ledger));
+        assert!(plan.has(Key::Access("*".into())));
+    }
+}
+
+#[test]
+fn segments_that_overlap_are_refused_and_a_hole_is_reported() {
+    let (first, second) = (segment(FIRST), segment(FIRST + 1));
+    for (position, gaps) in [(0, None), (1, Some(0)), (2, Some(1))] {
+        let (mut known, mut log) = (mirror(Some(&first)), LogMetadata::new(&first));
+        log.segments.push(Segment { ledger: second.ledger, first: position, ..log.segments[0] });
+        known.keys.insert(Key::Log("orders".into()).into(), log.encode().unwrap().into());
+        known.keys.insert(Key::Ledger(second.ledger).into(), second.encode().unwrap());
+        let mut plan = plan(known, Vec::new());
+        assert_eq!(plan.check_segments().ok().map(|()| plan.report.gaps.len()), gaps);
+    }
 }

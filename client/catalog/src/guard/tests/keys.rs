@@ -21,10 +21,14 @@ fn cookie(name: &str) -> Vec<u8> {
     Cookie { name: name.into(), formatted_at_ms: 1 }.encode_to_vec()
 }
 
+const ALL: Who = CLIENTS;
+const ADMIN: [Who; 4] = [NOBODY; 4];
+
+const fn unleased(who: Who) -> [Who; 4] {
+    [who, who, who, NOBODY]
+}
+
 fn row(kind: Kind, name: &str, keys: &Keys) -> Row {
-    const ALL: Who = CLIENTS;
-    const ADMIN: [Who; 4] = [NOBODY; 4];
-    let unleased = |who| [who, who, who, NOBODY];
     let stored = |key: Key| keys.get(&key).unwrap().value.to_vec();
     let (log, uuid, empty, number) = (name.to_owned(), Uuid::nil(), Vec::new(), encode_number(5));
     match kind {
@@ -93,6 +97,9 @@ fn row(kind: Kind, name: &str, keys: &Keys) -> Row {
         Kind::Rebalance => (Key::Rebalance(uuid), empty, ALL, ADMIN),
         Kind::RetentionPaused => (Key::RetentionPaused, empty, ALL, ADMIN),
         Kind::FirstLedger => (Key::FirstLedger, number, ALL, ADMIN),
+        Kind::BackupRevision => (Key::BackupRevision, number, ALL, ADMIN),
+        Kind::Eras => (Key::Eras, empty, ALL, ADMIN),
+        Kind::RolledBack => (Key::RolledBack, empty, ALL, [BOOKIES, NOBODY, NOBODY, NOBODY]),
     }
 }
 

@@ -1,28 +1,48 @@
-//! `inkfast metastore restore` and `rebuild`: create the first member of a new metastore.
+//! `inkfast metastore recover`, and its older forms `restore` and `rebuild`: create the first member of a new metastore.
 
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use inkfast_catalog::mirror::Snapshot;
-use inkfast_catalog::restored::fence_writers;
+use inkfast_catalog::restored::{fence_writers, note_backup};
 use inkfast_control::restore::InForce;
 use inkfast_control::restore::{Prepared, Request, prepare};
 use inkfast_disk::Disks;
-use inkfast_metastore_server::{
-    RestoreSummary, first_number, prepare_member, read_backup, restore,
-};
+use inkfast_metastore_server::{RestoreSummary, first_number, prepare_member, restore};
+use inkfast_wire::Endpoint;
 use tokio::task::spawn_blocking;
-use uuid::Uuid;
 
 use crate::commands::{addresses, reject_config};
 use crate::config::{self, User};
 use crate::error::CommandError;
 use crate::input::confirm;
 use crate::output::{Progress, counted, note, print_line};
-use view::{print_in_force, print_prepared};
+use sources::{Backup, best_of};
+use view::{print_in_force, print_prepared, print_steps};
 
+mod sources;
 mod view;
+
+#[derive(clap::Args)]
+pub(crate) struct RecoverArgs {
+    /// Backup files, directories of backups, and data directories of stopped members. They have the addresses of the
+    /// bookies, and the keys that programs have written to the metastore directly
+    #[arg(value_name = "SOURCE")]
+    sources: Vec<PathBuf>,
+    /// The new member's data directory, which must be empty or not exist
+    #[arg(long, required_unless_present = "dry_run")]
+    dir: Option<PathBuf>,
+    /// Addresses of bookies, separated by commas. One is enough if there is no source: it knows the others
+    #[arg(long, value_delimiter = ',', value_name = "ADDR")]
+    bookies: Vec<String>,
+    /// Prints what the recovery would find. Creates nothing, and fences no writer
+    #[arg(long)]
+    dry_run: bool,
+    /// Recovers although the bookies that do not respond may have the only replicas of confirmed records. The
+    /// affected logs get a gap
+    #[arg(long)]
+    accept_loss: bool,
+}
 
 #[derive(clap::Args)]
 pub(crate) struct RestoreArgs {
@@ -41,12 +61,68 @@ pub(crate) struct RestoreArgs {
     yes: bool,
 }
 
-impl RestoreArgs {
-    /// Returns the directory to create, which is none in a dry run.
-    fn dir(&self) -> Option<&Path> {
-        self.dir.as_deref().filter(|_| !self.dry_run)
+impl RecoverArgs {
+    pub(super) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
+        if self.sources.is_empty() && self.bookies.is_empty() {
+            let why = "pass a backup or a member's directory, or else --bookies with the address of any bookie";
+            return Err(CommandError::Usage(why.to_owned()));
+        }
+        let endpoint = config::endpoint(User::Admin, config)?;
+        match self.recover(&endpoint, "recovered").await? {
+            Some((dir, _)) => print_steps(&dir),
+            None => Ok(()),
+        }
     }
 
+    /// Asks the bookies, and creates the member unless this is a dry run.
+    async fn recover(
+        self,
+        endpoint: &Endpoint,
+        verb: &str,
+    ) -> Result<Option<(PathBuf, RestoreSummary)>, CommandError> {
+        let Self { sources, dir, bookies, dry_run, accept_loss } = self;
+        let mut request = Request {
+            bookies: addresses("--bookies", bookies)?,
+            // A clock that is wrong does no harm: the bookies know a higher number then.
+            first_number: first_number(SystemTime::now()).unwrap_or(0),
+            is_dry_run: dry_run,
+            accepts_loss: accept_loss,
+            ..Request::default()
+        };
+        let progress = Progress::spinner("asking the bookies".to_owned());
+        let mut source = None;
+        if let Some(Backup { path, summary, snapshot }) = best_of(sources).await? {
+            // Bookies of another cluster are refused.
+            endpoint.adopt_or_match_cluster(summary.cluster);
+            (source, request.backup) = (Some(path), snapshot);
+        }
+        // Before any writer is fenced.
+        let dir = dir.filter(|_| !dry_run);
+        let member = dir.as_ref().map(|dir| prepare_member(&Disks::Os, dir)).transpose()?;
+        let found = prepare(endpoint, request).await?;
+        let report = found.plan.report();
+        drop(progress);
+        print_prepared(&found, &report, source.as_deref())?;
+        if report.risks_loss() && !accept_loss {
+            return Err(CommandError::Failed(format!(
+                "{} may have the only replicas of confirmed records: start each and repeat the command, with \
+                 any new addresses in --bookies; if their disks are lost, pass --accept-loss",
+                counted(report.unsure_count, "bookie")
+            )));
+        }
+        let (Some(member), Some(dir), Some(cluster)) = (member, dir, endpoint.cluster()) else {
+            return Ok(None);
+        };
+        let Prepared { plan, first_number, .. } = found;
+        let create = move || member.create(cluster, first_number, |rows| plan.write(rows));
+        let summary = blocking(create).await?;
+        let (ledgers, logs) = (counted(report.ledgers, "ledger"), counted(report.logs, "log"));
+        print_line(format_args!("{verb} {} with {ledgers} and {logs}", dir.display()))?;
+        Ok(Some((dir, summary)))
+    }
+}
+
+impl RestoreArgs {
     /// Restores a backup alone, and so loses all later changes.
     pub(super) async fn without_bookies(
         self,
@@ -54,21 +130,30 @@ impl RestoreArgs {
         config: Option<&Path>,
     ) -> Result<(), CommandError> {
         reject_config(config, "metastore restore without --bookies")?;
-        let in_force = InForce::of(&read(file).await?.1);
-        let warning = "warning: without --bookies, records in segments from after the backup become \
-                       unreadable, as can those of ledgers that have moved to other bookies since, and every log gets a gap; once the new member runs, a restore with \
-                       --bookies cannot undo that";
+        let Backup { snapshot, .. } = Backup::read(file.to_owned()).await?;
+        let in_force = InForce::of(&snapshot);
+        // The backup may itself be of a metastore that was restored in this way.
+        let backup_revision = snapshot.history().backup_revision.unwrap_or(snapshot.revision);
+        let warning = "warning: without --bookies, records in segments from after the backup become unreadable, as \
+                       can those of ledgers that have moved to other bookies since, and every log gets a gap; \
+                       `inkfast metastore recover` loses nothing, and can undo this for each log until it is taken over";
         confirm(warning, self.yes || self.dry_run || !io::stdin().is_terminal())?;
-        let Some(dir) = self.dir() else { return print_in_force(&in_force) };
+        let Some(dir) = self.dir.filter(|_| !self.dry_run) else {
+            return print_in_force(&in_force);
+        };
         let _progress = Progress::spinner(format!("restoring {}", file.display()));
-        let summary = restore(file, dir, |rows| fence_writers(rows)).await?;
+        let summary = restore(file, &dir, move |rows| {
+            fence_writers(rows)?;
+            note_backup(rows, backup_revision)
+        })
+        .await?;
         let RestoreSummary { rows, revision, .. } = &summary;
         print_line(format_args!("restored {} {rows} rows, revision {revision}", dir.display()))?;
         print_in_force(&in_force)?;
         print_next_step(&summary)
     }
 
-    /// Restores from the bookies, and from a backup if there is one.
+    /// Recovers from the bookies, and from a backup if there is one.
     pub(super) async fn with_bookies(
         self,
         file: Option<&Path>,
@@ -87,55 +172,12 @@ impl RestoreArgs {
             }
             endpoint => endpoint?,
         };
-        let progress = Progress::spinner("asking the bookies".to_owned());
-        let mut request = Request {
-            bookies,
-            is_dry_run: self.dry_run,
-            accepts_loss: self.accept_loss,
-            ..Request::default()
-        };
-        if let Some(file) = file {
-            let cluster;
-            (cluster, request.backup) = read(file).await?;
-            // Bookies of another cluster are refused.
-            endpoint.adopt_or_match_cluster(cluster);
-        }
-        // Before any writer is fenced.
-        let member = self
-            .dir()
-            .map(|dir| prepare_member(&Disks::Os, dir).map(|it| (it, dir)))
-            .transpose()?;
-        let first = first_number(SystemTime::now())?;
-        let found = prepare(&endpoint, Request { first_number: first, ..request }).await?;
-        let report = found.plan.report();
-        drop(progress);
-        print_prepared(&found, &report, file)?;
-        if report.risks_loss() && !self.accept_loss {
-            return Err(CommandError::Failed(format!(
-                "{} may have the only replicas of confirmed records: start each and repeat the command, with \
-                 any new addresses in --bookies; if their disks are lost, pass --accept-loss",
-                counted(report.unsure_count, "bookie")
-            )));
-        }
-        let (Some((member, dir)), Some(cluster), Prepared { plan, .. }) =
-            (member, endpoint.cluster(), found)
-        else {
-            return Ok(());
-        };
-        let summary =
-            blocking(move || member.create(cluster, first, |rows| plan.write(rows))).await?;
-        let verb = if file.is_some() { "restored" } else { "rebuilt" };
-        let (ledgers, logs) = (counted(report.ledgers, "ledger"), counted(report.logs, "log"));
-        print_line(format_args!("{verb} {} with {ledgers} and {logs}", dir.display()))?;
-        print_next_step(&summary)
+        let Self { dir, dry_run, accept_loss, .. } = self;
+        let sources = Vec::from_iter(file.map(Path::to_owned));
+        let args = RecoverArgs { sources, dir, bookies, dry_run, accept_loss };
+        let created = args.recover(&endpoint, if file.is_some() { "restored" } else { "rebuilt" });
+        created.await?.map_or(Ok(()), |(_, summary)| print_next_step(&summary))
     }
-}
-
-/// Returns the cluster and the keys of a backup.
-async fn read(file: &Path) -> Result<(Uuid, Snapshot), CommandError> {
-    let file = file.to_owned();
-    let (summary, entries) = blocking(move || read_backup(&file)).await?;
-    Ok((summary.cluster, Snapshot::of_backup(summary.revision, entries)))
 }
 
 async fn blocking<T: Send + 'static>(

@@ -31,15 +31,18 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    /// Creates the directory if it is missing.
-    pub(super) fn new(dir: PathBuf, interval: Duration, kept: usize) -> Result<Self, CommandError> {
-        let unusable = |error| format!("cannot create --backup-dir {}: {error}", dir.display());
-        fs::create_dir_all(&dir).map_err(|error| CommandError::Usage(unusable(error)))?;
-        Ok(Self { dir, interval, kept, newest: Mutex::new(SystemTime::now()) })
+    pub(super) fn new(dir: PathBuf, interval: Duration, kept: usize) -> Self {
+        Self { dir, interval, kept, newest: Mutex::new(SystemTime::now()) }
     }
 
-    /// Writes backups and exports the age of the newest, until it is dropped.
-    pub(super) async fn run(self, store: RemoteMetastore, address: String) {
+    /// Writes backups and exports the age of the newest, until it is dropped. Tells `report` why the last try has
+    /// failed, if it has.
+    pub(super) async fn run(
+        self,
+        store: RemoteMetastore,
+        address: String,
+        report: impl Fn(Option<String>),
+    ) {
         let publish = async {
             loop {
                 let age = self.newest.lock().elapsed().unwrap_or_default();
@@ -54,7 +57,9 @@ impl Schedule {
             loop {
                 let written = timeout(BACKUP_TIMEOUT, self.write_if_due(&store, &part)).await;
                 let timed_out = |_| Err(CommandError::Failed("timed out".to_owned()));
-                let pause = written.unwrap_or_else(timed_out).unwrap_or_else(|error| {
+                let written = written.unwrap_or_else(timed_out);
+                report(written.as_ref().err().map(ToString::to_string));
+                let pause = written.unwrap_or_else(|error| {
                     tracing::warn!(%error, "scheduled backup failed, retrying");
                     RETRY_INTERVAL.min(self.interval)
                 });
@@ -70,6 +75,7 @@ impl Schedule {
         store: &RemoteMetastore,
         part: &Path,
     ) -> Result<Duration, CommandError> {
+        tokio::fs::create_dir_all(&self.dir).await.map_err(|error| self.failed(&error))?;
         let cluster = store.cluster().await.map_err(inkfast::Error::from)?;
         if let Some((_, written)) = self.list(cluster).await?.pop() {
             *self.newest.lock() = written;

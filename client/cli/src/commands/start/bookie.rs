@@ -32,14 +32,18 @@ pub(crate) struct BookieSettings {
     #[arg(long, value_name = "DIR")]
     #[serde(deserialize_with = "path_or_paths")]
     dir: Vec<PathBuf>,
-    /// Rejoins as the bookie with this id or address, replacing its lost data directories with the
-    /// empty ones in --dir. Waits for the old lease to expire, and refills them from other bookies.
-    /// With the bookie's own advertised address, intact directories start normally, and an address
-    /// that no bookie has had starts a new bookie. If you leave it in place, the bookie also refills
-    /// the mount point of a disk that is only unmounted
+    /// Replaces the bookie's lost data directories with the empty ones in --dir. Waits for the old lease to expire, and
+    /// refills them from other bookies. Pass the id or the old address only if the bookie's address has changed.
+    /// Otherwise intact directories start normally, and an address that no bookie has had starts a new bookie. If you
+    /// leave it in place, the bookie also refills the mount point of a disk that is only unmounted
     #[arg(long, value_name = "ID-OR-ADDR", value_parser = LostBookie::parse)]
     #[serde(skip)]
-    rejoin_empty: Option<LostBookie>,
+    rejoin_empty: Option<Option<LostBookie>>,
+    /// Declares that the data directories are from a snapshot, and may lack entries that the bookie has acknowledged.
+    /// The bookie then refills them from other bookies. Use it for one start, and on one bookie at a time
+    #[arg(long)]
+    #[serde(skip)]
+    rolled_back: bool,
     /// Formats empty directories as a new bookie even if a bookie with the same name or address is
     /// down. By default this is refused, because that bookie's disk may just be unmounted
     #[arg(long)]
@@ -123,6 +127,7 @@ impl BookieSettings {
                 false => self.dir,
             },
             rejoin_empty: self.rejoin_empty,
+            rolled_back: self.rolled_back,
             new_bookie: self.new_bookie,
             listen: self.listen.or(file.listen),
             advertise: or(self.advertise, file.advertise),
@@ -147,6 +152,7 @@ impl BookieSettings {
         let group =
             self.group.as_deref().map(str::parse).transpose().map_err(CommandError::Usage)?;
         let options = Options::default().with_checks_place(!self.new_bookie).with_group(group);
+        let options = options.with_rolled_back(self.rolled_back);
         let options = self.lease.map_or(options, |lease| options.with_lease(lease));
         let options = match self.max_clients {
             Some(max_clients) => options.with_max_clients(max_clients.get() as usize),
@@ -160,7 +166,7 @@ impl BookieSettings {
         let (metastore, identity) = (config.metastore.clone(), config.identity.clone());
         let starting = async {
             let (config, options) = match lost {
-                Some(lost) => lost.apply(config, options).await?,
+                Some(lost) => LostBookie::apply(lost, config, options).await?,
                 None => (config, options),
             };
             Ok::<_, CommandError>(Bookie::start_with(config, options).await?)

@@ -4,6 +4,7 @@ use std::num::{NonZeroU32, NonZeroUsize};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures::future::{FutureExt, pending};
 use inkfast::config::{parse_duration, read_duration, relative_to};
 use inkfast_catalog::CatalogGuard;
 use inkfast_control::health::Readiness;
@@ -13,7 +14,6 @@ use inkfast_metastore_server::{Config, LogLimits, MetastoreServer, Options};
 use inkfast_wire::{Endpoint, Net, Role};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
-use tokio::task::JoinSet;
 use uuid::Uuid;
 
 use super::backups::{self, Schedule};
@@ -146,13 +146,17 @@ impl MetastoreSettings {
         // The others help while this member's own name does not resolve to it yet.
         members.retain(|member| *member != address);
         members.insert(0, address.clone());
-        let mut backups = JoinSet::new();
-        if let Some(schedule) = schedule {
-            let endpoint = Endpoint::client(&Net::Os, &identity, Uuid::new_v4(), None);
-            let endpoint = endpoint.map_err(inkfast::Error::from)?;
-            let store = RemoteMetastore::new(&endpoint, members.clone(), DEFAULT_TIMEOUT);
-            backups.spawn(schedule.run(store, address.clone()));
-        }
+        let backups = match schedule {
+            Some(schedule) => {
+                let endpoint = Endpoint::client(&Net::Os, &identity, Uuid::new_v4(), None);
+                let endpoint = endpoint.map_err(inkfast::Error::from)?;
+                let store = RemoteMetastore::new(&endpoint, members.clone(), DEFAULT_TIMEOUT);
+                schedule
+                    .run(store, address.clone(), |why| metastore.set_backup_failure(why))
+                    .boxed()
+            }
+            None => pending().boxed(),
+        };
         if let Some(http) = &mut http {
             http.on_ready(members, &identity, Readiness::of_member(address), Sampling::Continuous)?;
         }
@@ -160,9 +164,10 @@ impl MetastoreSettings {
         tokio::select! {
             error = metastore.failed() => return Err(error.into()),
             () = signals.received() => {}
+            () = backups => {}
         }
         // Readiness probes fail from now on.
-        drop((http, backups));
+        drop(http);
         metastore.stop().await;
         Ok(())
     }
@@ -180,7 +185,7 @@ impl MetastoreSettings {
             Some(dir) if self.dir.as_ref().is_some_and(|data| dir.starts_with(data)) => usage(
                 "--backup-dir must be outside the data directory, with which it would be lost",
             ),
-            Some(dir) => Schedule::new(dir.clone(), interval, kept).map(Some),
+            Some(dir) => Ok(Some(Schedule::new(dir.clone(), interval, kept))),
         }
     }
 

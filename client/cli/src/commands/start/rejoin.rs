@@ -1,6 +1,5 @@
 //! `inkfast start bookie --rejoin-empty`: which bookie the empty directories belong to.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use inkfast::BookieId;
@@ -13,6 +12,7 @@ use uuid::Uuid;
 use crate::commands::bookie::resolve;
 use crate::config::endpoint_of;
 use crate::error::CommandError;
+use crate::output::note;
 
 /// The bookie that has lost its directories.
 #[derive(Clone)]
@@ -30,29 +30,31 @@ impl LostBookie {
         check_address(text).map(|()| Self::Address(text.to_owned())).map_err(expected)
     }
 
-    /// Sets which bookie is replaced. Waits for the metastore to look up the address of another machine.
+    /// Sets which bookie is replaced: by default the one at the same address. Waits for the metastore to look up the
+    /// address of another machine.
     pub(super) async fn apply(
-        self,
+        lost: Option<Self>,
         config: Config,
         options: Options,
     ) -> Result<(Config, Options), CommandError> {
-        let id = match self {
-            Self::Id(id) => id,
-            Self::Address(address) if is_own(&config, &address) => {
-                return Ok((config, options.with_rejoins_in_place(true)));
+        let own = config.own_addresses();
+        let id = match lost {
+            Some(Self::Id(id)) => id,
+            Some(Self::Address(address)) if !own.contains(&address) => {
+                note(format_args!(
+                    "warning: {address} is not this bookie's address, so it takes the identity of the bookie that ran \
+                     there; if that is another machine with intact disks, stop now and omit the address"
+                ));
+                look_up(&config, &address).await?
             }
-            Self::Address(address) => look_up(&config, &address).await?,
+            None if own.is_empty() => {
+                let why = "--rejoin-empty needs the bookie's id or last address, unless there is --advertise or \
+                           --listen has an IP address and a port";
+                return Err(CommandError::Usage(why.to_owned()));
+            }
+            _ => return Ok((config, options.with_rejoins_in_place(true))),
         };
         Ok((Config { rejoin_empty: Some(id), ..config }, options))
-    }
-}
-
-/// Returns whether the bookie will register this address.
-fn is_own(config: &Config, address: &str) -> bool {
-    let listen = config.listen.parse::<SocketAddr>().ok().filter(|it| it.port() != 0);
-    match &config.advertise[..] {
-        [] => listen.is_some_and(|listen| listen.to_string() == address),
-        advertised => advertised.iter().any(|own| own == address),
     }
 }
 
@@ -62,9 +64,29 @@ async fn look_up(config: &Config, address: &str) -> Result<BookieId, CommandErro
         Arc::new(RemoteMetastore::new(&endpoint, config.metastore.clone(), DEFAULT_TIMEOUT));
     loop {
         store.wait_until_available().await.map_err(inkfast::Error::from)?;
-        match resolve(&Catalog::new(Arc::clone(&store) as _), address).await {
+        match find_other(&Catalog::new(Arc::clone(&store) as _), config, address).await {
             Err(CommandError::Client(error)) if error.is_metastore_unavailable() => {}
             found => return found,
         }
     }
+}
+
+/// Returns the bookie at an address. Fails if this one's own address is that of another bookie with ledgers.
+async fn find_other(
+    catalog: &Catalog,
+    config: &Config,
+    address: &str,
+) -> Result<BookieId, CommandError> {
+    let (named, own) = (resolve(catalog, address).await?, config.own_addresses());
+    let roster = catalog.roster().await?;
+    let was_here = roster.select(|it| it.registration.addresses.iter().any(|it| own.contains(it)));
+    for other in Vec::from_iter(was_here.filter(|it| *it != named)) {
+        if !catalog.ledgers_of(other, None).await?.is_empty() {
+            return Err(CommandError::Usage(format!(
+                "this bookie's address is that of bookie {other}, but {address} is that of bookie {named}: omit \
+                 the address, or pass the id of the bookie whose disk is lost"
+            )));
+        }
+    }
+    Ok(named)
 }

@@ -15,12 +15,12 @@ fn link(ledger: u64, previous: Option<u64>, first: u64) -> Link {
         gap: first >= GAP,
         created_at_ms: 0,
     };
-    Link { log: id(1), previous: previous.map(id), segment }
+    Link { log: id(1), previous: previous.map(id), segment, revision: 0 }
 }
 
 fn run(known: &[Link], links: &[Link], deleted: &[u64]) -> Relinked {
-    let known = relink(None, known.to_vec(), |_| false).map(|it| it.log);
-    relink(known, links.to_vec(), |ledger| deleted.contains(&ledger.get())).unwrap()
+    let known = relink((None, 0), known.to_vec(), |_| false).map(|it| it.log);
+    relink((known, 0), links.to_vec(), |ledger| deleted.contains(&ledger.get())).unwrap()
 }
 
 fn ledgers(relinked: &Relinked) -> Vec<u64> {
@@ -71,4 +71,11 @@ fn only_the_newest_log_of_a_name_counts() {
     let relinked = run(&[link(1, None, 0)], &[link(2, Some(1), 10), newer], &[]);
     assert_eq!((relinked.log.id, ledgers(&relinked)), (id(7), vec![7]));
     assert_eq!(ledgers(&run(&[newer], &[link(2, Some(1), 10)], &[])), [7]);
+}
+
+#[test]
+fn a_log_whose_creation_has_stalled_is_the_newer_one() {
+    let stalled = Link { revision: 30, ..link(1, None, 0) };
+    let deleted = Link { log: id(7), revision: 20, ..link(7, None, 0) };
+    assert_eq!(ledgers(&run(&[], &[stalled, deleted], &[])), [1]);
 }

@@ -39,6 +39,10 @@ pub(super) fn print_prepared(
     let unsure =
         report.unsure_bookies.iter().map(|(id, at)| at.clone().unwrap_or_else(|| id.to_string()));
     list("bookies that are down or have lost entries", unsure)?;
+    list(
+        "bookies that have followed another history, whose changes are dropped",
+        &report.foreign_bookies,
+    )?;
     list("logs rolled forward", &report.rolled_forward)?;
     list("logs that the metadata did not know", &report.new_logs)?;
     list("ledgers whose deletion was completed", &report.deleted_ledgers)?;
@@ -50,6 +54,10 @@ pub(super) fn print_prepared(
         &report.unknown_ledgers,
     )?;
     list(&format!("segments without a log, now in namespace {LOST_AND_FOUND}"), &report.orphans)?;
+    list(
+        "ACLs to review, because they were different before the restore that is undone",
+        &report.changed_acls,
+    )?;
     print_in_force(&report.in_force)
 }
 
@@ -73,6 +81,18 @@ pub(super) fn print_in_force(InForce { access, policies }: &InForce) -> Result<(
         )?;
     }
     Ok(())
+}
+
+/// Prints what is left to do after a recovery.
+pub(super) fn print_steps(dir: &Path) -> Result<(), CommandError> {
+    Ok(print_line(format_args!(
+        "\nnext steps:\n\
+         1. Start the new member at the address of an old one: `inkfast start metastore --dir {} ...`\n\
+         2. Run `inkfast status --wait 10m`. The bookies need no restart.\n\
+         3. Start the other members with empty directories and --join. Never start an old directory again.\n\
+         4. Let the applications take over their logs, and open their consumers again.",
+        dir.display()
+    ))?)
 }
 
 /// Prints the number of items and the first ones, unless there are none.

@@ -1,0 +1,88 @@
+//! What concerns a recovery of the metastore: whether one is needed, would be exact, or can bring records back.
+
+use std::collections::BTreeSet;
+
+use inkfast::placement::Site;
+use inkfast_catalog::history::History;
+use inkfast_protocol::BookieId;
+
+use super::finding::Finding;
+use crate::bookies::{Bookie, Bookies};
+use crate::logs::Logs;
+use crate::restore::doubt::{Doubt, Unsure};
+use crate::text::{Sample, subject};
+
+/// Returns the only finding that counts while the metastore is rolled back.
+pub(super) fn of_rollback(history: &History, bookies: &Bookies) -> Option<Finding> {
+    history.is_rolled_back.then(|| {
+        Finding::unhealthy(format!(
+            "the metastore was rolled back, and lacks changes that a bookie has seen, so the bookies accept no \
+             writer: stop all members, and run {}",
+            command(bookies)
+        ))
+    })
+}
+
+/// Names the bookies that the takeovers after a restore wait for.
+pub(super) fn of_missing(missing: &BTreeSet<BookieId>) -> Option<Finding> {
+    let missing: Vec<_> = missing.iter().map(ToString::to_string).collect();
+    (!missing.is_empty()).then(|| {
+        Finding::unhealthy(format!(
+            "the metastore was restored, and logs with a possible gap cannot be taken over until these \
+             bookies have registered: {}; start them; if they are lost, start other bookies in their \
+             racks, and run `inkfast bookie decommission ID`",
+            missing.join(", ")
+        ))
+    })
+}
+
+/// Says what a recovery can bring back after a restore from a backup alone, until all logs are taken over.
+pub(super) fn of_backup(bookies: &Bookies, logs: &Logs) -> Option<Finding> {
+    bookies.iter().find(|bookie| bookie.has_set_aside)?;
+    let mut waiting = Sample::default();
+    logs.iter().filter(|(_, log)| log.restored).for_each(|(name, _)| waiting.add_log(name));
+    let known = match waiting.describe("log") {
+        Some(logs) => format!(", and the later records of {logs} until each is taken over"),
+        None => logs.iter().next().is_none().then(String::new)?,
+    };
+    let text = format!(
+        "the metastore was restored from a backup alone, and the bookies can still recover the logs that were \
+         created after it{known}: stop all members, and run {}",
+        command(bookies)
+    );
+    Some(Finding::warning(text).about(&waiting))
+}
+
+/// Warns of the logs that would get a gap if the metastore were lost now.
+pub(super) fn of_doubt(bookies: &Bookies, logs: &Logs) -> Option<Finding> {
+    let unsure = || bookies.iter().filter(|it| it.is_down() || it.is_refilling);
+    let describe = |bookie: &Bookie| Unsure {
+        site: Some(Site::of(&bookie.entry.registration)),
+        was_registered: bookie.entry.is_running,
+        has_ledgers: !bookie.ledgers.is_empty(),
+        is_replaced: bookie.entry.is_replaced,
+    };
+    let doubt = Doubt { bookies: unsure().map(|it| (it.id, describe(it))).collect(), unknown: 0 };
+    let mut affected = Sample::default();
+    for (name, takeover) in logs.takeovers() {
+        let is_open_hidden =
+            takeover.open.is_some_and(|open| doubt.may_hide(open.rule, &open.fragment.ensemble));
+        if is_open_hidden || doubt.may_hide(takeover.rule, &[]) {
+            affected.add_log(name);
+        }
+    }
+    let names = Vec::from_iter(unsure().filter(|it| it.is_in_use()).map(Bookie::name));
+    let text = format!(
+        "a recovery of the metastore would leave a gap in {} while {} down or refilling",
+        affected.describe("log")?,
+        subject("bookie", &names)
+    );
+    Some(Finding::warning(text).about(&affected))
+}
+
+fn command(bookies: &Bookies) -> String {
+    let is_up = |bookie: &&Bookie| !bookie.is_down() || bookie.why_unregistered.is_some();
+    let best = bookies.iter().find(is_up).or_else(|| bookies.iter().next());
+    let address = best.map_or_else(|| "ADDR".to_owned(), Bookie::name);
+    format!("`inkfast metastore recover --dir NEW-DIR --bookies {address}`")
+}

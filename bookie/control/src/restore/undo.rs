@@ -1,0 +1,64 @@
+//! Undoes a restore from a backup alone, with a mirror that a bookie has set aside.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use inkfast_catalog::mirror::Snapshot;
+use inkfast_catalog::{Key, Kind};
+use inkfast_protocol::log::LogMetadata;
+use inkfast_protocol::{LedgerId, LedgerMetadata};
+
+use super::InForce;
+
+/// Gives a snapshot the logs and ledgers of an earlier mirror, except those that were taken over or deleted since.
+/// Returns the ids of these logs, each with the mirror's first ledger id: its links count from there on.
+pub(super) fn undo(
+    snapshot: &mut Snapshot,
+    earlier: &Snapshot,
+    is_deleted: impl Fn(&Snapshot, LedgerId) -> bool,
+) -> BTreeMap<LedgerId, Option<LedgerId>> {
+    let (mut undone, mut unknown, mut keys) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
+    for (key, value) in earlier.of_kind(Kind::Log) {
+        let Some(log) = LogMetadata::decode(value).ok().filter(|it| !it.deleting) else { continue };
+        let ledgers = || log.segments.iter().map(|segment| segment.ledger);
+        let now = snapshot.keys.get(&key.to_string()).map(|it| LogMetadata::decode(it));
+        let is_untouched = match &now {
+            Some(Ok(now)) => {
+                now.restored && !now.deleting && now.last().ledger <= log.last().ledger
+            }
+            Some(Err(_)) => false,
+            None => !ledgers().any(|ledger| is_deleted(snapshot, ledger)),
+        };
+        if is_untouched {
+            undone.insert(log.id, earlier.first_ledger_since_restore());
+            unknown.extend(
+                now.and_then(Result::ok).is_none_or(|now| now.id != log.id).then_some(log.id),
+            );
+            keys.extend(ledgers().map(Key::Ledger).chain([key]));
+        }
+    }
+    for (text, value) in &earlier.keys {
+        let is_lost = |key: &Key| match key {
+            Key::Ledger(_) => {
+                !snapshot.keys.contains_key(text)
+                    && LedgerMetadata::decode(value).is_ok_and(|it| it.log.is_none())
+            }
+            // The records that return must not be more exposed than they were.
+            Key::Access(_) => !snapshot.keys.contains_key(text),
+            key => key.log_id().is_some_and(|log| unknown.contains(&log)),
+        };
+        keys.extend(Key::parse(text).filter(is_lost));
+    }
+    keys.retain(|key| !matches!(key, Key::Ledger(id) if is_deleted(snapshot, *id)));
+    for key in keys.into_iter().map(String::from) {
+        snapshot.keys.extend(earlier.keys.get(&key).map(|value| (key, value.clone())));
+    }
+    undone
+}
+
+/// Returns the clients whose ACL differs from that in the newest of the earlier mirrors.
+pub(super) fn changed_acls(snapshot: &Snapshot, earlier: &[Snapshot]) -> BTreeSet<String> {
+    let Some(before) = earlier.first().map(InForce::of) else { return BTreeSet::new() };
+    let mut now = InForce::of(snapshot).access;
+    now.retain(|client, acl| before.access.get(client) != Some(acl));
+    now.into_keys().collect()
+}

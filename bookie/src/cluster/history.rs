@@ -1,0 +1,137 @@
+//! A bookie never follows a metastore into the past.
+//!
+//! Its mirror is evidence of what the cluster has decided. Before the bookie starts, writes its mirror, deletes entries,
+//! ends a limbo or accepts the ledger of an unknown era, it checks that the metastore's
+//! [history](inkfast_catalog::history) includes what it has seen. Otherwise it refuses, until an admin restores the
+//! metastore.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use inkfast::Error;
+use inkfast_catalog::Catalog;
+use inkfast_catalog::history::{History, Mark};
+use inkfast_disk::{Disk, Executor};
+use inkfast_metastore::Metastore;
+use inkfast_protocol::Refusal;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::directories::mirror_file;
+use crate::directories::numbers::{FOLLOWED_ROLLBACK, REFUSED_ROLLBACK};
+
+/// Why a bookie refuses the metastore.
+pub(crate) const ROLLED_BACK: &str = "the metastore was rolled back, and lacks changes that a bookie has seen: stop \
+    all members, and run `inkfast metastore recover`";
+/// How long a request of a client waits for the metastore: less than the client waits for an add.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Compares the metastore with what the bookie has seen. Clones share their state.
+#[derive(Clone)]
+pub(crate) struct HistoryCheck(Arc<Shared>);
+
+struct Shared {
+    metastore: Arc<dyn Metastore>,
+    catalog: Catalog,
+    disks: Vec<Arc<dyn Disk>>,
+    executor: Executor,
+    /// The latest state that the bookie has seen, and the latest history that has passed.
+    known: Mutex<(Mark, History)>,
+    is_refusing: watch::Sender<bool>,
+}
+
+impl HistoryCheck {
+    /// Begins with the newest mirror of some directories.
+    pub(crate) async fn load(
+        metastore: Arc<dyn Metastore>,
+        disks: Vec<Arc<dyn Disk>>,
+        executor: Executor,
+    ) -> Self {
+        let read = disks.clone();
+        let seen =
+            executor.run(move || read.iter().filter_map(|it| mirror_file::mark(&**it)).max());
+        let known = Mutex::new((seen.await.unwrap_or_default(), History::default()));
+        let (catalog, is_refusing) =
+            (Catalog::new(Arc::clone(&metastore)), watch::Sender::new(false));
+        Self(Arc::new(Shared { metastore, catalog, disks, executor, known, is_refusing }))
+    }
+
+    /// Returns the metastore's history. Fails if it was rolled back, or cannot be read.
+    pub(crate) async fn verify(&self) -> Result<History, Error> {
+        // A state that is seen during the read may be newer than the response.
+        let seen = self.0.known.lock().0;
+        let history = self.0.catalog.history().await?;
+        let is_lacking = !history.includes(seen);
+        if !is_lacking && !history.is_rolled_back {
+            let mut known = self.0.known.lock();
+            if history.mark() >= known.1.mark() {
+                *known = (known.0.max(history.mark()), history.clone());
+            }
+            self.0.is_refusing.send_if_modified(std::mem::take);
+            return Ok(history);
+        }
+        if self.0.is_refusing.send_if_modified(|it| !std::mem::replace(it, true)) {
+            tracing::error!(?seen, found = ?history.mark(), "{ROLLED_BACK}");
+        }
+        self.remember(seen, is_lacking).await;
+        if is_lacking {
+            self.0.catalog.report_rollback(seen).await?;
+        }
+        Err(Error::Invalid(ROLLED_BACK.to_owned()))
+    }
+
+    /// Like [`verify`](Self::verify), for a request whose client is waiting.
+    pub(crate) async fn verify_in_time(&self) -> Result<History, String> {
+        let verified = timeout(READ_TIMEOUT, self.verify()).await;
+        let late = |_| "cannot compare the metastore with the mirror: it has timed out".to_owned();
+        verified.map_err(late)?.map_err(|error| error.to_string())
+    }
+
+    /// Refuses a session unless its ledger is from the history that the bookie follows. This asks the metastore only
+    /// about an era that is new to the bookie. Recoveries, repairs and earlier releases name no era.
+    pub(crate) async fn admit(&self, era: u64) -> Result<(), Refusal> {
+        let is_known = era == 0 || self.0.known.lock().1.has_era(era);
+        if is_known && !*self.0.is_refusing.borrow() {
+            return Ok(());
+        }
+        let history = self.verify_in_time().await.map_err(Refusal::Unknown)?;
+        let is_ours = era == 0 || history.has_era(era) || history.has_forgotten_eras();
+        if is_ours { Ok(()) } else { Err(Refusal::Fenced) }
+    }
+
+    /// Notes a state that the mirror has reached.
+    pub(crate) fn on_mirrored(&self, mark: Mark) {
+        let seen = &mut self.0.known.lock().0;
+        *seen = mark.max(*seen);
+    }
+
+    /// Watches whether the bookie refuses the metastore.
+    pub(crate) fn is_refusing(&self) -> watch::Receiver<bool> {
+        self.0.is_refusing.subscribe()
+    }
+
+    /// Describes what the bookie has last heard from the metastore.
+    pub(crate) fn describe(&self) -> String {
+        match *self.0.is_refusing.borrow() {
+            true => ROLLED_BACK.to_owned(),
+            false => self.0.metastore.describe_members(),
+        }
+    }
+
+    /// Records on disk whether this bookie's mirror has the original history, which a restore then prefers. Only the
+    /// first verdict since a restore counts: the original members may return, and lack what followers have seen.
+    async fn remember(&self, seen: Mark, is_original: bool) {
+        let mut files = [FOLLOWED_ROLLBACK, REFUSED_ROLLBACK];
+        files.rotate_left(usize::from(is_original));
+        for disk in self.0.disks.clone() {
+            let write = move || match files.iter().any(|it| it.read(&*disk) > seen.first_ledger) {
+                true => Ok(()),
+                false => files[0].raise(&*disk, seen.revision),
+            };
+            if let Err(error) = self.0.executor.run(write).await {
+                tracing::warn!(%error, "cannot record the rollback of the metastore");
+            }
+        }
+    }
+}

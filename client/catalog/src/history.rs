@@ -1,0 +1,197 @@
+//! The metastore's history, by which a bookie tells that the metastore was rolled back.
+//!
+//! A revision alone does not tell, because a rolled-back metastore soon reaches the same number again. So each leader
+//! records an [era](inkfast_metastore::guard::Guard::begin_era) before its first change. An era and a revision
+//! together name one state.
+
+use inkfast_metastore::guard::ReadKey;
+use inkfast_metastore::state::StateError;
+use inkfast_metastore::{KeyValue, Transaction, Version};
+use prost::Message;
+
+use crate::proto::{Era, Eras};
+use crate::store::{at, provided, unless_conflict};
+use crate::value::Value;
+use crate::{Catalog, CatalogError, Key};
+
+/// The prefix of the keys that a [`History`] is made of. They are read at one revision.
+pub(crate) const PREFIX: &str = "restored/";
+/// How many eras are recorded.
+const ERAS_MAX: usize = 256;
+
+/// Names one state of the catalog. Later states of one history are greater.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Mark {
+    /// The first ledger id since the last restore, or 0 if there was none.
+    pub first_ledger: u64,
+    /// The revision.
+    pub revision: u64,
+    /// The id of the revision's era. Earlier releases record none.
+    pub era: Option<u64>,
+}
+
+/// How the catalog has reached its state.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct History {
+    /// The revision of the state.
+    pub revision: u64,
+    first_ledger: u64,
+    eras: Vec<Era>,
+    /// The revision of the backup, if the last restore has not asked the bookies.
+    pub backup_revision: Option<u64>,
+    /// Whether a bookie has seen a state that this history lacks. Only a restore ends that.
+    pub is_rolled_back: bool,
+}
+
+impl History {
+    /// Notes the value of a key, or its deletion. Ignores the keys that are no part of a history.
+    pub fn set(&mut self, key: &str, value: Option<&[u8]>) {
+        let number = || u64::decode_value(value?).ok();
+        match Some(key).filter(|key| key.starts_with(PREFIX)).and_then(Key::parse) {
+            Some(Key::FirstLedger) => self.first_ledger = number().unwrap_or(0),
+            Some(Key::BackupRevision) => self.backup_revision = number(),
+            Some(Key::RolledBack) => self.is_rolled_back = value.is_some(),
+            Some(Key::Eras) => {
+                self.eras = value.and_then(|it| Eras::decode(it).ok()).unwrap_or_default().eras;
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the mark of the state.
+    pub fn mark(&self) -> Mark {
+        let Self { first_ledger, revision, .. } = *self;
+        Mark { first_ledger, revision, era: self.eras.last().map(|era| era.id) }
+    }
+
+    /// Returns whether a state is part of this history, or an admin has restored the metastore since.
+    pub fn includes(&self, seen: Mark) -> bool {
+        if self.first_ledger != seen.first_ledger {
+            return self.first_ledger > seen.first_ledger;
+        }
+        let is_reached = seen.revision <= self.revision;
+        let Some(era) = seen.era else { return is_reached };
+        match self.eras.iter().position(|it| it.id == era) {
+            Some(index) => {
+                self.eras.get(index + 1).map_or(is_reached, |it| seen.revision < it.start)
+            }
+            None => self.has_forgotten_eras() && seen.revision < self.eras[0].start,
+        }
+    }
+
+    /// Returns whether an era is among the recorded ones.
+    pub fn has_era(&self, id: u64) -> bool {
+        self.eras.iter().any(|era| era.id == id)
+    }
+
+    /// Returns whether the oldest eras may have been dropped from the record.
+    pub const fn has_forgotten_eras(&self) -> bool {
+        self.eras.len() >= ERAS_MAX
+    }
+}
+
+impl Catalog {
+    /// Reads the history.
+    pub async fn history(&self) -> Result<History, CatalogError> {
+        Ok(self.history_at().await?.0)
+    }
+
+    /// Records that the metastore was rolled back, if its history lacks a state. Then no bookie follows it, not even
+    /// one that has seen less.
+    pub async fn report_rollback(&self, seen: Mark) -> Result<(), CatalogError> {
+        // The first try fails if it begins an era.
+        for _ in 0..2 {
+            let (history, eras) = self.history_at().await?;
+            if history.is_rolled_back || history.includes(seen) {
+                break;
+            }
+            let unchanged = provided([at(Key::Eras, eras), at(Key::RolledBack, None)]);
+            unless_conflict(self.commit(unchanged.put(Key::RolledBack, Vec::new())).await)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the id of the era in which this process has last committed a change, or 0 if it is unknown.
+    pub fn latest_era(&self) -> u64 {
+        self.store.latest_era()
+    }
+
+    /// Returns the history, and the version of its eras.
+    async fn history_at(&self) -> Result<(History, Option<Version>), CatalogError> {
+        let page = self.page(PREFIX, None).await?;
+        let mut history = History { revision: page.revision.get(), ..History::default() };
+        let version = page.entries.iter().find(|it| is_eras(it)).map(|it| it.version);
+        for found in page.entries.into_iter().map(with_start) {
+            history.set(&found.key, Some(&found.value));
+        }
+        Ok((history, version))
+    }
+}
+
+/// Returns the transaction that records a new era.
+pub(crate) fn begin_era(id: u64, read: &ReadKey<'_>) -> Result<Transaction, StateError> {
+    let found = read(&Key::Eras.to_string())?.map(with_start);
+    let mut eras = found.as_ref().and_then(|it| Eras::of(it).ok()).unwrap_or_default().eras;
+    eras.push(Era { id, start: 0 });
+    eras.drain(..eras.len().saturating_sub(ERAS_MAX));
+    let unchanged = provided([at(Key::Eras, found.map(|it| it.version))]);
+    Ok(unchanged.put(Key::Eras, Eras { eras }.encode_to_vec()))
+}
+
+/// Adds the start of the last era to the record of the eras. Returns other keys as they are.
+pub(crate) fn with_start(mut found: KeyValue) -> KeyValue {
+    if is_eras(&found)
+        && let Ok(mut record) = Eras::of(&found)
+        && let Some(last) = record.eras.last_mut()
+    {
+        last.start = found.version.get();
+        found.value = record.encode_to_vec().into();
+    }
+    found
+}
+
+fn is_eras(found: &KeyValue) -> bool {
+    found.key == crate::Kind::Eras.prefix()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_history_includes_only_the_states_that_led_to_it() {
+        // Era 1 has the revisions 10 to 19, and era 2 those from 20 to 30.
+        let eras = [(1, 10), (2, 20)].map(|(id, start)| Era { id, start }).into();
+        let history = History { revision: 30, first_ledger: 5, eras, ..History::default() };
+        for (first_ledger, era, revision, is_included) in [
+            (5, Some(1), 19, true),
+            (5, Some(1), 20, false),
+            (5, Some(2), 30, true),
+            (5, Some(2), 31, false),
+            (5, Some(3), 20, false),
+            (5, Some(3), 9, false),
+            (5, None, 30, true),
+            (5, None, 31, false),
+            (4, Some(3), 99, true),
+            (6, Some(1), 10, false),
+        ] {
+            let seen = Mark { first_ledger, revision, era };
+            assert_eq!(history.includes(seen), is_included, "{seen:?}");
+        }
+    }
+
+    #[test]
+    fn an_era_that_is_older_than_the_record_is_included() {
+        let (mut stored, mut history) = (None, History::default());
+        for id in 1..=ERAS_MAX as u64 + 1 {
+            let writes = begin_era(id, &|_| Ok(stored.clone())).unwrap().writes;
+            let [inkfast_metastore::Write::Put { key, value, .. }] = &writes[..] else { panic!() };
+            let (key, value, version) = (key.clone(), value.clone(), Version::new(10 * id));
+            stored = Some(KeyValue { key, value, version, lease: None });
+        }
+        let found = with_start(stored.unwrap());
+        history.set(&found.key, Some(&found.value));
+        let seen = |revision| Mark { first_ledger: 0, revision, era: Some(1) };
+        assert!(!history.has_era(1) && history.includes(seen(19)) && !history.includes(seen(20)));
+    }
+}

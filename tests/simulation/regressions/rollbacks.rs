@@ -1,0 +1,145 @@
+//! A metastore that starts from an older copy of its directory, and a journal that has lost its end.
+
+use inkfast::{EntryId, Error, LedgerId, Replication};
+use inkfast_control::health::Health;
+use inkfast_disk::MemoryDisk;
+
+use super::restores::{STEP_SECONDS, bookies, call, read, restore, survey, write};
+use crate::process::simulate;
+use crate::scenario::{METASTORE, Scenario};
+use crate::workloads::metastore::connect;
+
+/// Writes a record, copies the metastore's disk, and writes another one.
+fn write_past_a_copy(scenario: &mut Scenario, client: usize) -> Vec<MemoryDisk> {
+    write(scenario, client, "one");
+    let copies = scenario.cluster.snapshot_metastore();
+    write(scenario, client, "two");
+    copies
+}
+
+/// Lets the metastore pass the revision and the ledger ids that it had before.
+fn catch_up(scenario: &mut Scenario, machine: usize) {
+    scenario.as_admin(machine, async |admin| {
+        for _ in 0..200 {
+            admin.catalog().set_repair_settings(&Default::default()).await.unwrap();
+            admin.catalog().next_ledger_id().await.unwrap();
+        }
+    });
+}
+
+fn try_to_write(scenario: &mut Scenario, client: usize) -> Result<u64, Error> {
+    call(scenario, client, async |log| log.take_over().await?.append("other").await?.await)
+}
+
+fn assert_recoverable(scenario: &mut Scenario, client: usize) {
+    let config = scenario.cluster.configs(client).admin;
+    let health = scenario.as_admin(client, async move |admin| {
+        Health::read(&admin, &connect(&config, config.metastore.clone())).await.unwrap()
+    });
+    let [finding] = &health.findings[..] else { panic!("{:?}", health.findings) };
+    assert!(finding.text.contains("`inkfast metastore recover") && !health.is_healthy());
+    restore(scenario);
+    write(scenario, client, "three");
+    assert_eq!(call(scenario, client, read).unwrap(), ["one", "two", "three"]);
+}
+
+/// The bookies have not noticed the rollback yet, and the new ledger has an id that they do not know.
+#[test]
+fn no_position_is_confirmed_twice() {
+    simulate("regressions::rollbacks::no_position_is_confirmed_twice", || {
+        let (mut scenario, [client]) = Scenario::start(3);
+        let copies = write_past_a_copy(&mut scenario, client);
+        bookies(&scenario).into_iter().for_each(|it| scenario.cut(METASTORE, it, true));
+        scenario.cluster.roll_back_metastore(copies);
+        catch_up(&mut scenario, client);
+        try_to_write(&mut scenario, client).unwrap_err();
+        bookies(&scenario).into_iter().for_each(|it| scenario.cut(METASTORE, it, false));
+        scenario.run_for(STEP_SECONDS);
+        assert_recoverable(&mut scenario, client);
+    });
+}
+
+/// The log's first segment is deleted only in the other history.
+#[test]
+fn bookies_delete_nothing_for_a_rolled_back_metastore() {
+    simulate("regressions::rollbacks::bookies_delete_nothing_for_a_rolled_back_metastore", || {
+        let (mut scenario, [client]) = Scenario::start(3);
+        let copies = write_past_a_copy(&mut scenario, client);
+        scenario.cluster.roll_back_metastore(copies);
+        call(&mut scenario, client, async |log| log.delete().await).unwrap();
+        scenario.run_for(STEP_SECONDS);
+        assert_recoverable(&mut scenario, client);
+    });
+}
+
+/// Two bookies have seen nothing that the copy lacks, and follow the metastore until the others return.
+#[test]
+fn bookies_that_restart_tell_the_history_from_their_mirrors() {
+    simulate(
+        "regressions::rollbacks::bookies_that_restart_tell_the_history_from_their_mirrors",
+        || {
+            let (mut scenario, [client]) = Scenario::start(5);
+            let all = Vec::from_iter(scenario.cluster.shape.bookies());
+            let (informed, others) = all.split_at(3);
+            others.iter().for_each(|bookie| scenario.cluster.stop(*bookie));
+            scenario.run_for(1);
+            let copies = write_past_a_copy(&mut scenario, client);
+            let current = scenario.cluster.snapshot_metastore();
+            informed.iter().for_each(|bookie| scenario.cluster.kill(*bookie, None));
+            scenario.cluster.roll_back_metastore(copies);
+            others.iter().for_each(|bookie| scenario.cluster.start(*bookie));
+            catch_up(&mut scenario, client);
+            informed.iter().for_each(|bookie| scenario.cluster.start(*bookie));
+            scenario.run_for(STEP_SECONDS);
+            let created = scenario.as_admin(client, async |admin| {
+                admin.log("payroll").take_over().await?.append("a record").await?.await
+            });
+            created.unwrap_err();
+            // The followers refuse the original member in turn.
+            scenario.cluster.roll_back_metastore(current);
+            scenario.run_for(STEP_SECONDS);
+            assert_recoverable(&mut scenario, client);
+        },
+    );
+}
+
+/// Crashes all bookies, and starts the one that has missed a ledger's entry and one whose replica is corrupt. They
+/// would be enough for a recovery. Returns the ledger and the third bookie.
+fn corrupt_last_batch(scenario: &mut Scenario, writer: usize) -> (LedgerId, usize) {
+    let (ledger, [corrupt, intact, lagging]) = scenario.create(writer, Replication::DEFAULT);
+    scenario.cluster.kill(lagging, None);
+    // The first entries of a ledger share their batch with the record of its writer.
+    scenario.append(ledger, 1).unwrap();
+    scenario.cluster.kill(writer, None);
+    scenario.run_for(3);
+    [corrupt, intact].into_iter().for_each(|bookie| scenario.cluster.kill(bookie, None));
+    scenario.damage(corrupt, ledger, EntryId::FIRST);
+    [corrupt, lagging].into_iter().for_each(|bookie| scenario.cluster.start(bookie));
+    (ledger, intact)
+}
+
+#[test]
+fn a_restore_does_not_trust_a_journal_that_ends_before_its_mark() {
+    simulate(
+        "regressions::rollbacks::a_restore_does_not_trust_a_journal_that_ends_before_its_mark",
+        || {
+            let (mut scenario, [writer]) = Scenario::start(3);
+            corrupt_last_batch(&mut scenario, writer);
+            scenario.cluster.destroy_metastore();
+            scenario.run_for(STEP_SECONDS);
+            assert!(survey(&mut scenario).unwrap().1.plan.report().risks_loss());
+        },
+    );
+}
+
+#[test]
+fn a_corrupt_last_batch_does_not_read_as_never_stored() {
+    simulate("regressions::rollbacks::a_corrupt_last_batch_does_not_read_as_never_stored", || {
+        let (mut scenario, [old, new]) = Scenario::start(3);
+        let (ledger, intact) = corrupt_last_batch(&mut scenario, old);
+        let recovery = scenario.begin_recovery(new, ledger);
+        scenario.run_for(STEP_SECONDS);
+        scenario.cluster.start(intact);
+        assert_eq!(scenario.finish(recovery), 1);
+    });
+}
