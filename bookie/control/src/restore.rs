@@ -5,6 +5,7 @@
 //! 3. The bookies list their ledgers, by which the [`Plan`] rolls the catalog forward.
 //! 4. Each open ledger is closed at the last entry that may have been confirmed.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use futures::future::{BoxFuture, FutureExt, join_all};
@@ -88,6 +89,7 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
     sources.add(bookies.into_iter().map(|address| (None, vec![address])).collect()).await;
     sources.silent_addresses = sources.failures.len();
     let mirror = sources.find_catalog(&mut snapshot).await?;
+    let mirror = sources.find_original(&mut snapshot).await?.or(mirror);
     let has_mirror = sources.responding.values().any(|it| it.mirror_revision() > 0);
     sources.check(is_dry_run)?;
     let seen = sources.responding.values().map(Source::highest_number);
@@ -180,6 +182,27 @@ impl Sources<'_> {
         }
     }
 
+    /// Replaces the snapshot by a mirror that has got further in one of its eras. A metastore that was rolled back
+    /// continues no era, so that mirror has the original history. Returns the address of its bookie.
+    async fn find_original(&self, snapshot: &mut Snapshot) -> Result<Option<String>, Error> {
+        let (mut mirror, mut sources) = (None, Vec::from_iter(self.responding.values()));
+        sources.sort_by_key(|source| Reverse(source.mirror_revision()));
+        for source in sources {
+            let known = snapshot.history();
+            let Some(mark) = source.mirror_mark().filter(|it| !known.includes(*it)) else {
+                continue;
+            };
+            let found = source.read_mirror(None).await?;
+            if mark.era.is_some_and(|era| known.has_era(era))
+                || found.history().includes(known.mark())
+            {
+                snapshot.update(found);
+                mirror = Some(source.address.clone());
+            }
+        }
+        Ok(mirror)
+    }
+
     /// Reads the newest mirror from before each restore that has not asked the bookies. Returns the last one first.
     /// A bookie that has not seen such a restore has not set its mirror aside.
     async fn set_aside(&self, snapshot: &Snapshot) -> Result<Vec<Snapshot>, Error> {
@@ -252,6 +275,8 @@ impl Sources<'_> {
         }
         self.responding.retain(|id, _| inventory.bookies.contains_key(id));
         self.check(true)?;
+        inventory.is_original =
+            self.responding.values().any(|it| it.has_refused_rollback() && !it.is_foreign);
         inventory.silent_addresses = self.silent_addresses;
         inventory.can_close = self.responding.values().all(Source::can_close);
         Ok(inventory)

@@ -103,6 +103,29 @@ fn bookies_that_restart_tell_the_history_from_their_mirrors() {
     );
 }
 
+/// The metastore is lost before the bookies with the original history return.
+#[test]
+fn a_restore_asks_before_it_drops_one_of_two_histories() {
+    simulate("regressions::rollbacks::a_restore_asks_before_it_drops_one_of_two_histories", || {
+        let (mut scenario, [client]) = Scenario::start(5);
+        let all = Vec::from_iter(scenario.cluster.shape.bookies());
+        let (informed, others) = all.split_at(3);
+        others.iter().for_each(|bookie| scenario.cluster.stop(*bookie));
+        scenario.run_for(1);
+        let copies = write_past_a_copy(&mut scenario, client);
+        informed.iter().for_each(|bookie| scenario.cluster.kill(*bookie, None));
+        scenario.cluster.roll_back_metastore(copies);
+        others.iter().for_each(|bookie| scenario.cluster.start(*bookie));
+        catch_up(&mut scenario, client);
+        scenario.run_for(1);
+        scenario.cluster.destroy_metastore();
+        informed.iter().for_each(|bookie| scenario.cluster.start(*bookie));
+        scenario.run_for(STEP_SECONDS);
+        let report = survey(&mut scenario).unwrap().1.plan.report();
+        assert!(report.is_contested && report.foreign_bookies.len() == others.len(), "{report:?}");
+    });
+}
+
 /// Crashes all bookies, and starts the one that has missed a ledger's entry and one whose replica is corrupt. They
 /// would be enough for a recovery. Returns the ledger and the third bookie.
 fn corrupt_last_batch(scenario: &mut Scenario, writer: usize) -> (LedgerId, usize) {

@@ -24,6 +24,7 @@ use super::report::{InForce, Report};
 use super::undo::{changed_acls, undo};
 
 mod check;
+mod histories;
 #[cfg(test)]
 mod tests;
 
@@ -42,6 +43,8 @@ pub(super) struct Inventory {
     pub(super) silent_addresses: usize,
     /// Whether the snapshot is a mirror, which knows where the replicas are.
     pub(super) has_mirror: bool,
+    /// Whether a bookie of the snapshot's history has refused a rolled-back metastore.
+    pub(super) is_original: bool,
     /// Whether the bookies have fenced all writers, and list their entries. Otherwise the ledgers are left to
     /// recoveries, and every log gets a gap.
     pub(super) can_close: bool,
@@ -85,21 +88,6 @@ pub struct Plan {
 /// The links that the bookies have for ledgers that the snapshot lacks, by the name of their log.
 type Links = BTreeMap<String, Vec<Link>>;
 
-impl Inventory {
-    /// Drops the tombstones of foreign bookies, and the replicas whose writer is not that of the snapshot's ledger.
-    fn forget_other_histories(&mut self, snapshot: &Snapshot) {
-        for (id, holdings) in &mut self.ledgers {
-            holdings.retain(|bookie, it| !(it.deleted && self.bookies[bookie].is_foreign));
-            let known = snapshot.keys.get(&Key::Ledger(*id).to_string());
-            let Some(known) = known.and_then(|it| LedgerMetadata::decode(it).ok()) else {
-                continue;
-            };
-            let is_same = |writer: &Vec<u8>| writer == known.writer.0.as_bytes();
-            holdings.retain(|_, holding| holding.writer.as_ref().is_none_or(is_same));
-        }
-    }
-}
-
 impl Plan {
     /// Rolls a snapshot forward. `set_aside` has the mirrors from before restores that have not asked the bookies,
     /// the newest first. Afterwards, each of the [`closings`](Self::closings) is to be carried out.
@@ -108,13 +96,16 @@ impl Plan {
         set_aside: &[Snapshot],
         mut inventory: Inventory,
     ) -> Result<Self, CatalogError> {
-        inventory.forget_other_histories(&snapshot);
+        let mut forked = inventory.forget_other_histories(&snapshot);
         let is_deleted = |snapshot: &Snapshot, ledger| {
             let mut holdings = inventory.ledgers.get(&ledger).into_iter().flatten();
             snapshot.keys.contains_key(&Key::Deleted(ledger).to_string())
                 || holdings.any(|(_, holding)| holding.deleted)
         };
         let undone = set_aside.iter().flat_map(|it| undo(&mut snapshot, it, is_deleted)).collect();
+        if !set_aside.is_empty() {
+            forked.append(&mut inventory.forget_other_histories(&snapshot));
+        }
         let mut plan = Self {
             first_since_restore: snapshot.first_ledger_since_restore(),
             snapshot,
@@ -129,9 +120,15 @@ impl Plan {
         plan.report.changed_acls = changed_acls(&plan.snapshot, set_aside);
         let foreign = plan.inventory.bookies.values().filter(|it| it.is_foreign);
         plan.report.foreign_bookies = foreign.map(|it| it.address.clone()).collect();
+        plan.report.is_contested =
+            !plan.report.foreign_bookies.is_empty() && !plan.inventory.is_original;
         plan.take_known_ledgers();
         let (links, unlabelled) = plan.add_new_ledgers();
-        let logs = plan.relink_logs(links)?;
+        let mut logs = plan.relink_logs(links)?;
+        // Their next positions may have been confirmed in the other history.
+        for (_, log) in logs.iter_mut().filter(|(name, _)| forked.contains(name)) {
+            log.restored |= !log.sealed;
+        }
         let doubt = plan.find_doubt();
         plan.put_logs(logs, unlabelled, &doubt)?;
         Ok(plan)
@@ -241,7 +238,7 @@ impl Plan {
             // It is of another history, or an earlier restore has left it out and its log has continued without it.
             let undone = link.flatten().and_then(|(_, link)| self.undone.get(&link.log));
             let is_abandoned = Some(*id) < *undone.unwrap_or(&self.first_since_restore)
-                || holdings.keys().all(|bookie| self.inventory.bookies[bookie].is_foreign);
+                || self.inventory.is_foreign(holdings);
             match link {
                 _ if is_abandoned => {}
                 Some(Some((name, link))) => links.entry(name.to_owned()).or_default().push(link),

@@ -42,6 +42,8 @@ pub struct Report {
     pub needs_all_bookies: bool,
     /// The addresses of the bookies that have followed another history.
     pub foreign_bookies: Vec<String>,
+    /// Whether there are such bookies, and no bookie has seen which history was rolled back.
+    pub is_contested: bool,
     /// The clients whose ACL is not the one from before a restore that is undone.
     pub changed_acls: BTreeSet<String>,
     /// The rules of the restored catalog.
@@ -61,6 +63,7 @@ impl Report {
     /// Returns whether confirmed records may be lost by restoring now, and not by waiting for more bookies.
     pub fn risks_loss(&self) -> bool {
         self.needs_all_bookies
+            || self.is_contested
             || !self.uncertain_ledgers.is_empty()
             || !self.uncertain_logs.is_empty()
     }

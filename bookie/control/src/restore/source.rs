@@ -80,10 +80,17 @@ impl Source {
             let key = Key::Directory(self.id, journal.parse().ok()?).to_string();
             Some(DirectoryState::decode(&snapshot.keys.get(&key)?[..]).ok()?.durable_batch)
         };
-        self.is_behind = state.durable_batches.iter().any(|(id, last)| marked(id) > Some(*last));
+        // A bookie with a metastore has compared them itself, and its marks may have advanced since the survey.
+        self.is_behind = !state.has_metastore
+            && state.durable_batches.iter().any(|(id, last)| marked(id) > Some(*last));
+        self.is_foreign = self.mirror_mark().is_some_and(|it| !snapshot.history().includes(it));
+    }
+
+    /// Returns the state of the bookie's mirror, if that has an era.
+    pub(super) fn mirror_mark(&self) -> Option<Mark> {
+        let state = self.state.as_ref().filter(|it| it.mirror_era.is_some())?;
         let (first_ledger, era) = (state.mirror_first_ledger, state.mirror_era);
-        let mark = Mark { first_ledger, revision: state.mirror_revision, era };
-        self.is_foreign = era.is_some() && !snapshot.history().includes(mark);
+        Some(Mark { first_ledger, revision: state.mirror_revision, era })
     }
 
     pub(super) fn mirror_revision(&self) -> u64 {

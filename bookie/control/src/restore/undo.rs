@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use inkfast_catalog::access::ClientAccess;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_catalog::{Key, Kind};
 use inkfast_protocol::log::LogMetadata;
 use inkfast_protocol::{LedgerId, LedgerMetadata};
+use prost::Message;
 
 use super::InForce;
 
@@ -42,8 +44,6 @@ pub(super) fn undo(
                 !snapshot.keys.contains_key(text)
                     && LedgerMetadata::decode(value).is_ok_and(|it| it.log.is_none())
             }
-            // The records that return must not be more exposed than they were.
-            Key::Access(_) => !snapshot.keys.contains_key(text),
             key => key.log_id().is_some_and(|log| unknown.contains(&log)),
         };
         keys.extend(Key::parse(text).filter(is_lost));
@@ -52,13 +52,19 @@ pub(super) fn undo(
     for key in keys.into_iter().map(String::from) {
         snapshot.keys.extend(earlier.keys.get(&key).map(|value| (key, value.clone())));
     }
+    // The records that return must not be more exposed than they were. But a grant may have been revoked since.
+    for (client, acl) in InForce::of(earlier).access {
+        if acl.is_blocked || acl.needs_grants {
+            let restriction = ClientAccess { grants: Vec::new(), ..acl }.encode_to_vec();
+            snapshot.keys.entry(Key::Access(client).into()).or_insert_with(|| restriction.into());
+        }
+    }
     undone
 }
 
 /// Returns the clients whose ACL differs from that in the newest of the earlier mirrors.
 pub(super) fn changed_acls(snapshot: &Snapshot, earlier: &[Snapshot]) -> BTreeSet<String> {
     let Some(before) = earlier.first().map(InForce::of) else { return BTreeSet::new() };
-    let mut now = InForce::of(snapshot).access;
-    now.retain(|client, acl| before.access.get(client) != Some(acl));
-    now.into_keys().collect()
+    let (before, now) = (before.access, InForce::of(snapshot).access);
+    before.keys().chain(now.keys()).filter(|it| before.get(*it) != now.get(*it)).cloned().collect()
 }

@@ -1,5 +1,6 @@
 use std::slice;
 
+use inkfast_catalog::access::{ClientAccess, Grant};
 use inkfast_protocol::log::Segment;
 use inkfast_protocol::messages::{FragmentDescriptor, LedgerLabel};
 use inkfast_protocol::{Fragment, Replication};
@@ -166,6 +167,7 @@ fn another_history_deletes_and_replaces_nothing() {
     let plan = plan(mirror(Some(&known)), holdings);
     assert_eq!(log_id(&plan), Some(known.ledger));
     assert!(plan.ledgers.contains_key(&known.ledger) && plan.report.orphans == [other.ledger]);
+    assert!(plan.report.gaps.contains("orders") && plan.report.risks_loss());
 }
 
 #[test]
@@ -173,14 +175,19 @@ fn an_undo_brings_back_a_log_that_was_created_again_and_its_protection() {
     let (deleted, live) = (segment(5), segment(7));
     let mut earlier = mirror(Some(&live));
     earlier.keys.remove(&Key::FirstLedger.to_string());
-    earlier.keys.insert(Key::Access("*".into()).into(), Default::default());
+    let closed = ClientAccess { needs_grants: true, ..ClientAccess::default() };
+    let granted = ClientAccess { grants: vec![Grant::default()], ..ClientAccess::default() };
+    for (client, acl) in [("*", closed), ("revoked", granted)] {
+        earlier.keys.insert(Key::Access(client.into()).into(), acl.encode_to_vec().into());
+    }
     for (restored, expected) in [(true, &live), (false, &deleted)] {
         let (mut now, log) = (mirror(Some(&deleted)), LogMetadata::new(&deleted));
         let log = LogMetadata { restored, ..log }.encode().unwrap();
         now.keys.insert(Key::Log("orders".into()).into(), log.into());
         let plan = plan_with(now, slice::from_ref(&earlier), vec![(NAMED, replica(&live))]);
         assert_eq!(log_id(&plan), Some(expected.ledger));
-        assert!(plan.has(Key::Access("*".into())));
+        assert!(plan.has(Key::Access("*".into())) && !plan.has(Key::Access("revoked".into())));
+        assert_eq!(plan.report.changed_acls, ["revoked".to_owned()].into());
     }
 }
 

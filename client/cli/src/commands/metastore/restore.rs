@@ -103,6 +103,13 @@ impl RecoverArgs {
         let report = found.plan.report();
         drop(progress);
         print_prepared(&found, &report, source.as_deref())?;
+        if report.is_contested && !accept_loss {
+            return Err(CommandError::Failed(
+                "the bookies have followed two histories of the metastore, and none has seen which one was rolled \
+                 back: pass --accept-loss to keep the one above, or first stop its bookies to keep the other"
+                    .to_owned(),
+            ));
+        }
         if report.risks_loss() && !accept_loss {
             return Err(CommandError::Failed(format!(
                 "{} may have the only replicas of confirmed records: start each and repeat the command, with \
