@@ -173,18 +173,20 @@ fn a_bookie_refills_a_directory_that_is_declared_rolled_back() {
 }
 
 #[test]
-fn an_empty_bookie_rejoins_at_its_own_address_and_not_at_that_of_another() {
+fn an_empty_bookie_rejoins_at_its_own_address_and_warns_of_that_of_another() {
     let mut cluster = Cluster::start_with_short_leases(3);
     write(&cluster, "orders", 0..10);
-    cluster.bookies[..2].iter_mut().for_each(Daemon::kill);
-    fs::remove_dir_all(cluster.bookie_dir(0)).unwrap();
-    let (id, other) = (cluster.bookies[1].id.clone(), cluster.bookies[1].address.to_string());
-    cluster.bookies[0]
-        .respawn_with(&["--rejoin-empty", &other])
-        .wait_for_log("omit the address, or");
+    let id = cluster.bookies[1].id.clone();
+    cluster.bookies[1].kill();
     fs::remove_dir_all(cluster.bookie_dir(1)).unwrap();
     cluster.bookies[1].restart_with(&["--rejoin-empty"]);
     assert_eq!(cluster.bookies[1].id, id);
+    cluster.bookies[..2].iter_mut().for_each(Daemon::kill);
+    fs::remove_dir_all(cluster.bookie_dir(0)).unwrap();
+    let other = cluster.bookies[1].address.to_string();
+    cluster.bookies[0]
+        .respawn_with(&["--rejoin-empty", &other])
+        .wait_for_log("stop now and omit the address");
 }
 
 #[test]

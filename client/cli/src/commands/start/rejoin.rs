@@ -64,29 +64,9 @@ async fn look_up(config: &Config, address: &str) -> Result<BookieId, CommandErro
         Arc::new(RemoteMetastore::new(&endpoint, config.metastore.clone(), DEFAULT_TIMEOUT));
     loop {
         store.wait_until_available().await.map_err(inkfast::Error::from)?;
-        match find_other(&Catalog::new(Arc::clone(&store) as _), config, address).await {
+        match resolve(&Catalog::new(Arc::clone(&store) as _), address).await {
             Err(CommandError::Client(error)) if error.is_metastore_unavailable() => {}
             found => return found,
         }
     }
-}
-
-/// Returns the bookie at an address. Fails if this one's own address is that of another bookie with ledgers.
-async fn find_other(
-    catalog: &Catalog,
-    config: &Config,
-    address: &str,
-) -> Result<BookieId, CommandError> {
-    let (named, own) = (resolve(catalog, address).await?, config.own_addresses());
-    let roster = catalog.roster().await?;
-    let was_here = roster.select(|it| it.registration.addresses.iter().any(|it| own.contains(it)));
-    for other in Vec::from_iter(was_here.filter(|it| *it != named)) {
-        if !catalog.ledgers_of(other, None).await?.is_empty() {
-            return Err(CommandError::Usage(format!(
-                "this bookie's address is that of bookie {other}, but {address} is that of bookie {named}: omit \
-                 the address, or pass the id of the bookie whose disk is lost"
-            )));
-        }
-    }
-    Ok(named)
 }
