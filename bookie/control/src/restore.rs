@@ -6,7 +6,7 @@
 //! 4. Each open ledger is closed at the last entry that may have been confirmed.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::{BoxFuture, FutureExt, join_all};
 use futures::stream::{self, StreamExt, TryStreamExt};
@@ -69,8 +69,10 @@ struct Sources<'a> {
     endpoint: &'a Endpoint,
     responding: BTreeMap<BookieId, Source>,
     failures: BTreeMap<String, String>,
-    /// How many of the given addresses have not responded, and how many bookies have failed later.
-    silent_addresses: usize,
+    /// The given addresses that have not responded.
+    silent_addresses: BTreeSet<String>,
+    /// The bookies that have responded, and failed later.
+    failed: BTreeSet<BookieId>,
 }
 
 /// Asks the bookies for everything that they know. Fails if none responds, or if one still reaches a metastore.
@@ -84,10 +86,11 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
         endpoint,
         responding: BTreeMap::new(),
         failures: BTreeMap::new(),
-        silent_addresses: 0,
+        silent_addresses: BTreeSet::new(),
+        failed: BTreeSet::new(),
     };
     sources.add(bookies.into_iter().map(|address| (None, vec![address])).collect()).await;
-    sources.silent_addresses = sources.failures.len();
+    sources.silent_addresses = sources.failures.keys().cloned().collect();
     let mirror = sources.find_catalog(&mut snapshot).await?;
     let mirror = sources.find_original(&mut snapshot).await?.or(mirror);
     let has_mirror = sources.responding.values().any(|it| it.mirror_revision() > 0);
@@ -221,6 +224,10 @@ impl Sources<'_> {
     }
 
     fn check(&self, is_dry_run: bool) -> Result<(), Error> {
+        if self.responding.is_empty() && self.failures.is_empty() {
+            let why = "no source has the address of a bookie: pass --bookies";
+            return Err(Error::NotEnoughBookies(why.to_owned()));
+        }
         if self.responding.is_empty() {
             let failures: Vec<_> =
                 self.failures.iter().map(|(at, why)| format!("{at}: {why}")).collect();
@@ -249,12 +256,11 @@ impl Sources<'_> {
         let fenced = join_all(self.responding.values_mut().map(|it| it.query(fence_below))).await;
         let mut inventory = Inventory { has_mirror, ..Inventory::default() };
         for (source, fenced) in self.responding.values().zip(fenced) {
-            match async {
-                fenced?;
-                source.holdings(!has_mirror).await
-            }
-            .await
-            {
+            let listed = match fenced {
+                Ok(()) => source.holdings(!has_mirror).await,
+                Err(error) => Err(error),
+            };
+            match listed {
                 Ok(holdings) => {
                     for (ledger, holding) in holdings {
                         inventory.ledgers.entry(ledger).or_default().insert(source.id, holding);
@@ -269,7 +275,7 @@ impl Sources<'_> {
                 }
                 Err(error) => {
                     self.failures.insert(source.address.clone(), error.to_string());
-                    self.silent_addresses += 1;
+                    self.failed.insert(source.id);
                 }
             }
         }
@@ -277,7 +283,8 @@ impl Sources<'_> {
         self.check(true)?;
         inventory.is_original =
             self.responding.values().any(|it| it.has_refused_rollback() && !it.is_foreign);
-        inventory.silent_addresses = self.silent_addresses;
+        inventory.silent_addresses = self.silent_addresses.clone();
+        inventory.failed = self.failed.clone();
         inventory.can_close = self.responding.values().all(Source::can_close);
         Ok(inventory)
     }

@@ -29,11 +29,14 @@ pub(crate) struct Unsure {
 }
 
 impl Unsure {
-    /// Returns whether a writer may have chosen the bookie since the catalog was mirrored. One that has ledgers and
-    /// is not registered may be just restarting.
+    /// Returns whether the bookie may have run since the catalog was mirrored. One that has ledgers and is not
+    /// registered may be just restarting.
+    pub(crate) const fn may_have_run(&self) -> bool {
+        self.was_registered || self.has_ledgers && !self.is_replaced
+    }
+
     fn may_be_chosen(&self, rule: Rule) -> bool {
-        (self.was_registered || self.has_ledgers && !self.is_replaced)
-            && self.site.as_ref().is_none_or(|site| rule.admits(site))
+        self.may_have_run() && self.site.as_ref().is_none_or(|site| rule.admits(site))
     }
 }
 

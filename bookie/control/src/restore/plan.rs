@@ -39,8 +39,10 @@ pub(super) type Holdings = BTreeMap<BookieId, Holding>;
 pub(super) struct Inventory {
     /// The bookies that have responded.
     pub(super) bookies: BTreeMap<BookieId, Witness>,
-    /// How many of the given addresses have not responded.
-    pub(super) silent_addresses: usize,
+    /// The given addresses that have not responded.
+    pub(super) silent_addresses: BTreeSet<String>,
+    /// The bookies that have responded, and failed later. They may still serve writers.
+    pub(super) failed: BTreeSet<BookieId>,
     /// Whether the snapshot is a mirror, which knows where the replicas are.
     pub(super) has_mirror: bool,
     /// Whether a bookie of the snapshot's history has refused a rolled-back metastore.
@@ -331,6 +333,7 @@ impl Plan {
             let unsure = Unsure {
                 site: last.as_ref().map(Site::of),
                 was_registered: !absent.contains(&id)
+                    || self.inventory.failed.contains(&id)
                     || last.is_none() && named.contains(&id)
                     || registered.is_none_or(|it| it.contains(&id)),
                 has_ledgers: named.contains(&id),
@@ -338,11 +341,17 @@ impl Plan {
             };
             (id, unsure)
         };
-        let doubt = Doubt {
-            bookies: absent.iter().copied().chain(self.incomplete_bookies()).map(unsure).collect(),
-            // The snapshot may not know the newest bookies.
-            unknown: self.inventory.silent_addresses.saturating_sub(absent.len()),
+        let bookies: BTreeMap<_, _> =
+            absent.iter().copied().chain(self.incomplete_bookies()).map(unsure).collect();
+        // The snapshot may not know the newest bookies. An idle one explains no address but its own.
+        let silent = &self.inventory.silent_addresses;
+        let may_be_silent = |id: &&BookieId| {
+            let mut addresses =
+                self.snapshot.last_registration(**id).into_iter().flat_map(|it| it.addresses);
+            bookies[*id].may_have_run() || addresses.any(|it| silent.contains(&it))
         };
+        let explained = absent.difference(&self.inventory.failed).filter(may_be_silent).count();
+        let doubt = Doubt { bookies, unknown: silent.len().saturating_sub(explained) };
         let can_close = self.inventory.can_close;
         let is_uncertain = |it: &&&LedgerMetadata| {
             can_close && doubt.may_hide(Rule::of(it), &it.last_fragment().ensemble)
@@ -455,7 +464,7 @@ impl Plan {
         let is_absent = |it: &BookieId| {
             !self.inventory.bookies.contains_key(it) && !self.snapshot.is_decommissioned(*it)
         };
-        known.chain(others).filter(is_absent).collect()
+        known.chain(others).chain(self.inventory.failed.iter().copied()).filter(is_absent).collect()
     }
 
     fn incomplete_bookies(&self) -> impl Iterator<Item = BookieId> {

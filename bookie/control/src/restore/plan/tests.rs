@@ -58,6 +58,10 @@ fn plan(mirror: Snapshot, holdings: Vec<(BookieId, Holding)>) -> Plan {
 }
 
 fn plan_with(mirror: Snapshot, set_aside: &[Snapshot], holdings: Vec<(BookieId, Holding)>) -> Plan {
+    Plan::new(mirror, set_aside, inventory(holdings)).unwrap()
+}
+
+fn inventory(holdings: Vec<(BookieId, Holding)>) -> Inventory {
     let witness = |bookie| {
         (
             bookie,
@@ -76,7 +80,7 @@ fn plan_with(mirror: Snapshot, set_aside: &[Snapshot], holdings: Vec<(BookieId, 
         let ledger = LedgerId::new(holding.ledger).unwrap();
         inventory.ledgers.entry(ledger).or_default().insert(bookie, holding);
     }
-    Plan::new(mirror, set_aside, inventory).unwrap()
+    inventory
 }
 
 fn log_id(plan: &Plan) -> Option<LedgerId> {
@@ -201,5 +205,23 @@ fn segments_that_overlap_are_refused_and_a_hole_is_reported() {
         known.keys.insert(Key::Ledger(second.ledger).into(), second.encode().unwrap());
         let mut plan = plan(known, Vec::new());
         assert_eq!(plan.check_segments().ok().map(|()| plan.report.gaps.len()), gaps);
+    }
+}
+
+#[test]
+fn an_idle_bookie_hides_no_other_that_may_be_running() {
+    let [idle, new] = [3, 4].map(|id| BookieId(Uuid::from_u128(id)));
+    let mut known = Snapshot { registered: Some(BTreeSet::new()), ..mirror(None) };
+    known.keys.insert(Key::Cookie(idle).into(), Cookie::default().encode_to_vec().into());
+    for (silent, failed, unsure) in
+        [(None, None, 0), (Some("new:1"), None, 1), (None, Some(idle), 1), (None, Some(new), 1)]
+    {
+        let inventory = Inventory {
+            silent_addresses: silent.into_iter().map(str::to_owned).collect(),
+            failed: failed.into_iter().collect(),
+            ..inventory(Vec::new())
+        };
+        let report = Plan::new(known.clone(), &[], inventory).unwrap().report;
+        assert_eq!(report.unsure_count, unsure, "{silent:?} {failed:?}");
     }
 }
