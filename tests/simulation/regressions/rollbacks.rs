@@ -72,23 +72,29 @@ fn bookies_delete_nothing_for_a_rolled_back_metastore() {
     });
 }
 
-/// Two bookies have seen nothing that the copy lacks, and follow the metastore until the others return.
+/// Rolls the metastore back while the three bookies that would notice are down. The two others follow it. Returns the
+/// three, and the metastore's disks from before the rollback.
+fn follow_a_rollback(scenario: &mut Scenario, client: usize) -> (Vec<usize>, Vec<MemoryDisk>) {
+    let all = Vec::from_iter(scenario.cluster.shape.bookies());
+    let (informed, others) = all.split_at(3);
+    others.iter().for_each(|bookie| scenario.cluster.stop(*bookie));
+    scenario.run_for(1);
+    let copies = write_past_a_copy(scenario, client);
+    let current = scenario.cluster.snapshot_metastore();
+    informed.iter().for_each(|bookie| scenario.cluster.kill(*bookie, None));
+    scenario.cluster.roll_back_metastore(copies);
+    others.iter().for_each(|bookie| scenario.cluster.start(*bookie));
+    catch_up(scenario, client);
+    (informed.to_vec(), current)
+}
+
 #[test]
 fn bookies_that_restart_tell_the_history_from_their_mirrors() {
     simulate(
         "regressions::rollbacks::bookies_that_restart_tell_the_history_from_their_mirrors",
         || {
             let (mut scenario, [client]) = Scenario::start(5);
-            let all = Vec::from_iter(scenario.cluster.shape.bookies());
-            let (informed, others) = all.split_at(3);
-            others.iter().for_each(|bookie| scenario.cluster.stop(*bookie));
-            scenario.run_for(1);
-            let copies = write_past_a_copy(&mut scenario, client);
-            let current = scenario.cluster.snapshot_metastore();
-            informed.iter().for_each(|bookie| scenario.cluster.kill(*bookie, None));
-            scenario.cluster.roll_back_metastore(copies);
-            others.iter().for_each(|bookie| scenario.cluster.start(*bookie));
-            catch_up(&mut scenario, client);
+            let (informed, current) = follow_a_rollback(&mut scenario, client);
             informed.iter().for_each(|bookie| scenario.cluster.start(*bookie));
             scenario.run_for(STEP_SECONDS);
             let created = scenario.as_admin(client, async |admin| {
@@ -108,21 +114,13 @@ fn bookies_that_restart_tell_the_history_from_their_mirrors() {
 fn a_restore_asks_before_it_drops_one_of_two_histories() {
     simulate("regressions::rollbacks::a_restore_asks_before_it_drops_one_of_two_histories", || {
         let (mut scenario, [client]) = Scenario::start(5);
-        let all = Vec::from_iter(scenario.cluster.shape.bookies());
-        let (informed, others) = all.split_at(3);
-        others.iter().for_each(|bookie| scenario.cluster.stop(*bookie));
-        scenario.run_for(1);
-        let copies = write_past_a_copy(&mut scenario, client);
-        informed.iter().for_each(|bookie| scenario.cluster.kill(*bookie, None));
-        scenario.cluster.roll_back_metastore(copies);
-        others.iter().for_each(|bookie| scenario.cluster.start(*bookie));
-        catch_up(&mut scenario, client);
+        let (informed, _) = follow_a_rollback(&mut scenario, client);
         scenario.run_for(1);
         scenario.cluster.destroy_metastore();
         informed.iter().for_each(|bookie| scenario.cluster.start(*bookie));
         scenario.run_for(STEP_SECONDS);
         let report = survey(&mut scenario).unwrap().1.plan.report();
-        assert!(report.is_contested && report.foreign_bookies.len() == others.len(), "{report:?}");
+        assert!(report.is_contested && report.foreign_bookies.len() == 2, "{report:?}");
     });
 }
 
