@@ -78,7 +78,7 @@ pub struct Options {
     pub rejoins_in_place: bool,
     /// The bookie's group. It stores only the ledgers of that group. By default, it stores those without one.
     pub group: Option<Group>,
-    /// Whether the directories are from a snapshot, and may lack entries that the bookie has acknowledged. The bookie
+    /// Whether the directories are from a snapshot, and may be missing acknowledged entries. The bookie
     /// then refills them, although it may not have detected the rollback.
     pub is_rolled_back: bool,
 }

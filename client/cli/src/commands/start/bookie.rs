@@ -39,7 +39,7 @@ pub(crate) struct BookieSettings {
     #[arg(long, value_name = "ID-OR-ADDR", value_parser = LostBookie::parse)]
     #[serde(skip)]
     rejoin_empty: Option<Option<LostBookie>>,
-    /// Declares that the data directories are from a snapshot, and may lack entries that the bookie has acknowledged.
+    /// Declares that the data directories are from a snapshot, and may be missing acknowledged entries.
     /// The bookie then refills them from other bookies. Use it for one start, and on one bookie at a time
     #[arg(long)]
     #[serde(skip)]
