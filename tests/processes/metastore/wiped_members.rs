@@ -118,7 +118,7 @@ fn a_member_stops_if_the_leader_lacks_what_it_has_applied() {
     for _ in 0..2 {
         cluster.members[witness].respawn();
         let error = cluster.members[witness].wait().expect_failure(1);
-        assert!(error.contains("has diverged") && error.contains("--dir"), "{error}");
+        assert!(error.contains("has diverged") && error.contains("metastore recover"), "{error}");
     }
     let dir = format!("metastore-{witness}");
     let backup = ["metastore", "backup", "saved", "--dir", &dir];
