@@ -136,7 +136,7 @@ class History:
         return any(when <= to for _, to in self.restores)
 
     def restored(self, lost_at: float) -> None:
-        """Applies "What a recovery loses" of metastore/docs/recovery-reference.md. A restore also fences all writers."""
+        """Applies "What a recovery loses" of metastore/docs/recovery-reference.md, and fences all writers."""
         self.restores.append((lost_at - MIRROR_LAG, time.monotonic()))
         self.fenced_below = max(self.takeovers, default=-1) + 1
         for cursor in self.cursors.values():
