@@ -27,7 +27,7 @@ pub(crate) mod failover;
 mod lose_rack;
 mod moves;
 mod replace_disks;
-mod restore;
+pub(crate) mod restore;
 mod rolling_restart;
 mod status;
 

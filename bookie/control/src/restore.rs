@@ -33,6 +33,9 @@ mod undo;
 /// How many ledgers are closed at once.
 const CLOSINGS_MAX: usize = 128;
 
+/// Bookies, each with the addresses that a catalog has for it.
+type Addresses = BTreeSet<(BookieId, Vec<String>)>;
+
 /// What to restore from.
 #[derive(Debug, Default)]
 pub struct Request {
@@ -91,8 +94,11 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
     };
     sources.add(bookies.into_iter().map(|address| (None, vec![address])).collect()).await;
     sources.silent_addresses = sources.failures.keys().cloned().collect();
+    let backup = snapshot.history();
     let mirror = sources.find_catalog(&mut snapshot).await?;
-    let mirror = sources.find_original(&mut snapshot).await?.or(mirror);
+    let chosen = snapshot.history();
+    let is_backup_foreign =
+        !chosen.includes(backup.mark()) && !backup.was_rolled_back_from(chosen.mark());
     let has_mirror = sources.responding.values().any(|it| it.mirror_revision() > 0);
     sources.check(is_dry_run)?;
     let seen = sources.responding.values().map(Source::highest_number);
@@ -106,6 +112,7 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
     let mut is_trial = is_dry_run || is_anyone_unsure && !accepts_loss;
     let (mut plan, is_exact) = loop {
         let inventory = sources.inventory((!is_trial).then_some(first_number), has_mirror).await?;
+        let inventory = Inventory { is_backup_foreign, ..inventory };
         let is_exact = inventory.can_close;
         let plan = Plan::new(snapshot.clone(), &set_aside, inventory)?;
         let fenced_below = first_number;
@@ -149,56 +156,58 @@ impl Sources<'_> {
         }
     }
 
-    /// Finds all bookies that the catalog names, and replaces the backup by the best mirror. Returns the address of the
-    /// bookie that has it.
+    /// Finds all bookies that the backup or a mirror names, and replaces the backup by the best mirror. Returns the
+    /// address of the bookie that has it.
     async fn find_catalog(&mut self, snapshot: &mut Snapshot) -> Result<Option<String>, Error> {
-        let (mut mirror, mut asked, mut read) = (None, Vec::new(), Vec::new());
-        // A mirror may name a bookie that has a better one.
+        let (backup, mut asked) = (snapshot.clone(), BTreeSet::new());
+        let mut named = BTreeSet::from_iter(backup.addresses());
+        self.add_named(&named, &mut asked).await;
         loop {
-            let addresses =
-                snapshot.addresses().filter(|(id, _)| !self.responding.contains_key(id));
-            let addresses: Vec<_> =
-                addresses.map(|(id, at)| (Some(id), at)).filter(|it| !asked.contains(it)).collect();
-            asked.extend(addresses.clone());
-            self.add(addresses).await;
-            // A bookie that has followed a rolled-back metastore may have the highest revision.
-            let newest = |is_original: bool| {
-                let sources = self.responding.values().filter(|it| it.mirror_revision() > 0);
-                let sources = sources.filter(|it| !is_original || it.has_refused_rollback());
-                sources.max_by_key(|it| it.mirror_revision()).map(|it| (it, is_original))
-            };
-            let mut unread = [newest(false), newest(true)].into_iter().flatten();
-            let Some((source, is_original)) =
-                unread.find(|(it, as_original)| !read.contains(&(it.id, *as_original)))
-            else {
+            let mirror = self.choose_mirror(snapshot, &mut named).await?;
+            // A mirror may name a bookie that has a better one.
+            if !self.add_named(&named, &mut asked).await {
                 return Ok(mirror);
-            };
-            if !is_original {
-                read.retain(|(_, as_original)| !as_original);
             }
-            read.push((source.id, is_original));
-            let (found, known) = (source.read_mirror(None).await?, snapshot.history());
-            if known.is_rolled_back || !known.includes(found.history().mark()) {
-                snapshot.update(found);
-                mirror = Some(source.address.clone());
-            }
+            snapshot.clone_from(&backup);
         }
     }
 
-    /// Replaces the snapshot by a mirror that has got further in one of its eras. A metastore that was rolled back
-    /// continues no era, so that mirror has the original history. Returns the address of its bookie.
-    async fn find_original(&self, snapshot: &mut Snapshot) -> Result<Option<String>, Error> {
-        let (mut mirror, mut sources) = (None, Vec::from_iter(self.responding.values()));
+    /// Connects to the bookies that were not asked yet. Returns whether one has responded.
+    async fn add_named(&mut self, named: &Addresses, asked: &mut Addresses) -> bool {
+        let count = self.responding.len();
+        let new = named.difference(asked).filter(|(id, _)| !self.responding.contains_key(id));
+        self.add(new.map(|(id, at)| (Some(*id), at.clone())).collect()).await;
+        asked.clone_from(named);
+        self.responding.len() > count
+    }
+
+    /// Replaces the snapshot by the best mirror of the responding bookies, and returns the address of its bookie. Notes
+    /// the bookies that the mirrors on the way name.
+    async fn choose_mirror(
+        &self,
+        snapshot: &mut Snapshot,
+        named: &mut Addresses,
+    ) -> Result<Option<String>, Error> {
+        let sources = self.responding.values().filter(|it| it.mirror_revision() > 0);
+        let mut sources = Vec::from_iter(sources);
         sources.sort_by_key(|source| Reverse(source.mirror_revision()));
-        for source in sources {
+        // A bookie that has followed a rolled-back metastore may have the highest revision.
+        let refuser = sources.iter().find(|it| it.has_refused_rollback());
+        let preferred = sources.first().into_iter().chain(refuser).map(|it| (it, true));
+        let mut mirror = None;
+        for (source, is_preferred) in preferred.chain(sources.iter().map(|it| (it, false))) {
             let known = snapshot.history();
-            let Some(mark) = source.mirror_mark().filter(|it| !known.includes(*it)) else {
+            if !is_preferred && source.mirror_mark().is_none_or(|it| known.includes(it)) {
                 continue;
-            };
+            }
             let found = source.read_mirror(None).await?;
-            if mark.era.is_some_and(|era| known.has_era(era))
-                || found.history().includes(known.mark())
-            {
+            let other = found.history();
+            let is_better = match is_preferred {
+                true => known.is_rolled_back || !known.includes(other.mark()),
+                false => known.was_rolled_back_from(other.mark()) || other.includes(known.mark()),
+            };
+            if is_better {
+                named.extend(found.addresses());
                 snapshot.update(found);
                 mirror = Some(source.address.clone());
             }

@@ -79,6 +79,12 @@ impl History {
         }
     }
 
+    /// Returns whether a state has got further in one of this history's eras. A metastore that was rolled back
+    /// continues no era, so that state is of the original history.
+    pub fn was_rolled_back_from(&self, seen: Mark) -> bool {
+        !self.includes(seen) && seen.era.is_some_and(|era| self.has_era(era))
+    }
+
     /// Returns whether an era is among the recorded ones.
     pub fn has_era(&self, id: u64) -> bool {
         self.eras.iter().any(|era| era.id == id)

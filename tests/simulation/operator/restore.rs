@@ -7,6 +7,7 @@ use inkfast_catalog::mirror::Snapshot;
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_control::restore::{Prepared, Request, prepare};
 use inkfast_disk::{Disk, MemoryDisk};
+use inkfast_metastore::RemoteMetastore;
 use inkfast_metastore_server::{first_number, read_backup};
 use inkfast_wire::Endpoint;
 use tokio::time::sleep;
@@ -31,7 +32,7 @@ pub(super) async fn run(operator: &mut Operator, told: Told) {
         operator.wait_until_healthy().await;
         for _ in 0..operator.plan.random.usize(1..3) {
             operator.idle(4000).await;
-            backups.extend(back_up(operator).await.ok());
+            backups.extend(back_up(&operator.store).await.ok());
         }
         let is_rolled_back = !told.history().loses_mirrors && operator.plan.random.bool();
         let copies = operator.shell.run(|cluster| cluster.snapshot_metastore()).await;
@@ -56,8 +57,8 @@ pub(super) async fn run(operator: &mut Operator, told: Told) {
     operator.wait_until_healthy().await;
 }
 
-async fn back_up(operator: &Operator) -> Result<Snapshot, inkfast_metastore::Error> {
-    let (mut backup, mut bytes) = (operator.store.backup().await?, Vec::new());
+pub(crate) async fn back_up(store: &RemoteMetastore) -> Result<Snapshot, inkfast_metastore::Error> {
+    let (mut backup, mut bytes) = (store.backup().await?, Vec::new());
     while let Some(piece) = backup.next().await? {
         bytes.extend(piece);
     }

@@ -161,14 +161,20 @@ pub(super) fn survey(scenario: &mut Scenario) -> Result<(Uuid, Prepared), Error>
 
 /// Prepares a restore from all bookies. Returns the cluster's id too.
 fn survey_from(scenario: &mut Scenario, first_number: u64) -> Result<(Uuid, Prepared), Error> {
+    let bookies = scenario.cluster.shape.bookies().map(|it| scenario.cluster.address(it)).collect();
+    survey_with(scenario, Request { bookies, first_number, ..Request::default() })
+}
+
+pub(super) fn survey_with(
+    scenario: &mut Scenario,
+    request: Request,
+) -> Result<(Uuid, Prepared), Error> {
     let operator = scenario.cluster.shape.operator();
     let config = scenario.cluster.configs(operator).admin;
-    let bookies = scenario.cluster.shape.bookies().map(|it| scenario.cluster.address(it)).collect();
     let surveyed = scenario.begin(operator, async move {
         let endpoint =
             Endpoint::client(&config.net, &config.identity, Uuid::new_v4(), None).unwrap();
-        let found =
-            prepare(&endpoint, Request { bookies, first_number, ..Request::default() }).await?;
+        let found = prepare(&endpoint, request).await?;
         Ok((endpoint.cluster().unwrap(), found))
     });
     scenario.finish(surveyed)

@@ -2,9 +2,11 @@
 
 use inkfast::{EntryId, Error, LedgerId, Replication};
 use inkfast_control::health::Health;
+use inkfast_control::restore::Request;
 use inkfast_disk::MemoryDisk;
 
-use super::restores::{STEP_SECONDS, bookies, call, read, restore, survey, write};
+use super::restores::{STEP_SECONDS, bookies, call, read, restore, survey, survey_with, write};
+use crate::operator::restore::back_up;
 use crate::process::simulate;
 use crate::scenario::{METASTORE, Scenario};
 use crate::workloads::metastore::connect;
@@ -122,6 +124,68 @@ fn a_restore_asks_before_it_drops_one_of_two_histories() {
         let report = survey(&mut scenario).unwrap().1.plan.report();
         assert!(report.is_contested && report.foreign_bookies.len() == 2, "{report:?}");
     });
+}
+
+/// Only the backup is left of the original history, because its bookies are down.
+#[test]
+fn a_restore_asks_before_it_drops_the_history_of_a_backup() {
+    simulate(
+        "regressions::rollbacks::a_restore_asks_before_it_drops_the_history_of_a_backup",
+        || {
+            let (mut scenario, [client]) = Scenario::start(5);
+            let (_, original) = follow_a_rollback(&mut scenario, client);
+            scenario.run_for(1);
+            let followers = Vec::from_iter(scenario.cluster.shape.bookies().skip(3));
+            followers.iter().for_each(|bookie| scenario.cluster.stop(*bookie));
+            scenario.cluster.roll_back_metastore(original);
+            let config = scenario.cluster.configs(client).admin;
+            let backup = scenario.as_admin(client, async move |admin| {
+                admin.catalog().set_repair_settings(&Default::default()).await.unwrap();
+                back_up(&connect(&config, config.metastore.clone())).await.unwrap()
+            });
+            scenario.cluster.destroy_metastore();
+            followers.iter().for_each(|bookie| scenario.cluster.start(*bookie));
+            scenario.run_for(STEP_SECONDS);
+            let request = Request { backup, is_dry_run: true, ..Request::default() };
+            let report = survey_with(&mut scenario, request).unwrap().1.plan.report();
+            assert!(report.is_contested && report.foreign_bookies.is_empty(), "{report:?}");
+        },
+    );
+}
+
+/// The newest bookie is in the mirror of `informed` alone, which is neither the newest nor that of a refusing bookie.
+#[test]
+fn a_restore_asks_the_bookies_of_the_mirror_that_it_takes() {
+    simulate(
+        "regressions::rollbacks::a_restore_asks_the_bookies_of_the_mirror_that_it_takes",
+        || {
+            let (mut scenario, [client]) = Scenario::start(4);
+            let all = Vec::from_iter(scenario.cluster.shape.bookies());
+            let [follower, refuser, informed, newest] = all[..] else { unreachable!() };
+            scenario.cluster.stop(follower);
+            let copies = write_past_a_copy(&mut scenario, client);
+            scenario.cluster.kill(refuser, None);
+            scenario.cluster.kill(newest, None);
+            scenario.cluster.empty_disks(newest);
+            scenario.cluster.start(newest);
+            scenario.run_for(STEP_SECONDS);
+            scenario.cluster.kill(informed, None);
+            scenario.run_for(STEP_SECONDS);
+            scenario.cluster.kill(newest, None);
+            scenario.cluster.roll_back_metastore(copies);
+            scenario.cluster.start(follower);
+            catch_up(&mut scenario, client);
+            scenario.cluster.start(refuser);
+            scenario.run_for(STEP_SECONDS);
+            scenario.cluster.destroy_metastore();
+            [informed, newest].into_iter().for_each(|bookie| scenario.cluster.start(bookie));
+            scenario.run_for(STEP_SECONDS);
+            let bookies = vec![scenario.cluster.address(follower)];
+            let request = Request { bookies, is_dry_run: true, ..Request::default() };
+            let mirror = survey_with(&mut scenario, request).unwrap().1.mirror;
+            assert_eq!(mirror, Some(scenario.cluster.address(newest)));
+        },
+    );
 }
 
 /// Crashes all bookies, and starts the one that has missed a ledger's entry and one whose replica is corrupt. They

@@ -105,8 +105,9 @@ impl RecoverArgs {
         print_prepared(&found, &report, source.as_deref())?;
         if report.is_contested && !accept_loss {
             return Err(CommandError::Failed(
-                "the bookies have followed two histories of the metastore, and none has seen which one was rolled \
-                 back: pass --accept-loss to keep the one above, or first stop its bookies to keep the other"
+                "the bookies and sources have two histories of the metastore, and no bookie has seen which one was \
+                 rolled back: start all bookies and repeat the command; if that does not help, pass --accept-loss \
+                 to keep the history above, or first stop its bookies to keep the other"
                     .to_owned(),
             ));
         }
