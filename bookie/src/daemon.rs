@@ -16,7 +16,8 @@ use inkfast_metastore::{DEFAULT_TIMEOUT, Metastore, RemoteMetastore};
 use inkfast_protocol::BookieId;
 use inkfast_protocol::messages::UnenforcedPolicy;
 use inkfast_wire::{
-    Backoff, Endpoint, Role, ServerConfig, check_listen_address, loopback_warning, serve_with,
+    Backoff, ClientLimits, Endpoint, Role, ServerConfig, check_listen_address, loopback_warning,
+    serve_with,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -116,7 +117,7 @@ impl Bookie {
         let (states, writers) =
             check_directories(&remote, (predecessor, options), process, &directories).await?;
         retention::begin(&catalog).await;
-        let client = repair_client(&metastore, &catalog, &config);
+        let client = repair_client(&metastore, &remote, &config);
         let replicas = OwnReplicas {
             fetcher: Fetcher::new(client.clone(), bookie.id),
             client,
@@ -129,8 +130,8 @@ impl Bookie {
         let mut maintenance = start_maintenance(&replicas, config.scrub_rate);
         let (failures, unenforced) = watch::channel(Vec::new());
         maintenance.extend(start_repairs(replicas.clone(), failures));
-        let endpoints = (endpoint.clone(), metastore.clone());
-        let service = serve_clients(endpoints, replicas.clone(), unenforced, options.max_clients);
+        let endpoints = (endpoint.clone(), metastore.clone(), catalog.clone());
+        let service = serve_clients(endpoints, replicas.clone(), unenforced, options);
         let registrar = Registrar {
             metastore: remote,
             bookie: bookie.id,
@@ -219,18 +220,20 @@ impl Bookie {
 
 /// Serves clients, subject to the ACLs.
 async fn serve_clients(
-    (endpoint, metastore): (Endpoint, Endpoint),
-    OwnReplicas { client, directories, writers, history, .. }: OwnReplicas,
+    (endpoint, metastore, catalog): (Endpoint, Endpoint, Catalog),
+    OwnReplicas { directories, writers, history, .. }: OwnReplicas,
     unenforced: watch::Receiver<Vec<UnenforcedPolicy>>,
-    max_clients: usize,
+    options: Options,
 ) {
-    let (access, follow) = LedgerAccess::load(client.catalog().clone()).await;
+    let clients =
+        ClientLimits { total: options.max_clients, per_name: options.max_clients_per_name };
+    let (access, follow) = LedgerAccess::load(catalog).await;
     let service = BookieService::new(directories, access)
         .with_writers(writers)
         .with_metastore(metastore, history)
         .with_unenforced(unenforced);
     tokio::select! {
-        () = serve_with(endpoint, service, max_clients) => {}
+        () = serve_with(endpoint, service, clients) => {}
         () = follow => {}
     }
 }
@@ -368,11 +371,11 @@ async fn check_addresses(config: &Config) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the client that reads and copies the entries of other bookies.
-fn repair_client(metastore: &Endpoint, catalog: &Catalog, config: &Config) -> Client {
+/// Returns the client of the background work, which reads and copies the entries of other bookies.
+fn repair_client(metastore: &Endpoint, remote: &RemoteMetastore, config: &Config) -> Client {
     let client = Client::new(
         metastore.clone(),
-        catalog.clone(),
+        Catalog::new(Arc::new(remote.for_background())),
         config.identity.name().name.clone(),
         Deadlines::default(),
         Budgets::default()

@@ -19,7 +19,7 @@ use tokio::task::JoinHandle;
 use uuid::Uuid;
 
 use crate::index::{Index, IndexError, IndexGap, StoredLedger};
-use crate::journal::{JournalError, Reader, ReplayReport};
+use crate::journal::{BATCH_BYTES_MAX, JournalError, Reader, ReplayReport};
 use crate::memory_budget::MemoryBudget;
 use crate::metrics::DirectoryMetrics;
 
@@ -61,6 +61,19 @@ mod unpack;
 const COMMANDS_MAX: usize = 1024;
 /// The most queries of the index at a time. Each takes a thread, and the journal needs one of the same pool.
 const QUERIES_MAX: usize = 8;
+
+/// How many bytes one stream may have in flight: one batch that is being written, and the next one.
+const SHARE_BYTES: usize = 2 * BATCH_BYTES_MAX;
+
+/// The part of a store's memory budget that one stream may use. The journal writes in arrival order, so this bounds how
+/// long one client can delay the others.
+pub(crate) struct Share(Arc<Semaphore>);
+
+impl Default for Share {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(SHARE_BYTES)))
+    }
+}
 
 /// Takes an id from the sequence that all ledgers get their ids from, without creating a ledger.
 /// Every ledger with a higher id is created later.
@@ -183,27 +196,41 @@ impl Store {
         Ok((store, report, task))
     }
 
-    /// Adds entries of one stream, as soon as the memory budget has room for all of them. Their
+    /// Adds entries of one stream, as soon as its share and the memory budget have room for all of them. Their
     /// outcomes follow once the entries are on disk, or refused.
     ///
     /// Takes the requests out of `adds` only when it succeeds: after an error, or if the future is
     /// dropped, the caller still has them.
-    pub(crate) async fn add(
+    pub(crate) async fn add_within(
         &self,
+        share: &Share,
         adds: &mut Vec<AddRequest>,
         outcomes: &Outcomes,
     ) -> Result<(), Refusal> {
         let bytes = adds.iter().map(AddRequest::budget_bytes).sum::<usize>();
+        let shared = u32::try_from(bytes.min(SHARE_BYTES)).unwrap_or(u32::MAX);
+        let shared =
+            Arc::clone(&share.0).acquire_many_owned(shared).await.map_err(|_| stopped())?;
         // Requests that exceed the whole budget wait until all of it is free.
         let bytes = u32::try_from(bytes.min(self.budget_bytes)).unwrap_or(u32::MAX);
         // A last add confirmed without entries waits for no disk.
         let timer = adds.iter().any(|add| add.entries.is_some()).then(|| self.metrics.start_add());
         let budget = Arc::clone(&self.budget).acquire_many_owned(bytes).await;
-        let budget = Arc::new((budget.map_err(|_| stopped())?, timer));
+        let budget = Arc::new((budget.map_err(|_| stopped())?, shared, timer));
         let slot = self.commands.reserve().await.map_err(|_| stopped())?;
         self.metrics.count_added(adds.iter().flat_map(AddRequest::runs));
         slot.send(Command::Add { adds: mem::take(adds), outcomes: outcomes.clone(), budget });
         Ok(())
+    }
+
+    /// Adds entries as a new stream does.
+    #[cfg(test)]
+    pub(crate) async fn add(
+        &self,
+        adds: &mut Vec<AddRequest>,
+        outcomes: &Outcomes,
+    ) -> Result<(), Refusal> {
+        self.add_within(&Share::default(), adds, outcomes).await
     }
 
     /// Adds what the store has done.

@@ -12,9 +12,8 @@ use inkfast_metastore::{Metastore, RemoteMetastore};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::Load;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, Placement, Refusal, WriterId};
-use inkfast_wire::{Endpoint, PeerName};
+use inkfast_wire::{Endpoint, PeerName, Window};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 use tokio::time::{Duration, timeout};
 use uuid::Uuid;
 
@@ -24,6 +23,7 @@ use crate::leases::LeasePool;
 use crate::placement::Rule;
 use crate::recover::forced_end;
 use crate::runtime::ClientRuntime;
+use crate::turn::TAKEOVERS_MAX;
 use crate::{Budgets, Config, Deadlines, Error, LedgerReader, LedgerWriter, Log, Remains, recover};
 
 pub use create_options::CreateOptions;
@@ -41,8 +41,6 @@ const PENDING_REQUESTS_MAX: usize = 1024;
 const DISCONNECT_TIME: Duration = Duration::from_millis(50);
 /// The environment variable with the rack of the process.
 const RACK_VARIABLE: &str = "INKFAST_RACK";
-/// How many campaigns take over at once.
-const CAMPAIGN_TAKEOVERS_MAX: usize = 128;
 
 /// A client of one cluster. Clones share its connections.
 ///
@@ -59,7 +57,7 @@ pub struct Client {
     pending_requests: Arc<Mutex<BTreeMap<Uuid, WriterId>>>,
     directives: Arc<DirectiveFeed>,
     leases: Arc<LeasePool>,
-    campaign_turns: Arc<Semaphore>,
+    takeovers: Arc<Window>,
     acl_changes: Arc<revocation::AclChanges>,
 }
 
@@ -141,7 +139,7 @@ impl Client {
             pending_requests: Arc::default(),
             directives: Arc::default(),
             leases: Arc::default(),
-            campaign_turns: Arc::new(Semaphore::new(CAMPAIGN_TAKEOVERS_MAX)),
+            takeovers: Arc::new(Window::new(TAKEOVERS_MAX)),
             acl_changes: Arc::default(),
         }
     }
@@ -292,7 +290,8 @@ impl Client {
     /// # }
     /// ```
     pub async fn recover_ledger(&self, ledger: LedgerId) -> Result<LedgerReader, Error> {
-        let recovery = recover::recover(&self.bookies, &self.catalog, ledger);
+        let recovery =
+            recover::recover(&self.bookies, &self.catalog, ledger, recover::Terms::default());
         Ok(self.reader(self.runtime().run(recovery).await?))
     }
 
@@ -372,8 +371,8 @@ impl Client {
         &self.leases
     }
 
-    pub(crate) const fn campaign_turns(&self) -> &Arc<Semaphore> {
-        &self.campaign_turns
+    pub(crate) const fn takeovers(&self) -> &Arc<Window> {
+        &self.takeovers
     }
 
     #[doc(hidden)]

@@ -134,8 +134,12 @@ impl LeaseShare {
         self.lease.id
     }
 
-    pub(crate) fn retire(&self) {
+    fn retire(&self) {
         self.lease.is_retired.send_if_modified(|is_retired| !std::mem::replace(is_retired, true));
+    }
+
+    pub(crate) fn is_retired(&self) -> bool {
+        *self.lease.is_retired.borrow()
     }
 
     /// Waits until the lease is retired or has expired.

@@ -209,4 +209,5 @@ pub mod replicated_service;
 mod runtime;
 #[cfg(test)]
 mod test_ledger;
+mod turn;
 mod write;

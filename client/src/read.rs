@@ -12,3 +12,4 @@ mod range;
 mod reader;
 mod stripe;
 mod tail;
+mod witness;

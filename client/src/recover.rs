@@ -1,28 +1,27 @@
 //! Ledger recovery: drives the protocol's recovery over the network.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::mem;
-use std::ops::RangeInclusive;
 
 use inkfast_catalog::access::{Right, Subject};
 use inkfast_catalog::{Catalog, METASTORE_BACKOFF};
+use inkfast_metastore::Condition;
 use inkfast_protocol::log::VersionedLedger;
-use inkfast_protocol::messages::OpenSession;
-use inkfast_protocol::recovery::{Recovery, RecoveryAction, Round};
-use inkfast_protocol::{
-    BookieId, Entry, EntryId, LedgerId, LedgerMetadata, LedgerState, Refusal, Tenure,
-};
+use inkfast_protocol::recovery::{Recovery, RecoveryAction};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, LedgerState, Places};
 use inkfast_wire::Backoff;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use crate::Error;
-use crate::bookies::read_stream::{self, ReadResponse, ReadStream};
-use crate::bookies::{AddEvent, Bookies, Connections, SendQueue, denial, unconfirmed};
+use crate::bookies::read_stream::ReadResponse;
+use crate::bookies::{Bookies, Connections, denial, unconfirmed};
 use crate::placement::{self, Purpose, Rule, Vacancies};
+use crate::turn::Turn;
+use streams::{Event, Streams, WriteTarget};
 
 pub(crate) mod forced_end;
 mod losses;
+mod streams;
 
 /// How many requests may wait for one bookie, and how many events for the driver. The protocol
 /// reads or writes back at most 1024 entries at once, each at 64 bookies or fewer.
@@ -30,14 +29,24 @@ const QUEUE_MAX: usize = 128 << 10;
 /// The backoff before requests to bookies that gave no definite response are retried.
 const BOOKIE_BACKOFF: Backoff = Backoff::from_millis(100, 1600);
 
+/// What a takeover adds to a recovery.
+#[derive(Default)]
+pub(crate) struct Terms<'a> {
+    pub(crate) turn: Option<&'a mut Turn>,
+    /// A condition of the write that begins the recovery. Unless it holds, the recovery fails with its conflict, and has
+    /// fenced nothing.
+    pub(crate) premise: Option<Condition>,
+}
+
 /// Closes a ledger unless it is already closed, and returns its versioned metadata. Requests to unresponsive
 /// bookies and to the metastore are retried until the recovery deadline.
 pub(crate) async fn recover(
     bookies: &Bookies,
     catalog: &Catalog,
     ledger: LedgerId,
+    terms: Terms<'_>,
 ) -> Result<VersionedLedger, Error> {
-    run(bookies, catalog, ledger, Goal::Closed).await
+    run(bookies, catalog, ledger, Goal::Closed, terms).await
 }
 
 /// Runs a recovery only until the ledger's writer is fenced. Reads no entry, and may leave the ledger in recovery.
@@ -46,7 +55,7 @@ pub(crate) async fn fence(
     catalog: &Catalog,
     ledger: LedgerId,
 ) -> Result<VersionedLedger, Error> {
-    run(bookies, catalog, ledger, Goal::Fenced).await
+    run(bookies, catalog, ledger, Goal::Fenced, Terms::default()).await
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -60,15 +69,25 @@ async fn run(
     catalog: &Catalog,
     ledger: LedgerId,
     goal: Goal,
+    Terms { turn, premise }: Terms<'_>,
 ) -> Result<VersionedLedger, Error> {
     let connections = bookies.connections();
-    let metadata = StoredMetadata { connections, catalog, ledger, begun_at: Instant::now() };
+    let begun_at = Instant::now() - turn.as_ref().map(|turn| turn.waited).unwrap_or_default();
+    let metadata = StoredMetadata { connections, catalog, ledger, begun_at };
     let known = metadata.read().await?;
     let mut recovery = Recovery::new(known.version, known.value.clone());
     let (sender, mut events) = mpsc::channel(QUEUE_MAX);
     let streams = Streams::new(bookies.clone(), ledger, sender);
-    let mut driver =
-        RecoveryDriver { metadata, known, streams, retry_at: None, backoff: BOOKIE_BACKOFF };
+    let mut driver = RecoveryDriver {
+        metadata,
+        known,
+        streams,
+        retry_at: None,
+        backoff: BOOKIE_BACKOFF,
+        turn,
+        premise,
+        progressed_at: Instant::now(),
+    };
     loop {
         while let Some(action) = recovery.next_action() {
             tracing::trace!(%ledger, ?action);
@@ -84,13 +103,19 @@ async fn run(
         if events.is_empty() {
             driver.streams.send_reads();
         }
+        driver.leave_turn_if_stuck();
         let retry_at = driver.retry_at;
         tokio::select! {
             Some(mut event) = events.recv() => {
                 driver.check_denial(&mut event, goal).await?;
+                if event.is_progress() {
+                    driver.resume_turn().await;
+                    driver.progressed_at = Instant::now();
+                }
                 on_event(&mut recovery, event);
             }
             () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {
+                driver.resume_turn().await;
                 driver.retry_at = None;
                 driver.streams.retries += 1;
                 recovery.on_retry();
@@ -108,9 +133,39 @@ struct RecoveryDriver<'a> {
     /// When to retry the bookies that gave no definite response, if there are any.
     retry_at: Option<Instant>,
     backoff: Backoff,
+    turn: Option<&'a mut Turn>,
+    premise: Option<Condition>,
+    /// When a bookie has last given a definite response.
+    progressed_at: Instant,
 }
 
 impl RecoveryDriver<'_> {
+    /// Leaves the turn during a backoff for bookies that are down. Slow ones are no reason: further takeovers would
+    /// only add to their load.
+    fn leave_turn_if_stuck(&mut self) {
+        let Some(turn) = self.turn.as_mut().filter(|_| self.retry_at.is_some()) else { return };
+        let (connections, ledger) = (self.metadata.connections, &self.known.value);
+        let ensemble = &ledger.last_fragment().ensemble;
+        let is_running =
+            |place: &usize| connections.registry().registration(ensemble[*place]).is_some();
+        let running: Places = (0..ensemble.len()).filter(is_running).collect();
+        let is_stalled = self.progressed_at.elapsed() > connections.deadlines().add;
+        if !ledger.replication.is_fenced_by(running)
+            || is_stalled && running.iter().count() < ensemble.len()
+        {
+            turn.leave();
+        }
+    }
+
+    async fn resume_turn(&mut self) {
+        let Some(turn) = &mut self.turn else { return };
+        tokio::select! {
+            biased;
+            () = turn.resume() => {}
+            () = self.metadata.deadline_passed() => {}
+        }
+    }
+
     /// Fails if an event is a denial that the metastore confirms. Makes any other denial a temporary refusal.
     async fn check_denial(&self, event: &mut Event, goal: Goal) -> Result<(), Error> {
         let (Event::Fenced { response: Err(refusal), .. }
@@ -167,8 +222,14 @@ impl RecoveryDriver<'_> {
                 self.metadata.check_deadline()?;
                 let incomplete = self.incomplete_bookies(recovery, &metadata);
                 let catalog = self.metadata.catalog;
-                let replaced =
-                    catalog.replace_and_mark(&mut self.known, version, metadata, &incomplete);
+                let premise =
+                    self.premise.as_ref().filter(|_| self.known.value.state == LedgerState::Open);
+                let replaced = catalog.replace_provided(
+                    premise,
+                    &mut self.known,
+                    (version, metadata),
+                    &incomplete,
+                );
                 recovery.on_cas(replaced.await?);
             }
             RecoveryAction::Done(version, value) => {
@@ -193,22 +254,6 @@ impl RecoveryDriver<'_> {
         }
         incomplete
     }
-}
-
-/// A bookie's response, or the end of its stream.
-enum Event {
-    Fenced { round: Round, place: usize, response: Result<Option<EntryId>, Refusal> },
-    Read { round: Round, place: usize, response: ReadResponse },
-    Written { target: WriteTarget, entries: RangeInclusive<EntryId> },
-    NotWritten { target: WriteTarget, refusal: Refusal },
-}
-
-/// Where entries are written back to: a place, for as long as it has the same bookie.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct WriteTarget {
-    round: Round,
-    place: usize,
-    tenure: Tenure,
 }
 
 fn on_event(recovery: &mut Recovery, event: Event) {
@@ -282,112 +327,6 @@ impl StoredMetadata<'_> {
     async fn deadline_passed(&self) {
         let deadline = self.connections.deadlines().recovery;
         self.connections.clock().passed(self.begun_at, deadline).await;
-    }
-}
-
-/// The streams to the bookies. They end when this is dropped.
-struct Streams {
-    bookies: Bookies,
-    ledger: LedgerId,
-    events: mpsc::Sender<Event>,
-    /// The requests to each place of a round.
-    reads: BTreeMap<(Round, usize), mpsc::Sender<Vec<EntryId>>>,
-    /// The entries to request next. A bookie fences the ledger for each request, not for each entry.
-    to_read: BTreeMap<(Round, usize, BookieId), Vec<EntryId>>,
-    writes: BTreeMap<WriteTarget, SendQueue>,
-    /// How often bookies were asked again.
-    retries: u32,
-}
-
-impl Streams {
-    fn new(bookies: Bookies, ledger: LedgerId, events: mpsc::Sender<Event>) -> Self {
-        let (reads, to_read, writes) = Default::default();
-        Self { bookies, ledger, events, reads, to_read, writes, retries: 0 }
-    }
-
-    /// Returns the factor by which bookies get more time than at first. A bookie that is too slow
-    /// for one deadline would be too slow for it each time.
-    fn patience(&self) -> u32 {
-        1 << self.retries.min(4)
-    }
-
-    /// Runs a task that ends with the recovery.
-    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        let events = self.events.clone();
-        tokio::spawn(async move {
-            tokio::select! {
-                () = work => {}
-                () = events.closed() => {}
-            }
-        });
-    }
-
-    fn fence(&mut self, round: Round, place: usize, bookie: BookieId) {
-        // Each round begins with this, and needs no stream of an earlier one.
-        self.reads.clear();
-        self.to_read.clear();
-        self.writes.clear();
-        let connections = self.bookies.connections().clone();
-        let deadline = connections.deadlines().add.saturating_mul(self.patience());
-        let ledger = self.ledger;
-        let events = self.events.clone();
-        self.spawn(async move {
-            let response = connections.fence(bookie, ledger, deadline).await;
-            let _ = events.send(Event::Fenced { round, place, response }).await;
-        });
-    }
-
-    /// Requests the entries of all read actions since the last call.
-    fn send_reads(&mut self) {
-        for ((round, place, bookie), entries) in mem::take(&mut self.to_read) {
-            self.read(round, place, bookie, entries);
-        }
-    }
-
-    fn read(&mut self, round: Round, place: usize, bookie: BookieId, mut entries: Vec<EntryId>) {
-        if let Some(requests) = self.reads.get(&(round, place)) {
-            match requests.try_send(entries) {
-                Ok(()) => return,
-                Err(error) => entries = error.into_inner(),
-            }
-        }
-        let (requests, requested) = mpsc::channel(QUEUE_MAX);
-        // A new queue is not full.
-        let _ = requests.try_send(entries);
-        self.reads.insert((round, place), requests);
-        let connections = self.bookies.connections().clone();
-        let deadline = connections.deadlines().read.saturating_mul(self.patience());
-        let stream = ReadStream { bookie, ledger: self.ledger, fence: true, deadline };
-        let (sender, mut responses) = mpsc::channel(1);
-        self.spawn(read_stream::run(connections, stream, requested, sender));
-        let events = self.events.clone();
-        self.spawn(async move {
-            while let Some(responses) = responses.recv().await {
-                for response in responses {
-                    if events.send(Event::Read { round, place, response }).await.is_err() {
-                        return;
-                    }
-                }
-            }
-        });
-    }
-
-    fn write(&mut self, target: WriteTarget, bookie: BookieId, entry: &Entry) {
-        let queue = self.writes.entry(target).or_insert_with(|| {
-            let events = self.events.clone();
-            let request = OpenSession { ledger: self.ledger.get(), ..OpenSession::default() };
-            self.bookies.write_back(bookie, request, move |event| {
-                // The channel has room for as many events as there are entries under way.
-                let _ = events.try_send(match event {
-                    AddEvent::Added { first, last, .. } => {
-                        Event::Written { target, entries: first..=last }
-                    }
-                    AddEvent::Ended(refusal) => Event::NotWritten { target, refusal },
-                });
-            })
-        });
-        // If the session has ended, its event has been sent.
-        queue.push_copy(entry.clone());
     }
 }
 

@@ -7,8 +7,9 @@ use std::task::Poll;
 
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::task::{AbortHandle, JoinHandle};
+use tracing::Instrument;
 
 use crate::Error;
 
@@ -54,6 +55,27 @@ impl ClientRuntime {
             None => task.abort(),
         }
         task
+    }
+
+    /// Like [`run`](Self::run), but in a task of its own, which continues while the caller does not poll. Dropping the
+    /// future aborts it.
+    pub(crate) async fn run_in_task<T: Send + 'static>(
+        &self,
+        call: impl Future<Output = Result<T, Error>> + Send + 'static,
+    ) -> Result<T, Error> {
+        self.run(async {
+            let (mut sender, outcome) = oneshot::channel();
+            let task = async move {
+                tokio::select! {
+                    biased;
+                    () = sender.closed() => {}
+                    done = call => drop(sender.send(done)),
+                }
+            };
+            self.spawn(task.in_current_span());
+            outcome.await.map_err(|_| Error::RuntimeEnded { begun: true })?
+        })
+        .await
     }
 
     /// Ends all calls and tasks, as the end of the runtime would, and then runs a last task to completion.

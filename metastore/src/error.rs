@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use crate::keys::Version;
 
+/// The reason of [`Error::busy`]. Clients compare it, so it must not change.
+pub(crate) const BUSY: &str = "busy: too many requests are waiting";
+
 /// Why a request failed. Each variant calls for a different reaction.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -83,6 +86,16 @@ impl Error {
     pub fn denial(&self) -> Option<&str> {
         let Self::BadRequest { why } = self else { return None };
         inkfast_wire::denial(why)
+    }
+
+    /// Creates the [`Error::Unavailable`] of a member that is overloaded. Clients of all releases retry it.
+    pub fn busy() -> Self {
+        Self::unavailable(BUSY)
+    }
+
+    /// Returns whether a member has refused the request as [busy](Self::busy).
+    pub fn is_busy(&self) -> bool {
+        matches!(self, Self::Unavailable { why } if why == BUSY)
     }
 
     /// Creates an [`Error::Unavailable`].

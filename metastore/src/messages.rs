@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | 1 | to the metastore | `Request` |
 //! | 2 | to the client | `Answer` |
+//! | 3 | to the metastore | `Gets` |
 //!
 //! The client requests each batch of changes with `more`, so an unread watch causes no traffic. The
 //! response is sent with the next change, or empty after [5
@@ -37,8 +38,12 @@ use conversion::{id_bytes, id_of};
 /// The maximum size of a backup chunk.
 pub const PIECE_BYTES_MAX: usize = 1 << 20;
 
+/// The most keys that one request reads.
+pub const GETS_MAX: usize = 256;
+
 const KIND_REQUEST: u8 = 1;
 const KIND_ANSWER: u8 = 2;
+const KIND_GETS: u8 = 3;
 
 /// A request to the metastore.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -123,6 +128,26 @@ impl Request {
 /// Encodes a request.
 pub fn encode_request(request: Request) -> Frame {
     Frame::message(KIND_REQUEST, &request_message(request))
+}
+
+/// Encodes a request that reads several keys. They must be sorted.
+pub fn encode_gets(keys: Vec<String>) -> Frame {
+    Frame::message(KIND_GETS, &proto::Gets { keys })
+}
+
+/// Decodes a request that reads several keys. Returns none for another kind of frame.
+pub fn decode_gets(frame: &Frame) -> Option<Result<Vec<String>, Error>> {
+    (frame.kind == KIND_GETS).then(|| {
+        let proto::Gets { keys } =
+            frame.decode().map_err(|error| Error::bad_request(error.to_string()))?;
+        if keys.len() > GETS_MAX || !keys.is_sorted_by(|one, next| one < next) {
+            return Err(Error::bad_request(format!(
+                "request at most {GETS_MAX} keys, in ascending order"
+            )));
+        }
+        keys.iter().try_for_each(|key| crate::validation::check_key(key))?;
+        Ok(keys)
+    })
 }
 
 /// Encodes a command for the replicated log: the message of its request, with the command's time in

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use inkfast_wire::{Backoff, Endpoint};
+use inkfast_wire::{Backoff, Endpoint, Window};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
@@ -27,18 +27,27 @@ use crate::watch::Watch;
 
 mod backup;
 mod cluster_choice;
+mod gets;
 mod leader;
 mod members;
+mod overload;
 mod relay;
 mod request;
 mod watch;
 
 pub use backup::Backup;
+use gets::Gets;
 use leader::Leader;
 use members::{Member, Members};
 use relay::Relays;
 use watch::{RemoteWatch, WatchContext};
 
+/// How many requests of a client are in flight, and how many more of its background work.
+const WINDOW: usize = 128;
+const BACKGROUND_WINDOW: usize = 8;
+/// The same for requests that read keys. Each has up to 256.
+const GETS_WINDOW: usize = 4;
+const BACKGROUND_GETS_WINDOW: usize = 1;
 /// The timeout of a change of the members. A new member receives the whole state first.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout of a member's status.
@@ -69,6 +78,11 @@ const REFUSALS_MAX: Duration = Duration::from_secs(1);
 /// A request that gets no response is retried until the timeout, and a write for at most 30 s.
 /// Retries have the same request id, so the metastore applies a write only once.
 ///
+/// At most 128 requests are in flight, and further ones wait in the client. That wait counts towards their timeout
+/// only while the metastore responds to none. Reads of keys wait sooner, and then share a request.
+/// Keep-alives never wait. If the leader refuses a request as
+/// [busy](Error::busy), all requests back off together.
+///
 /// If the members that respond close the connections because this process is blocked, requests fail at once
 /// with a [denial](Error::denial). A write that may have been applied fails with [`Error::TimedOut`] instead.
 ///
@@ -80,7 +94,9 @@ pub struct RemoteMetastore {
     endpoint: Endpoint,
     leader: Arc<Leader>,
     watches: Arc<WatchContext>,
-    relays: Relays,
+    relays: Arc<Relays>,
+    window: Arc<Window>,
+    gets: Arc<Gets>,
     timeout: Duration,
 }
 
@@ -91,8 +107,25 @@ impl RemoteMetastore {
     /// `timeout` applies to each request, including its retries.
     pub fn new(endpoint: &Endpoint, addresses: Vec<String>, timeout: Duration) -> Self {
         let leader = Arc::new(Leader::new(Members::new(endpoint, addresses)));
-        let watches = Arc::new(WatchContext::new(leader.clone(), timeout));
-        Self { endpoint: endpoint.clone(), leader, watches, relays: Relays::default(), timeout }
+        let (window, relays) = (Arc::new(Window::new(WINDOW)), Arc::default());
+        let watches = Arc::new(WatchContext::new(leader.clone(), window.clone(), timeout));
+        let gets = Gets::new(&leader, GETS_WINDOW, timeout);
+        Self { endpoint: endpoint.clone(), leader, watches, relays, window, gets, timeout }
+    }
+
+    /// Returns a client for background work, which shares this one's connections. It has a small window of its own, so
+    /// that it takes little of a busy metastore, and delays no request of this client.
+    #[must_use]
+    pub fn for_background(&self) -> Self {
+        Self {
+            endpoint: self.endpoint.clone(),
+            leader: self.leader.clone(),
+            watches: self.watches.clone(),
+            relays: self.relays.clone(),
+            window: Arc::new(Window::new(BACKGROUND_WINDOW)),
+            gets: Gets::new(&self.leader, BACKGROUND_GETS_WINDOW, self.timeout),
+            timeout: self.timeout,
+        }
     }
 
     /// Waits, without a timeout, until the metastore has a leader that responds. Logs the reason
@@ -105,7 +138,7 @@ impl RemoteMetastore {
         let mut timeout = WAIT_MIN;
         loop {
             let request = Request::Get { key: UNUSED_KEY.into(), stale: false };
-            match self.leader.ask(request, timeout).await {
+            match self.leader.ask(&self.window, request, timeout).await {
                 Err(Error::Unavailable { why: members }) if !self.leader.is_refused() => {
                     let waited = since.elapsed();
                     tracing::warn!(members, ?waited, "metastore unavailable, waiting");
@@ -224,12 +257,12 @@ impl RemoteMetastore {
     /// Starts a backup of the whole store at its current revision.
     pub async fn backup(&self) -> Result<Backup, Error> {
         self.find_leader().await?;
-        Backup::begin(&self.leader).await
+        Backup::begin(&self.leader, &self.window).await
     }
 
     async fn change_members(&self, request: Request) -> Result<(), Error> {
         self.find_leader().await?;
-        self.leader.ask(request, MEMBERSHIP_TIMEOUT).await?.done()
+        self.leader.ask(&self.window, request, MEMBERSHIP_TIMEOUT).await?.done()
     }
 
     /// Returns whether the leader has a member with this id.
@@ -252,11 +285,11 @@ impl RemoteMetastore {
             tracing::debug!(%request, key, "transaction requested");
         }
         let request = Request::Change { request, operation };
-        self.leader.ask(request, self.timeout.min(WRITE_TIMEOUT_MAX)).await
+        self.leader.ask(&self.window, request, self.timeout.min(WRITE_TIMEOUT_MAX)).await
     }
 
     async fn call(&self, request: Request) -> Result<Answer, Error> {
-        self.leader.ask(request, self.timeout).await
+        self.leader.ask(&self.window, request, self.timeout).await
     }
 
     async fn call_any(&self, request: Request) -> Result<Answer, Error> {
@@ -271,7 +304,7 @@ impl RemoteMetastore {
 impl Metastore for RemoteMetastore {
     async fn get(&self, key: &str) -> Result<Option<KeyValue>, Error> {
         check_key(key)?;
-        self.call(Request::Get { key: key.into(), stale: false }).await?.value()
+        self.gets.get(key).await
     }
 
     async fn scan(&self, scan: Scan) -> Result<Page, Error> {
@@ -302,7 +335,7 @@ impl Metastore for RemoteMetastore {
     }
 
     async fn keep_alive(&self, lease: LeaseId) -> Result<(), Error> {
-        self.call(Request::KeepAlive(lease)).await?.done()
+        self.leader.ask_urgently(Request::KeepAlive(lease), self.timeout).await?.done()
     }
 
     async fn end_lease(&self, lease: LeaseId) -> Result<(), Error> {
@@ -362,9 +395,9 @@ async fn report_of(member: &Member) -> Result<MemberReport, Error> {
 }
 
 /// Aborts a task when it is dropped.
-struct AbortOnDrop(JoinHandle<()>);
+struct AbortOnDrop<T = ()>(JoinHandle<T>);
 
-impl Drop for AbortOnDrop {
+impl<T> Drop for AbortOnDrop<T> {
     fn drop(&mut self) {
         self.0.abort();
     }

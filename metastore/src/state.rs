@@ -36,7 +36,7 @@ pub use change_feed::{
     ChangeFeed, PROGRESS_INTERVAL, RECENT_BYTES_MAX, RECENT_CHANGES_MAX, WATCHERS_MAX, Watcher,
 };
 pub use leap::{LEAP, leap};
-pub use lease_deadlines::LeaseDeadlines;
+pub use lease_deadlines::{LeaseDeadlines, LeaseTerms};
 use rows::{
     COUNTERS, GENERATION, LEASES, decode, key_row, lease_key_row, lease_row, order_row, read,
     request_row, sequence_row, text, write,
@@ -127,8 +127,13 @@ pub fn scan(rows: &impl Rows, scan: &Scan) -> Result<Page, StateError> {
 
 /// Returns the TTL of a lease, or `None` if the lease does not exist.
 pub fn lease_ttl(rows: &impl Rows, lease: LeaseId) -> Result<Option<Duration>, StateError> {
+    Ok(lease_terms(rows, lease)?.map(|terms| terms.ttl))
+}
+
+/// Returns the TTL and the owner of a lease, or `None` if the lease does not exist.
+pub fn lease_terms(rows: &impl Rows, lease: LeaseId) -> Result<Option<LeaseTerms>, StateError> {
     let stored = read::<StoredLease>(rows, &lease_row(lease.get()))?;
-    Ok(stored.map(|stored| Duration::from_millis(stored.ttl_ms)))
+    Ok(stored.map(|it| LeaseTerms { ttl: Duration::from_millis(it.ttl_ms), owner: it.owner }))
 }
 
 /// Returns whether the certificate with this name may use a lease, or `None` if the lease does not

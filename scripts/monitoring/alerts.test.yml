@@ -341,9 +341,41 @@ tests:
           - exp_labels: {instance: b1}
             exp_annotations:
               summary: b1 is suspended for 50% of the time
-              description: The process is starved of CPU. Check for other load on the machine.
+              description: The process is starved of CPU. Check its CPU limit, and for other load on the machine.
       - eval_time: 15m
         alertname: InkfastServerStops
+        exp_alerts: []
+  - name: one member refuses requests, one queues them, and one has extended its timeouts
+    interval: 1m
+    input_series:
+      - series: 'inkfast_metastore_refused_requests_total{instance="m1"}'
+        values: 0+30x10 300x10
+      - series: 'inkfast_metastore_queue_seconds_bucket{instance="m2",le="0.5"}'
+        values: 0x20
+      - series: 'inkfast_metastore_queue_seconds_bucket{instance="m2",le="1"}'
+        values: 0+30x10 300x10
+      - series: 'inkfast_metastore_queue_seconds_bucket{instance="m2",le="+Inf"}'
+        values: 0+30x10 300x10
+      - series: 'inkfast_metastore_slowdown{instance="m3"}'
+        values: 4x10 1x10
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: InkfastOverloaded
+        exp_alerts:
+          - exp_labels: {instance: m1}
+            exp_annotations:
+              summary: The metastore member at m1 is overloaded
+              description: Takeovers are slower than usual. Check the member's CPU and disk. See bookie/docs/failures.md.
+          - exp_labels: {instance: m2}
+            exp_annotations:
+              summary: The metastore member at m2 is overloaded
+              description: Takeovers are slower than usual. Check the member's CPU and disk. See bookie/docs/failures.md.
+          - exp_labels: {instance: m3}
+            exp_annotations:
+              summary: The metastore member at m3 is overloaded
+              description: Takeovers are slower than usual. Check the member's CPU and disk. See bookie/docs/failures.md.
+      - eval_time: 18m
+        alertname: InkfastOverloaded
         exp_alerts: []
   - name: a cursor holds back retention
     interval: 1m

@@ -107,7 +107,16 @@ groups:
         for: 2m
         annotations:
           summary: "{{ $labels.instance }} is suspended for {{ $value | humanizePercentage }} of the time"
-          description: The process is starved of CPU. Check for other load on the machine.
+          description: The process is starved of CPU. Check its CPU limit, and for other load on the machine.
+      - alert: InkfastOverloaded
+        expr: >
+          rate(inkfast_metastore_refused_requests_total[5m]) > 0
+          or histogram_quantile(0.9, rate(inkfast_metastore_queue_seconds_bucket[5m])) > 0.5
+          or inkfast_metastore_slowdown > 1
+        for: 5m
+        annotations:
+          summary: "The metastore member at {{ $labels.instance }} is overloaded"
+          description: Takeovers are slower than usual. Check the member's CPU and disk. See bookie/docs/failures.md.
       - alert: InkfastRetentionHeldBack
         expr: max(inkfast_bookie_logs_held_by_cursors) > 0
         for: 1h

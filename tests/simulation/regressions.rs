@@ -8,6 +8,7 @@ mod copied_disks;
 mod incomplete_round;
 mod losses;
 mod lost_fence;
+mod mass_failover;
 mod metastore_leader;
 mod metastore_start;
 mod moves;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-mod cpu;
+pub(crate) mod cpu;
 mod disks;
 mod machine;
 mod memory;

@@ -24,7 +24,7 @@ use crate::directories::numbers::{FOLLOWED_ROLLBACK, REFUSED_ROLLBACK};
 /// Why a bookie refuses the metastore.
 pub(crate) const ROLLED_BACK: &str = "the metastore was rolled back, and lacks changes that a bookie has seen: stop \
     all members, and run `inkfast metastore recover`";
-/// How long a request of a client waits for the metastore: less than the client waits for an add.
+/// How long a probe waits for the metastore.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Compares the metastore with what the bookie has seen. Clones share their state.
@@ -81,7 +81,7 @@ impl HistoryCheck {
         Err(Error::Invalid(ROLLED_BACK.to_owned()))
     }
 
-    /// Like [`verify`](Self::verify), for a request whose client is waiting.
+    /// Like [`verify`](Self::verify), for a probe whose client is waiting.
     pub(crate) async fn verify_in_time(&self) -> Result<History, String> {
         let verified = timeout(READ_TIMEOUT, self.verify()).await;
         let late = |_| "cannot compare the metastore with the mirror: it has timed out".to_owned();
@@ -95,7 +95,7 @@ impl HistoryCheck {
         if is_known && !*self.0.is_refusing.borrow() {
             return Ok(());
         }
-        let history = self.verify_in_time().await.map_err(Refusal::Unknown)?;
+        let history = self.verify().await.map_err(|error| Refusal::Unknown(error.to_string()))?;
         let is_ours = era == 0 || history.has_era(era) || history.has_forgotten_eras();
         if is_ours { Ok(()) } else { Err(Refusal::Fenced) }
     }

@@ -1,5 +1,6 @@
 //! Registration: the bookie's addresses, rack, group and disk space in the metastore, under a lease.
 
+use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -113,7 +114,15 @@ impl Registrar {
             None => self.metastore.grant_lease(self.lease).await,
         };
         let updated = match renewed {
-            Ok(lease) => self.update(registered, lease).await,
+            // The update may wait in a queue, and the next renewal must not wait for it.
+            Ok(lease) => {
+                let renewals = renew(Arc::clone(&self.metastore), lease, keep_alive(self.lease));
+                tokio::select! {
+                    biased;
+                    updated = self.update(registered, lease) => updated,
+                    never = renewals => match never {},
+                }
+            }
             Err(error) => Err(inkfast::Error::from(error).into()),
         };
         match updated {
@@ -189,6 +198,16 @@ impl Registrar {
     /// newer process has replaced them.
     fn is_own(&self, found: Option<Registration>) -> bool {
         found.is_some_and(|found| found.process == self.process.to_string())
+    }
+}
+
+/// Renews a lease until the future is dropped.
+async fn renew(metastore: Arc<dyn Metastore>, lease: LeaseId, interval: Duration) -> Infallible {
+    loop {
+        sleep(interval).await;
+        if let Err(error) = metastore.keep_alive(lease).await {
+            tracing::debug!(%error, "lease not renewed, retrying");
+        }
     }
 }
 

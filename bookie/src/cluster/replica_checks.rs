@@ -27,6 +27,10 @@ use crate::store::Store;
 
 /// The shortest time between two rounds of checks. Changes of that time are handled together.
 const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// After a slow round, the pause is this many times as long, up to a maximum. So the checks yield to takeovers on a busy
+/// cluster, and more of them share a request.
+const PAUSE_FACTOR: u32 = 9;
+const PAUSE_MAX: Duration = Duration::from_secs(3);
 /// How often the bookie looks for writers that have connected or left.
 const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// How long a ledger is without its writer before it is checked. A takeover usually closes it before.
@@ -84,8 +88,9 @@ impl Checks {
         // No round may end a limbo before the replicas are known.
         while !self.on_update(updates.next().await) {}
         loop {
+            let begun_at = Instant::now();
             self.round().await;
-            sleep(ROUND_INTERVAL_MIN).await;
+            sleep((begun_at.elapsed() * PAUSE_FACTOR).clamp(ROUND_INTERVAL_MIN, PAUSE_MAX)).await;
             let mut wait = ROUND_INTERVAL_MAX;
             while let Ok(update) = timeout(wait, updates.next()).await {
                 self.on_update(update);

@@ -73,6 +73,8 @@ pub struct Options {
     /// The maximum number of concurrent clients, 1024 by default. Bookies and admins do not count
     /// towards this limit.
     pub max_clients: usize,
+    /// The maximum number of concurrent connections of clients with the same certificate name. Unlimited by default.
+    pub max_clients_per_name: Option<usize>,
     /// Whether empty directories replace lost ones without [`Config::rejoin_empty`]: those of the bookie that owns
     /// the other directories, or else of the bookie that last registered the same address. Disabled by default.
     pub rejoins_in_place: bool,
@@ -105,6 +107,13 @@ impl Options {
         self
     }
 
+    /// Sets [`max_clients_per_name`](Self::max_clients_per_name).
+    #[must_use]
+    pub const fn with_max_clients_per_name(mut self, max_clients: Option<usize>) -> Self {
+        self.max_clients_per_name = max_clients;
+        self
+    }
+
     /// Sets [`rejoins_in_place`](Self::rejoins_in_place).
     #[must_use]
     pub const fn with_rejoins_in_place(mut self, rejoins_in_place: bool) -> Self {
@@ -133,6 +142,7 @@ impl Default for Options {
             lease: DEFAULT_LEASE,
             checks_place: false,
             max_clients: DEFAULT_MAX_CLIENTS,
+            max_clients_per_name: None,
             rejoins_in_place: false,
             group: None,
             is_rolled_back: false,

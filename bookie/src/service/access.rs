@@ -2,6 +2,7 @@
 
 use std::future::pending;
 use std::sync::Arc;
+use std::time::Duration;
 
 use inkfast_catalog::Catalog;
 use inkfast_catalog::access::{AccessRules, Right};
@@ -10,12 +11,16 @@ use inkfast_catalog::subscription::Subscription;
 use inkfast_protocol::{LedgerId, Refusal};
 use inkfast_wire::{AUDIT, PeerName, Role, denied};
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::bad_request;
 
 use subjects::Subjects;
 
 mod subjects;
+
+/// How long a new ledger waits for the check that it exists, if no ACL applies.
+const OPTIONAL_LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The access of one client to the ledgers of this bookie. Other bookies and admins may use all of them, and
 /// metastore members may read all of them.
@@ -90,7 +95,7 @@ impl LedgerAccess {
         }
         if let (Some(rules), Some(_)) = (&self.rules, &self.client)
             && !is_known.await
-            && let Err(refusal) = rules.subjects.of(ledger).await
+            && let Ok(Err(refusal)) = timeout(OPTIONAL_LOOKUP_TIMEOUT, rules.subjects.of(ledger)).await
             // New ledgers can be written while the metastore is unavailable.
             && !refusal.is_temporary()
         {

@@ -17,11 +17,13 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use indexmap::IndexMap;
 use inkfast_catalog::access::Right;
 use inkfast_protocol::admission::Applicant;
-use inkfast_protocol::messages::{OpenSession, SESSIONS_MAX, decode_number, decode_session, kind};
+use inkfast_protocol::messages::{
+    LOOKUP_NOTICE, OpenSession, SESSIONS_MAX, decode_number, decode_session, kind,
+};
 use inkfast_protocol::{EntryId, Refusal, Run};
 use inkfast_wire::{Frame, FrameReceiver, Stream};
 use tokio::sync::{Semaphore, mpsc};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::access::LedgerAccess;
 use super::outcomes::send_outcomes;
@@ -29,7 +31,7 @@ use super::writers::Writers;
 use super::{BookieService, Served, bad_request, refuse};
 use crate::cluster::history::HistoryCheck;
 use crate::directories::{BY_OPERATOR, LedgerDirectories};
-use crate::store::{AddRequest, Outcome, Outcomes};
+use crate::store::{AddRequest, Outcome, Outcomes, Share};
 
 use session::{AddSession, Destination};
 
@@ -45,6 +47,8 @@ const WAITING_BYTES_MAX: usize = 8 << 20;
 /// How long a store without free memory budget may hold up the stream, whose other ledgers may be
 /// in idle stores. It is less than a client waits for an add.
 const STALL_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 2000 });
+/// How often the client is told that sessions wait for the metastore.
+const NOTICE_INTERVAL: Duration = Duration::from_millis(250);
 
 impl BookieService {
     /// Takes adds and answers them, until the client ends the stream or breaks the protocol.
@@ -93,6 +97,12 @@ pub(super) struct AddStream {
     ended: Vec<AddSession>,
     /// Finds the stores of sessions that were just opened.
     opening: FuturesUnordered<BoxFuture<'static, (u32, Result<Destination, Refusal>)>>,
+    /// Each of them holds a reference while it may be waiting for the metastore.
+    lookups: Arc<()>,
+    /// When the client is told about these next.
+    notice_at: Instant,
+    /// What the stream may have in flight in each store.
+    shares: BTreeMap<usize, Share>,
     /// The bytes of entries whose store is not found yet.
     waiting_bytes: usize,
     /// When each store that has no free memory budget is given up.
@@ -119,6 +129,9 @@ impl AddStream {
             frame_bytes: 0,
             ended: Vec::new(),
             opening: FuturesUnordered::new(),
+            lookups: Arc::default(),
+            notice_at: Instant::now(),
+            shares: BTreeMap::new(),
             waiting_bytes: 0,
             stalled_until: BTreeMap::new(),
             outcomes,
@@ -140,6 +153,12 @@ impl AddStream {
             next = tokio::select! {
                 Some((session, store)) = self.opening.next() => {
                     self.on_store_found(session, store).await?;
+                    None
+                }
+                () = sleep_until(self.notice_at), if Arc::strong_count(&self.lookups) > 1 => {
+                    self.notice_at = Instant::now() + NOTICE_INTERVAL;
+                    let why = "new sessions are waiting for the metastore";
+                    self.refuse(LOOKUP_NOTICE, Refusal::Unknown(why.to_owned()))?;
                     None
                 }
                 () = rules.next() => {
@@ -228,7 +247,7 @@ impl AddStream {
 
     pub(super) async fn open(&mut self, open: &OpenSession) -> Result<(), Refusal> {
         let number = open.session;
-        if number < self.next_session || number == u32::MAX {
+        if number < self.next_session || number == LOOKUP_NOTICE {
             return Err(bad_request("add sessions must have ascending numbers"));
         }
         // Sessions that the client has closed count until their stores are found.
@@ -254,11 +273,20 @@ impl AddStream {
         self.sessions.insert(number, session);
         // Finding the store may take a look at every disk, and admitting a writer a read of the metastore. The
         // other sessions must not wait for that.
+        if Arc::strong_count(&self.lookups) == 1 {
+            self.notice_at = Instant::now() + NOTICE_INTERVAL;
+        }
+        let lookup = Arc::clone(&self.lookups);
         let find = async move {
             if let Some(history) = history {
                 history.admit(era).await?;
             }
-            access.check_change(ledger, &[Right::Write], directories.knows(ledger)).await?;
+            let is_known = async {
+                // This waits for a disk, for which the bookie is to blame.
+                drop(lookup);
+                directories.knows(ledger).await
+            };
+            access.check_change(ledger, &[Right::Write], is_known).await?;
             let store = directories.assign(ledger).await?;
             if !is_writer {
                 writers.admit_repair(ledger)?;
@@ -395,7 +423,8 @@ impl AddStream {
         requests: &mut Vec<AddRequest>,
     ) -> Result<(), Refusal> {
         let store = self.directories.store(number);
-        let mut adding = pin!(store.add(requests, &self.outcomes));
+        let share = self.shares.entry(number).or_default();
+        let mut adding = pin!(store.add_within(share, requests, &self.outcomes));
         let added = match adding.as_mut().now_or_never() {
             Some(added) => added,
             None => {

@@ -23,6 +23,7 @@ mod corruption;
 mod read;
 mod runs;
 mod scrub;
+mod shares;
 mod simulation;
 
 const JOURNAL: Uuid = Uuid::from_u128(9);

@@ -63,7 +63,9 @@ impl GroupCommit {
         match self.0.store.commit(merged).await {
             // One transaction is at fault, and the metastore has written nothing of the others
             // either.
-            Err(Error::Conflict { .. } | Error::BadRequest { .. }) if group.len() > 1 => {
+            Err(Error::Conflict { .. } | Error::BadRequest { .. } | Error::LeaseNotFound)
+                if group.len() > 1 =>
+            {
                 self.commit_singly(group).await;
             }
             outcome => {

@@ -6,6 +6,7 @@
 //! itself: the bookie rewrites the key when it has compared a closed ledger, and the key's version is the evidence.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast_metastore::{Change, Condition, KeyValue, Transaction, Version};
@@ -18,7 +19,7 @@ use uuid::Uuid;
 
 use crate::directories::DirectoryState;
 pub use crate::proto::MissingEntries;
-use crate::store::{at, ledger_in, metadata_version, store_version};
+use crate::store::{at, ledger_in, metadata_version, store_version, unless_conflict};
 use crate::subscription::{Subscription, Update};
 use crate::value::Value;
 use crate::{Catalog, CatalogError, Key, Kind};
@@ -146,7 +147,7 @@ impl Catalog {
         let mut transaction = Transaction::new().replace(key, version, Vec::new());
         let unchanged = at(Key::Ledger(ledger), Some(store_version(known.version)));
         transaction.conditions.extend([registered, unchanged]);
-        Ok(self.try_commit(transaction).await?.is_some())
+        Ok(unless_conflict(self.replica_commits.commit(transaction).await)?.is_some())
     }
 
     /// Records that all data directories of a bookie are refilled. The caller has completed all
@@ -180,7 +181,12 @@ impl Catalog {
         bookie: BookieId,
         process: Uuid,
     ) -> Result<Option<Condition>, CatalogError> {
-        let found = self.versioned_registration(bookie).await?;
+        let (catalog, reads) =
+            (self.clone(), Arc::clone(self.own_registrations.lock().entry(bookie).or_default()));
+        let read = move |count| async move {
+            Ok(vec![catalog.versioned_registration(bookie).await?; count])
+        };
+        let found = reads.call(read).await?;
         let own = found.filter(|(_, found)| found.process == process.to_string());
         Ok(own.map(|(version, _)| at(Key::Registration(bookie), Some(version))))
     }

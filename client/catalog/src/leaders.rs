@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join;
-use inkfast_metastore::{Error as StoreError, LeaseId, Transaction, Version};
+use inkfast_metastore::{Condition, Error as StoreError, LeaseId, Transaction, Version};
 use inkfast_protocol::LedgerId;
 use inkfast_protocol::log::VersionedLog;
 use inkfast_protocol::writer::CasOutcome;
@@ -98,13 +98,39 @@ impl Catalog {
     /// Subscribes to the writer of a log. This takes two watches: a takeover or a deletion may change only
     /// the log, and an announcement begins and ends without a change of the log.
     pub fn subscribe_to_leader(&self, log: &str) -> Subscription<LogLeader> {
-        let keys = vec![leader_key(log).into(), Key::Log(log.to_owned()).into()];
-        let log = log.to_owned();
+        let (keys, log) = (leader_keys(log), log.to_owned());
         let read = move |catalog: Self| {
             let log = log.clone();
             async move { catalog.leader_at(&log, || catalog.announced_leader(&log)).await }
         };
         self.subscribe(keys, read, |_| None)
+    }
+
+    /// Subscribes to whether a log may be without an announced writer. The end of an announcement causes no read,
+    /// because thousands end at once. A takeover needs the [`vacancy`](Self::vacancy).
+    pub fn subscribe_to_vacancy(&self, log: &str) -> Subscription<bool> {
+        let (keys, log) = (leader_keys(log), log.to_owned());
+        let read = move |catalog: Self| {
+            let log = log.clone();
+            async move {
+                let (leader, at) =
+                    catalog.leader_at(&log, || catalog.announced_leader(&log)).await?;
+                Ok((leader.is_none_or(|(_, announcement)| announcement.is_none()), at))
+            }
+        };
+        self.subscribe(keys, read, |changes| changes.last()?.now.is_none().then_some(true))
+    }
+
+    /// Returns the condition that the writer with this epoch has not announced itself; none if it has.
+    pub async fn vacancy(
+        &self,
+        log: &str,
+        epoch: LedgerId,
+    ) -> Result<Option<Condition>, CatalogError> {
+        let found = self.get_versioned::<AnnouncedLeader>(leader_key(log)).await?;
+        // The announcement of an earlier writer stays until its lease expires.
+        let is_vacant = found.as_ref().is_none_or(|(_, it)| it.epoch != epoch.get());
+        Ok(is_vacant.then(|| at(leader_key(log), found.map(|(version, _)| version))))
     }
 
     /// Returns the writer of a log at one revision, and that revision.
@@ -139,6 +165,10 @@ impl Catalog {
     async fn epoch(&self, log: &str) -> Result<Option<LedgerId>, CatalogError> {
         Ok(self.log(log).await?.filter(|log| !log.value.deleting).map(|log| log.value.epoch))
     }
+}
+
+fn leader_keys(log: &str) -> Vec<String> {
+    vec![leader_key(log).into(), Key::Log(log.to_owned()).into()]
 }
 
 fn leader_key(log: &str) -> Key {

@@ -5,14 +5,17 @@ use std::sync::Arc;
 
 use futures::stream::{StreamExt, TryStreamExt};
 use inkfast_metastore::limits::PAGE_ENTRIES_MAX;
-use inkfast_metastore::{KeyValue, Scan, Transaction};
+use inkfast_metastore::{Condition, KeyValue, Scan, Transaction};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, MetadataVersion};
 use uuid::Uuid;
 
 use crate::incomplete::mark_incomplete;
-use crate::store::{at, cas_outcome, ledger_in, metadata_version, store_version, unless_conflict};
+use crate::store::{
+    at, cas_outcome, ledger_in, metadata_version, store_version, unless_conflict,
+    unless_premise_failed,
+};
 use crate::unwritable::{self, UnwritableBookie};
 use crate::value::{Value, encode_number};
 use crate::{Catalog, CatalogError, Key, Kind, Listing};
@@ -132,13 +135,26 @@ impl Catalog {
         metadata: LedgerMetadata,
         incomplete: &BTreeSet<BookieId>,
     ) -> Result<CasOutcome, CatalogError> {
+        self.replace_provided(None, known, (version, metadata), incomplete).await
+    }
+
+    /// Like [`replace_and_mark`](Self::replace_and_mark), but fails with [`CatalogError::Conflict`] unless a premise
+    /// holds too.
+    pub async fn replace_provided(
+        &self,
+        premise: Option<&Condition>,
+        known: &mut VersionedLedger,
+        (version, metadata): (MetadataVersion, LedgerMetadata),
+        incomplete: &BTreeSet<BookieId>,
+    ) -> Result<CasOutcome, CatalogError> {
         if known.version != version {
             return Ok(CasOutcome::Lost);
         }
         let id = metadata.ledger;
-        let transaction = replacement(known, &metadata, incomplete)?;
-        let committed = self.group_commit.commit(transaction).await;
-        let outcome = cas_outcome(committed.map_err(Into::into), &Key::Ledger(id))?;
+        let mut transaction = replacement(known, &metadata, incomplete)?;
+        transaction.conditions.extend(premise.cloned());
+        let committed = self.group_commit.commit(transaction).await.map_err(Into::into);
+        let outcome = cas_outcome(unless_premise_failed(committed, premise)?, &Key::Ledger(id))?;
         if let CasOutcome::Won(version) = outcome {
             *known = VersionedLedger { version, value: metadata };
         }

@@ -21,11 +21,13 @@
 //! policy, which waits for its [`cursors`]. Each of these needs the [permission](access) to delete the log, and each
 //! deleting transaction is conditional on everything that it was decided from.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use inkfast_metastore::Metastore;
-use inkfast_protocol::LedgerId;
+use inkfast_metastore::{Metastore, Version};
+use inkfast_protocol::{BookieId, LedgerId};
 use inkfast_wire::Backoff;
+use parking_lot::Mutex;
 
 pub use bookies::{Registrations, rack_label};
 pub use error::CatalogError;
@@ -83,18 +85,24 @@ pub const METASTORE_BACKOFF: Backoff = Backoff::from_millis(100, 200);
 pub struct Catalog {
     store: Arc<dyn Metastore>,
     group_commit: GroupCommit,
+    /// The evidence of complete replicas depends on ledgers, and so shares no transaction with their changes.
+    replica_commits: GroupCommit,
+    own_registrations: Arc<Mutex<BTreeMap<BookieId, RegistrationReads>>>,
     ledger_ids: Arc<Coalescer<LedgerId>>,
     registrations: Arc<Coalescer<Registrations>>,
     rosters: Arc<Coalescer<Arc<roster::Roster>>>,
 }
 
+type RegistrationReads = Arc<Coalescer<Option<(Version, Registration)>>>;
+
 impl Catalog {
     /// Creates the catalog of a metastore.
     pub fn new(store: Arc<dyn Metastore>) -> Self {
-        let group_commit = GroupCommit::new(Arc::clone(&store));
         Self {
+            group_commit: GroupCommit::new(Arc::clone(&store)),
+            replica_commits: GroupCommit::new(Arc::clone(&store)),
+            own_registrations: Arc::default(),
             store,
-            group_commit,
             ledger_ids: Arc::default(),
             registrations: Arc::default(),
             rosters: Arc::default(),

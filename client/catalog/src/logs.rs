@@ -15,7 +15,9 @@ use crate::incomplete::mark_incomplete;
 use crate::leaders::Announcement;
 use crate::ledgers::{with_new_ledger, without_ledger};
 use crate::settings::StoredOptions;
-use crate::store::{at, cas_outcome, provided, store_version, unless_conflict};
+use crate::store::{
+    at, cas_outcome, provided, store_version, unless_conflict, unless_premise_failed,
+};
 use crate::subscription::Subscription;
 use crate::unwritable::{self, UnwritableBookie};
 use crate::value::Value;
@@ -141,18 +143,17 @@ impl Catalog {
             transaction = transaction.put(Key::Options(log.id), options.encode_to_vec());
         }
         let transaction = unwritable::require(transaction, &details.unwritable);
-        let committed = match change.version {
-            // A process may create thousands of logs at once.
-            None => self.group_commit.commit(transaction).await.map_err(Into::into),
-            Some(_) => self.commit(transaction).await,
+        // A process may create or take over thousands of logs at once.
+        let is_takeover = change.ledgers.iter().any(|ledger| match (ledger, &change.log) {
+            (LedgerChange::Create(created), Some(log)) => created.ledger == log.epoch,
+            _ => false,
+        });
+        let committed = match is_takeover {
+            true => self.group_commit.commit(transaction).await.map_err(Into::into),
+            false => self.commit(transaction).await,
         };
-        let premise = details.premise.as_ref().map(Condition::key);
-        match committed {
-            Err(CatalogError::Conflict { key, found }) if premise == Some(&key) => {
-                Err(CatalogError::Conflict { key, found })
-            }
-            committed => cas_outcome(committed.map_err(unwritable::explain), &key),
-        }
+        let committed = unless_premise_failed(committed, details.premise.as_ref())?;
+        cas_outcome(committed.map_err(unwritable::explain), &key)
     }
 
     /// Deletes the keys that depend on a log whose deletion has begun or is complete: its cursors, retention

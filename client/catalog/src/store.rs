@@ -151,6 +151,19 @@ pub(crate) fn unless_conflict<T>(
     }
 }
 
+/// Fails with the conflict of a transaction if that concerns its premise. Otherwise returns the transaction's result.
+pub(crate) fn unless_premise_failed(
+    committed: Result<Version, CatalogError>,
+    premise: Option<&Condition>,
+) -> Result<Result<Version, CatalogError>, CatalogError> {
+    match committed {
+        Err(CatalogError::Conflict { key, found }) if premise.map(Condition::key) == Some(&key) => {
+            Err(CatalogError::Conflict { key, found })
+        }
+        committed => Ok(committed),
+    }
+}
+
 /// Returns the outcome of a transaction that changes some metadata. An error means that it can never succeed.
 pub(crate) fn cas_outcome(
     committed: Result<Version, CatalogError>,

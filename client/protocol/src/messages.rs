@@ -51,6 +51,8 @@
 //! - After frame 14, the bookie ignores further entries of that session. Other sessions are unaffected.
 //! - The client closes every session with frame 13, even a refused one. The bookie need not respond to adds
 //!   that are still outstanding.
+//! - While the bookie asks the metastore about new sessions, it repeats frame 14 with the number [`LOOKUP_NOTICE`].
+//!   The client then does not count that time against the bookie. Earlier releases ignore the frame.
 //! - Frame 5 refuses the whole stream, and implies nothing about any ledger.
 //!
 //! # Read streams and fences
@@ -86,7 +88,7 @@ pub use crate::proto::{
     ReplicaSpan, ReplicaSpans, ReplicasProgress, SegmentLabel, SessionRefused, Survey,
     SurveyResult, UnenforcedPolicy,
 };
-pub use append::{Added, SESSIONS_MAX, decode_session, encode_session};
+pub use append::{Added, LOOKUP_NOTICE, SESSIONS_MAX, decode_session, encode_session};
 pub use read::{ENDS_MAX, READ_ENTRIES_MAX};
 
 /// How many buckets of a [`DirectoryLoad`]'s histograms span a doubling of the latency.

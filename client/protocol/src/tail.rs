@@ -165,9 +165,18 @@ impl Tail {
     /// Signals that the [awaited entry](Self::awaited_entry) is late. The tail tries another bookie.
     pub fn on_late(&mut self) {
         if let Some(entry) = self.awaited_entry()
-            && let StripeSource::Stream { stream, .. } = self.stripes[self.stripe_of(entry)].source
+            && let StripeSource::Stream { stream, bookie, .. } =
+                self.stripes[self.stripe_of(entry)].source
         {
             self.on_failed(stream, "timed out waiting for the entry");
+            // A near bookie pushes all stripes, which would be late one after the other.
+            for stripe in 0..self.stripes.len() {
+                if matches!(self.stripes[stripe].source, StripeSource::Stream { bookie: it, .. } if it == bookie)
+                    && self.near.contains(&bookie)
+                {
+                    self.open_stream(stripe);
+                }
+            }
         }
     }
 
@@ -266,6 +275,20 @@ impl Tail {
     pub fn awaited_entry(&self) -> Option<EntryId> {
         let is_confirmed = self.confirmed >= Some(self.next);
         (is_confirmed && !self.ended).then_some(self.next)
+    }
+
+    /// Returns the bookies of which one must report its last add confirmed, because only near bookies push. These may
+    /// lag unnoticed while the writer continues without them.
+    pub fn witnesses(&self) -> Vec<BookieId> {
+        let is_far = |stripe: &Stripe| matches!(stripe.source, StripeSource::Stream { bookie, .. } if !self.near.contains(&bookie));
+        if self.near.is_empty()
+            || self.metadata.entry_count().is_some()
+            || self.stripes.iter().any(is_far)
+        {
+            return Vec::new();
+        }
+        let ensemble = self.metadata.last_fragment().ensemble.iter();
+        ensemble.filter(|bookie| !self.near.contains(bookie)).copied().collect()
     }
 
     /// Returns the stripe of an entry.

@@ -13,7 +13,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use inkfast_protocol::messages::{Added, OpenSession, SessionRefused, kind};
+use inkfast_protocol::messages::{Added, LOOKUP_NOTICE, OpenSession, SessionRefused, kind};
 use inkfast_protocol::prefetch::{Footprint, LOOKAHEAD};
 use inkfast_protocol::{BookieId, EntryId, Refusal};
 use inkfast_wire::{Frame, FrameReceiver, FrameSender, Stream};
@@ -95,6 +95,8 @@ struct State {
     ended: Option<Refusal>,
     /// The stream was dropped, so there will be no other session.
     is_dropped: bool,
+    /// When the bookie has last said that new sessions wait for the metastore.
+    lookup_noticed_at: Option<Instant>,
 }
 
 impl AddStream {
@@ -297,7 +299,10 @@ impl Shared {
             }
             kind::SESSION_REFUSED => {
                 let SessionRefused { session, refused } = frame.decode().map_err(unreachable)?;
-                self.end_session(session, &Refusal::from_message(refused));
+                match session {
+                    LOOKUP_NOTICE => self.state.lock().lookup_noticed_at = Some(now),
+                    _ => self.end_session(session, &Refusal::from_message(refused)),
+                }
             }
             // The bookie refuses the stream, which decides nothing about any ledger.
             _ => {
@@ -314,7 +319,13 @@ impl Shared {
         let mut overdue = Vec::new();
         // An entry that is sent from now on is not due before that.
         let mut check_at = now + self.deadline();
-        for (session, sent_at) in self.state.lock().sessions.waiting() {
+        let noticed_at = self.state.lock().lookup_noticed_at;
+        for (session, mut sent_at, is_new) in self.state.lock().sessions.waiting() {
+            // The bookie is not to blame for the delay of the metastore.
+            if let Some(noticed_at) = noticed_at.filter(|_| is_new) {
+                sent_at =
+                    noticed_at.clamp(sent_at, sent_at + self.connections.deadlines().metastore);
+            }
             let due_at = self.connections.clock().end(sent_at, self.deadline());
             if due_at <= now {
                 overdue.push(session);

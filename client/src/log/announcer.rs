@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::select_all;
 use inkfast_catalog::leaders::Announcement;
 use inkfast_catalog::{CatalogError, METASTORE_BACKOFF};
 use inkfast_protocol::LedgerId;
@@ -22,13 +23,15 @@ pub(super) struct Announcer {
     log: Log,
     bytes: Bytes,
     ttl: Duration,
-    /// The leases under which the announcement may be stored. All are retired, unless one certainly has it.
+    /// The leases under which the announcement may be stored.
     shares: Vec<LeaseShare>,
+    /// Whether a transaction with an unknown outcome could store the announcement even after its withdrawal.
+    may_arrive_late: bool,
 }
 
 impl Announcer {
     pub(super) const fn new(log: Log, bytes: Bytes, ttl: Duration) -> Self {
-        Self { log, bytes, ttl, shares: Vec::new() }
+        Self { log, bytes, ttl, shares: Vec::new(), may_arrive_late: false }
     }
 
     /// Runs a transaction that stores the announcement.
@@ -46,14 +49,22 @@ impl Announcer {
             .await?;
         let outcome = commit(Announcement { bytes: self.bytes.clone(), lease: share.id() }).await;
         match outcome {
-            Ok(CasOutcome::Won(_)) => self.shares = vec![share],
-            Ok(CasOutcome::Unknown) => {
-                share.retire();
-                self.shares.push(share);
+            Ok(CasOutcome::Won(_)) => {
+                self.shares.retain(|share| !share.is_retired());
+                self.add(share);
             }
+            // Retiring the lease here would make up to a thousand other logs announce themselves again.
+            Ok(CasOutcome::Unknown) => self.add(share),
             Ok(CasOutcome::Lost) | Err(_) => share.release(),
         }
         Ok(outcome?)
+    }
+
+    fn add(&mut self, share: LeaseShare) {
+        match self.shares.iter().any(|other| other.id() == share.id()) {
+            true => share.release(),
+            false => self.shares.push(share),
+        }
     }
 
     /// Keeps the announcement of the writer with this epoch until `ended` completes, and then withdraws it.
@@ -67,19 +78,24 @@ impl Announcer {
         }
     }
 
-    /// Stores the announcement again whenever its lease is retired, until another client has taken over.
+    /// Stores the announcement again whenever one of its leases is retired, until another client has taken over.
     async fn keep(&mut self, epoch: LedgerId) {
-        let mut backoff = METASTORE_BACKOFF;
+        let (mut backoff, mut is_stored) = (METASTORE_BACKOFF, true);
         loop {
-            if let Some(share) = self.shares.last() {
-                share.retired().await;
+            if is_stored && !self.shares.is_empty() {
+                select_all(self.shares.iter().map(|share| Box::pin(share.retired()))).await;
             }
-            match Box::pin(self.announce(epoch)).await {
+            let announced = Box::pin(self.announce(epoch)).await;
+            is_stored = matches!(announced, Ok(Some(CasOutcome::Won(_))));
+            match announced {
                 Ok(None) => return,
                 Ok(Some(CasOutcome::Won(_))) => backoff.reset(),
                 // The log was rolled or trimmed.
                 Ok(Some(CasOutcome::Lost)) => {}
-                Ok(Some(CasOutcome::Unknown)) => backoff.wait().await,
+                Ok(Some(CasOutcome::Unknown)) => {
+                    self.may_arrive_late = true;
+                    backoff.wait().await;
+                }
                 Err(error) => {
                     tracing::debug!(log = %self.log.name, %error, "failed to renew announcement, retrying");
                     if !error.is_metastore_unavailable() {
@@ -113,6 +129,9 @@ impl Announcer {
                 withdrawn = client.catalog().withdraw(name, epoch).await;
             }
         }
-        withdrawn.map(|()| self.shares.drain(..).for_each(LeaseShare::release))
+        if withdrawn.is_ok() && !self.may_arrive_late {
+            self.shares.drain(..).for_each(LeaseShare::release);
+        }
+        withdrawn
     }
 }

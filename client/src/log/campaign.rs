@@ -2,30 +2,27 @@
 
 use std::fmt;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, FutureExt};
+use futures::future::{BoxFuture, FutureExt, TryFutureExt};
 use inkfast_catalog::access::Right;
+use inkfast_protocol::log::check_name;
 use inkfast_wire::Backoff;
-use tokio::sync::oneshot;
-use tokio::time::timeout;
 
-use super::take_over::check_announcement;
-use super::{Leader, Log, LogWriter};
+use super::take_over::{Request, check_announcement};
+use super::{Log, LogWriter};
 use crate::Error;
 
 /// The backoff after a takeover has failed for a temporary reason.
 const BACKOFF: Backoff = Backoff::from_millis(100, 1000);
-/// After this time, a takeover no longer counts towards the limit of its client.
-const TURN_MAX: Duration = Duration::from_secs(5);
 
 /// A leader election, returned by [`Log::campaign`]. It starts when it is awaited.
 ///
 /// It waits, without a timeout, while the log's writer has an announcement. Then it takes over, unless another
-/// candidate is faster. A writer without an announcement counts as no leader, and is fenced at once.
+/// candidate is faster. A writer without an announcement counts as no leader, and is fenced at once. A writer
+/// that announces itself again before that is left alone.
 ///
 /// Retryable errors are logged and retried, such as too few bookies. It fails only if retrying cannot help, for
 /// example with [`Error::Sealed`] or [`Error::PermissionDenied`]. Drop it to give up.
@@ -105,38 +102,20 @@ impl Candidate {
         }
     }
 
-    /// Waits until this client has few takeovers in progress. When a process fails, its standby would otherwise
-    /// overload the servers with thousands, until all of them time out.
-    async fn turn(&self) -> oneshot::Sender<()> {
-        let (client, (granted, grant), (turn, ended)) =
-            (&self.log.client, oneshot::channel(), oneshot::channel());
-        let turns = Arc::clone(client.campaign_turns());
-        // In a task of its own, so that a campaign that is stuck or not polled holds up no other.
-        client.runtime().spawn(async move {
-            let _permit = turns.acquire().await;
-            if granted.send(()).is_ok() {
-                drop(timeout(TURN_MAX, ended).await);
-            }
-        });
-        // It fails if the client is closed, which the takeover then reports.
-        let _ = grant.await;
-        turn
+    async fn take_vacant_log(&self) -> Result<LogWriter, Error> {
+        self.log.client.runtime().run(self.until_vacant()).await?;
+        let announcement = Some(self.announcement.clone());
+        let request = Request { announcement, lease: self.lease, is_campaign: true, after: None };
+        request.run(self.log.clone()).await
     }
 
-    async fn take_vacant_log(&self) -> Result<LogWriter, Error> {
-        // A new stream starts with the current state, even if that equals the state of the last attempt.
-        let mut leaders = self.log.leaders();
-        let epoch = loop {
-            if let Some(Leader { epoch, announcement: None }) = leaders.next().await.transpose()? {
-                break epoch;
-            }
-        };
-        drop(leaders);
-        let _turn = self.turn().await;
-        let take_over = self.log.take_over().after(epoch).announce(self.announcement.clone());
-        match self.lease {
-            Some(lease) => take_over.with_lease(lease).await,
-            None => take_over.await,
-        }
+    /// Waits until the log may have no leader.
+    async fn until_vacant(&self) -> Result<(), Error> {
+        let Log { client, name, .. } = &self.log;
+        check_name(name).map_err(Error::Invalid)?;
+        // A new subscription starts with the current state, even if that equals the state of the last attempt.
+        let mut is_vacant = client.catalog().subscribe_to_vacancy(name);
+        while !client.while_permitted(name, is_vacant.next().err_into()).await? {}
+        Ok(())
     }
 }

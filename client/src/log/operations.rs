@@ -5,9 +5,10 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast_catalog::METASTORE_BACKOFF;
 use inkfast_catalog::logs::ChangeDetails;
 use inkfast_catalog::roster::RosterEntry;
+use inkfast_metastore::Error as StoreError;
 use inkfast_protocol::log::{
-    LogOperation, LogRequest, LogResponse, LogStep, LogTransaction, VersionedLedger, VersionedLog,
-    check_name, check_new_name,
+    LogError, LogOperation, LogRequest, LogResponse, LogStep, LogTransaction, VersionedLedger,
+    VersionedLog, check_name, check_new_name,
 };
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{LedgerId, LedgerMetadata};
@@ -18,17 +19,23 @@ use super::times::LastSegment;
 use super::{Log, LogOptions};
 use crate::client::{PreparedLedger, new_writer_id};
 use crate::clock::unix_time_ms;
-use crate::{Error, recover};
+use crate::recover::Terms;
+use crate::turn::Turn;
+use crate::{Error, MetastoreError, recover};
 
 /// How many ledgers are read at once.
 const READS_MAX: usize = 16;
 
 /// What a takeover needs besides its requests, and what it has found.
-#[derive(Default)]
 pub(super) struct NewWriter {
     /// The options in force: those of the handle, or else the stored ones.
     pub(super) options: LogOptions,
     pub(super) announcer: Option<Announcer>,
+    pub(super) turn: Turn,
+    /// Whether the takeover must not fence a writer that is announced.
+    pub(super) is_campaign: bool,
+    /// The epoch of the log as it was last read; none if there is no log, or its deletion has begun.
+    pub(super) predecessor: Option<LedgerId>,
 }
 
 /// Runs an operation that creates no ledger to completion, like [`run_with`].
@@ -67,7 +74,8 @@ async fn carry_out<O: LogOperation>(
 ) -> Result<O::Output, Error> {
     check_name(&log.name).map_err(Error::Invalid)?;
     let connections = log.client.bookies().connections();
-    let (begun_at, deadline) = (Instant::now(), connections.deadlines().recovery);
+    let waited = writer.as_ref().map(|writer| writer.turn.waited).unwrap_or_default();
+    let (begun_at, deadline) = (Instant::now() - waited, connections.deadlines().recovery);
     let mut step = operation.begin();
     let mut obstacle = String::new();
     let mut last = None;
@@ -171,6 +179,8 @@ async fn respond(
             let found = catalog.log(&log.name).await?;
             *last = found.as_ref().map(|found| LastSegment::new(&found.value));
             if let Some(writer) = writer {
+                let live = found.as_ref().filter(|found| !found.value.deleting);
+                writer.predecessor = live.map(|found| found.value.epoch);
                 writer.choose_options(log, found.as_ref(), details).await?;
             }
             LogResponse::Log(found)
@@ -186,13 +196,13 @@ async fn respond(
             LogResponse::Ledgers(existing(Box::pin(fenced)).await?.into_iter().collect())
         }
         LogRequest::Recover(ledger) => {
-            if let Some(NewWriter { options, .. }) = writer {
-                // Otherwise the previous writer would be fenced without a successor.
-                log.client.check_ensemble(options.rule()).await?;
-            }
-            let closed = recover(log, *ledger).await?;
+            let since = Instant::now();
+            let closed = match writer {
+                Some(writer) => writer.recover(log, *ledger).await?,
+                None => recover(log, *ledger, Terms::default()).await?,
+            };
             if let Some(last) = last {
-                last.on_closed(closed.first());
+                last.on_closed(closed.first(), since.elapsed());
             }
             LogResponse::Ledgers(closed)
         }
@@ -243,6 +253,29 @@ impl NewWriter {
         Ok(())
     }
 
+    /// Recovers the ledger of the previous writer. A campaign fails instead if that writer is announced.
+    async fn recover(
+        &mut self,
+        log: &Log,
+        ledger: LedgerId,
+    ) -> Result<Vec<VersionedLedger>, Error> {
+        let premise = match self.predecessor.filter(|_| self.is_campaign) {
+            Some(epoch) => {
+                let vacancy = log.client.catalog().vacancy(&log.name, epoch).await?;
+                Some(vacancy.ok_or_else(|| log.error(LogError::Fenced))?)
+            }
+            None => None,
+        };
+        // Otherwise the previous writer would be fenced without a successor.
+        log.client.check_ensemble(self.options.rule()).await?;
+        match recover(log, ledger, Terms { turn: Some(&mut self.turn), premise }).await {
+            Err(Error::Metastore(MetastoreError(StoreError::Conflict { .. }))) => {
+                Err(log.error(LogError::Fenced))
+            }
+            recovered => recovered,
+        }
+    }
+
     async fn commit(
         &mut self,
         log: &Log,
@@ -278,8 +311,12 @@ async fn check_bookies(log: &Log) -> Result<(), Error> {
     Ok(())
 }
 
-async fn recover(log: &Log, ledger: LedgerId) -> Result<Vec<VersionedLedger>, Error> {
-    let recovered = recover::recover(log.client.bookies(), log.client.catalog(), ledger);
+async fn recover(
+    log: &Log,
+    ledger: LedgerId,
+    terms: Terms<'_>,
+) -> Result<Vec<VersionedLedger>, Error> {
+    let recovered = recover::recover(log.client.bookies(), log.client.catalog(), ledger, terms);
     Ok(existing(Box::pin(recovered)).await?.into_iter().collect())
 }
 

@@ -74,7 +74,7 @@ impl Log {
     ) -> Result<(), Error> {
         let catalog = self.client.catalog();
         let mut segment = LastSegment::new(&log.value);
-        segment.on_closed(Some(last));
+        segment.on_closed(Some(last), std::time::Duration::ZERO);
         let (time_ms, next) = (segment.written_at_ms(self).await, catalog.next_ledger_id().await?);
         if let Some(change) = end_last_segment(log, &last.value, next, time_ms) {
             // The new ledger takes its bookies from the last one, which a drain may move meanwhile.

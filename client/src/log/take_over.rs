@@ -14,8 +14,9 @@ use tokio::time::Duration;
 
 use super::announcer::Announcer;
 use super::operations::{NewWriter, run_for};
-use super::{Log, LogWriter, parse_epoch};
+use super::{Log, LogOptions, LogWriter, parse_epoch};
 use crate::Error;
+use crate::turn::Turn;
 
 /// The maximum size of an announcement.
 const ANNOUNCEMENT_BYTES_MAX: usize = 4096;
@@ -25,6 +26,9 @@ const LEASE: Duration = Duration::from_secs(5);
 const LEASE_MIN: Duration = Duration::from_millis(500);
 
 /// A takeover, returned by [`Log::take_over`]. It starts when it is awaited.
+///
+/// A client has at most 128 takeovers and campaigns in progress. Further ones wait, and that time counts towards their
+/// deadline only while none succeeds.
 ///
 /// To take over only when the leader has failed, use [`Log::campaign`].
 ///
@@ -52,11 +56,13 @@ pub struct TakeOver {
 }
 
 #[derive(Debug, Default)]
-struct Request {
+pub(super) struct Request {
     /// The epoch that the log must have.
-    after: Option<Option<u64>>,
-    announcement: Option<Bytes>,
-    lease: Option<Duration>,
+    pub(super) after: Option<Option<u64>>,
+    pub(super) announcement: Option<Bytes>,
+    pub(super) lease: Option<Duration>,
+    /// Whether the takeover fails with [`Error::Fenced`] if the log's writer is announced.
+    pub(super) is_campaign: bool,
 }
 
 impl TakeOver {
@@ -93,7 +99,7 @@ impl Future for TakeOver {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let Self { log, request, running } = &mut *self;
-        let running = running.get_or_insert_with(|| run(log.clone(), mem::take(request)).boxed());
+        let running = running.get_or_insert_with(|| mem::take(request).run(log.clone()).boxed());
         running.as_mut().poll(context)
     }
 }
@@ -119,19 +125,40 @@ pub(super) fn check_announcement(bytes: &Bytes) -> Result<(), Error> {
     Ok(())
 }
 
-async fn run(log: Log, request: Request) -> Result<LogWriter, Error> {
-    let Request { after, announcement, lease } = request;
-    announcement.iter().try_for_each(check_announcement)?;
-    let operation = match after {
-        None => log::TakeOver::new(),
-        Some(epoch) => log::TakeOver::after(epoch.map(parse_epoch).transpose()?),
-    };
-    let announcer =
-        announcement.map(|bytes| Announcer::new(log.clone(), bytes, lease.unwrap_or(LEASE)));
-    let (mut details, mut writer) =
-        (ChangeDetails::default(), NewWriter { announcer, ..NewWriter::default() });
-    let taken =
-        log.needing(&[Right::Write], run_for(&log, operation, &mut details, &mut writer)).await?;
-    let segment = taken.map_err(|error| log.error(error))?;
-    Ok(LogWriter::start(log, segment, details.unwritable, writer))
+impl Request {
+    pub(super) async fn run(self, log: Log) -> Result<LogWriter, Error> {
+        self.announcement.iter().try_for_each(check_announcement)?;
+        let operation = match self.after {
+            None => log::TakeOver::new(),
+            Some(epoch) => log::TakeOver::after(epoch.map(parse_epoch).transpose()?),
+        };
+        // A takeover that is not polled must not keep its turn from the others.
+        let taking = log.client.runtime().run_in_task(self.take(log.clone(), operation).boxed());
+        log.needing(&[Right::Write], taking).await
+    }
+
+    async fn take(self, log: Log, operation: log::TakeOver) -> Result<LogWriter, Error> {
+        let Self { announcement, lease, is_campaign, .. } = self;
+        let deadline = log.client.bookies().connections().deadlines().recovery;
+        let turn = match is_campaign {
+            true => Some(Turn::of_campaign(log.client.takeovers()).await),
+            false => Turn::within(log.client.takeovers(), deadline).await,
+        };
+        let turn = turn.ok_or_else(|| Error::TimedOut {
+            what: format!(
+                "taking over log {} ({deadline:?}): the client's earlier takeovers make no progress; try again",
+                log.name
+            ),
+        })?;
+        let announcer =
+            announcement.map(|bytes| Announcer::new(log.clone(), bytes, lease.unwrap_or(LEASE)));
+        let options = LogOptions::default();
+        let mut writer = NewWriter { options, announcer, turn, is_campaign, predecessor: None };
+        let mut details = ChangeDetails::default();
+        let taken = run_for(&log, operation, &mut details, &mut writer).await?;
+        let NewWriter { options, announcer, turn, .. } = writer;
+        turn.finish();
+        let segment = taken.map_err(|error| log.error(error))?;
+        Ok(LogWriter::start(log, segment, details.unwritable, (options, announcer)))
+    }
 }

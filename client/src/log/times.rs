@@ -4,7 +4,7 @@
 //! previous entry's or the ledger's creation time. It is therefore enough that a ledger's creation time is not
 //! before the log's last record.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use inkfast_protocol::log::{LogMetadata, VersionedLedger, VersionedLog};
 use inkfast_protocol::{EntryId, LedgerState};
@@ -19,16 +19,18 @@ pub(super) struct LastSegment {
     created_at_ms: u64,
     /// Its ledger, once that is closed.
     ledger: Option<VersionedLedger>,
+    /// How long its recovery took.
+    recovery: Duration,
 }
 
 impl LastSegment {
     pub(super) fn new(log: &LogMetadata) -> Self {
-        Self { created_at_ms: log.last().created_at_ms, ledger: None }
+        Self { created_at_ms: log.last().created_at_ms, ledger: None, recovery: Duration::ZERO }
     }
 
     /// Notes the closed ledger of the segment; none if it was deleted.
-    pub(super) fn on_closed(&mut self, ledger: Option<&VersionedLedger>) {
-        self.ledger = ledger.cloned();
+    pub(super) fn on_closed(&mut self, ledger: Option<&VersionedLedger>, recovery: Duration) {
+        (self.ledger, self.recovery) = (ledger.cloned(), recovery);
     }
 
     /// Returns the time of the last record, in milliseconds of Unix time. If the record is unreadable, the current
@@ -40,6 +42,8 @@ impl LastSegment {
         };
         // No log should wait for a writer because of a time.
         let reader = log.client.reader(ledger.clone()).without_patience();
+        // If the recovery was slow, all bookies are, and asking the next one only adds load.
+        let reader = reader.hedging_after(self.recovery);
         match written_at_ms(&reader, last).await {
             Ok(time_ms) => time_ms.unwrap_or_default().max(self.created_at_ms),
             Err(error) => {

@@ -18,7 +18,7 @@ use tokio::task::AbortHandle;
 use super::Log;
 use super::announcer::Announcer;
 use super::chain::Chain;
-use super::operations::{NewWriter, run};
+use super::operations::run;
 use super::records::{self, Records};
 use super::task::{LogTask, failed, watch_fence};
 use crate::write::{Confirmations, NewLedger, PendingAppend, WriterStatus};
@@ -82,7 +82,7 @@ impl LogWriter {
         log: Log,
         segment: OpenSegment,
         unwritable: Vec<UnwritableBookie>,
-        NewWriter { options, announcer }: NewWriter,
+        (options, announcer): (super::LogOptions, Option<Announcer>),
     ) -> Self {
         let OpenSegment { log: known, ledger: created } = segment;
         let (epoch, version) = (known.value.epoch, created.version);

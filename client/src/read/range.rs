@@ -13,7 +13,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::time::Instant;
 
 use super::delivery::{self, Delivery};
-use super::reader::{End, LedgerReader};
+use super::reader::{End, HEDGING_DELAY, LedgerReader};
 use crate::bookies::read_stream::{self, ReadResponse, ReadStream};
 use crate::bookies::{Connections, denial};
 use crate::items::bounds;
@@ -25,9 +25,6 @@ const REQUESTS_MAX: usize = 8192;
 /// How many batches of responses may wait for the driver. Then the streams stop reading from their
 /// bookies.
 const RESPONSES_MAX: usize = 16;
-/// How long a bookie may take to respond at first, before another replica is read. If none is read in that
-/// time, the next tries have four times the patience each, up to [`Deadlines::read`](crate::Deadlines::read).
-const FIRST_PATIENCE: Duration = Duration::from_millis(100);
 /// The backoff after a read has failed for a temporary reason.
 const READ_BACKOFF: Backoff = Backoff::from_millis(100, 100);
 /// The most bytes that are received while the user does not take entries, except for one more
@@ -80,7 +77,7 @@ pub(super) async fn read(
     let mut progress_at = Instant::now();
     let mut backoff = READ_BACKOFF;
     let patience_max = reader.connections.deadlines().read;
-    let mut patience = FIRST_PATIENCE.min(patience_max);
+    let mut patience = reader.hedging_delay.min(patience_max);
     loop {
         let first = next;
         let tried = try_read(reader, &mut next, last, patience, delivery).await;
@@ -321,7 +318,7 @@ fn log_refusals(responses: &[ReadResponse], patience: Duration, asked_last: Opti
     {
         let more = refusals.count();
         // At first, bookies have so little time that a busy one is late now and then.
-        let is_usual = *is_unresponsive && patience <= FIRST_PATIENCE;
+        let is_usual = *is_unresponsive && patience <= HEDGING_DELAY;
         if is_usual || asked_last == Some(*bookie) {
             tracing::debug!(%bookie, %entry, more, %refusal, "replica unreadable, trying another bookie");
         } else {

@@ -20,6 +20,10 @@ const LAC_POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
 /// Polling stops when the interval reaches this: the writer is presumed to have crashed.
 const LAC_POLL_INTERVAL_MAX: Duration = Duration::from_millis(600);
 
+/// How long a bookie may take to respond at first, before another replica is read. If none is read in that
+/// time, the next tries have four times the patience each, up to [`Deadlines::read`](crate::Deadlines::read).
+pub(super) const HEDGING_DELAY: Duration = Duration::from_millis(100);
+
 /// Reads a ledger: a range of entries with [`read`](Self::read), or entries as they are written with
 /// [`tail`](Self::tail).
 ///
@@ -31,6 +35,8 @@ pub struct LedgerReader {
     pub(super) catalog: Catalog,
     /// How long a read tries again while it gets no new entry.
     pub(super) patience: Duration,
+    /// How long a bookie may take to respond at first, before another replica is read.
+    pub(super) hedging_delay: Duration,
     /// Restricts range reads to the replica at a place, which this bookie is missing.
     pub(super) replica: Option<(usize, BookieId)>,
     known: Arc<Mutex<Known>>,
@@ -62,7 +68,7 @@ impl LedgerReader {
     ) -> Self {
         let known = Arc::new(Mutex::new(Known { metadata, confirmed: None, written: None }));
         let patience = connections.deadlines().quorum;
-        Self { connections, catalog, patience, replica: None, known }
+        Self { connections, catalog, patience, hedging_delay: HEDGING_DELAY, replica: None, known }
     }
 
     /// Makes range reads return only what a bookie needs for a place: its share of the entries that are not lost.
@@ -75,6 +81,11 @@ impl LedgerReader {
     #[doc(hidden)]
     pub fn without_patience(self) -> Self {
         Self { patience: Duration::ZERO, ..self }
+    }
+
+    /// Lets range reads wait at least this long for a bookie before they ask another one.
+    pub(crate) fn hedging_after(self, delay: Duration) -> Self {
+        Self { hedging_delay: self.hedging_delay.max(delay), ..self }
     }
 
     /// Returns the ledger's id.
@@ -108,6 +119,30 @@ impl LedgerReader {
             end = self.find_end().await?;
         }
         Ok(end.last)
+    }
+
+    /// Returns the bookies in the client's rack, without those that lack the latest entries known to be confirmed.
+    pub(super) async fn caught_up_near(&self) -> Vec<BookieId> {
+        let (metadata, end) = (self.metadata(), self.known_end());
+        let mut caught_up = Vec::new();
+        // With striping, a bookie does not store every entry.
+        let skipped =
+            (metadata.replication.ensemble() - metadata.replication.write_quorum()) as u64;
+        for bookie in self.connections.registry().near(&metadata) {
+            let is_written = !end.is_closed && metadata.last_fragment().ensemble.contains(&bookie);
+            let has_all =
+                |written| EntryId::after(written).get() + skipped >= EntryId::after(end.last).get();
+            if !is_written
+                || self
+                    .connections
+                    .end_on(bookie, metadata.ledger)
+                    .await
+                    .is_ok_and(|it| has_all(it.written))
+            {
+                caught_up.push(bookie);
+            }
+        }
+        caught_up
     }
 
     pub(super) fn versioned_metadata(&self) -> VersionedLedger {

@@ -8,7 +8,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::OpenTail;
 use inkfast_protocol::tail::{Tail, TailAction, TailError};
-use inkfast_protocol::{Entry, EntryId, LedgerId, MetadataVersion};
+use inkfast_protocol::{BookieId, Entry, EntryId, LedgerId, MetadataVersion};
 use inkfast_wire::Backoff;
 use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant, sleep_until};
@@ -18,6 +18,7 @@ use super::metadata_watch::MetadataWatch;
 use super::range;
 use super::reader::LedgerReader;
 use super::stripe::Stripe;
+use super::witness::{self, Witness};
 use crate::bookies::denial;
 use crate::bookies::push_stream::{self, PushEvent, PushEvents, PushStream};
 use crate::{Error, Items};
@@ -38,7 +39,7 @@ const OVERDUE: Duration = Duration::from_secs(30);
 /// After how long without an event all bookies are asked for their last add confirmed. The ones
 /// that push may have lost the connection to the writer.
 const QUIET: Duration = Duration::from_secs(10);
-/// How often a tail returns to the bookies in its rack, if it has left them.
+/// How often a tail returns to the bookies in its rack, if it has left them and they have caught up.
 const NEAR_INTERVAL: Duration = Duration::from_secs(10);
 
 impl LedgerReader {
@@ -120,6 +121,7 @@ struct TailDriver {
     quiet_since: Instant,
     /// When to look for bookies in the client's rack again.
     near_at: Instant,
+    witness: Witness,
 }
 
 /// The next entry for the user: it is confirmed, and has not come.
@@ -139,6 +141,7 @@ enum Response {
     Metadata(Result<VersionedLedger, Error>),
     LastConfirmed(Result<(), Error>),
     Permission(Result<(), Error>),
+    Near(Vec<BookieId>),
 }
 
 impl TailDriver {
@@ -154,6 +157,7 @@ impl TailDriver {
             metadata_watch: MetadataWatch::start(reader.catalog.clone(), ledger, version),
             stripes: stripes.collect(),
             near_at: Instant::now() + NEAR_INTERVAL,
+            witness: Witness::default(),
             tail: Tail::with_near(metadata, from, near),
             reader,
             ledger,
@@ -182,6 +186,11 @@ impl TailDriver {
                 while !ready.is_empty() && delivery.send(next_batch(&mut ready)).await.is_ok() {}
                 return ended;
             }
+            self.witness.choose_from(
+                self.tail.witnesses(),
+                (&self.reader.connections, self.ledger),
+                &self.event,
+            );
             self.note_awaited();
             let alarm_at = self.alarm_at();
             tokio::select! {
@@ -264,6 +273,14 @@ impl TailDriver {
 
     fn on_events(&mut self, PushEvents { stream, events }: PushEvents) {
         let ledger = self.ledger;
+        if stream == witness::STREAM {
+            if let Some(PushEvent::Confirmed(confirmed)) =
+                events.iter().rfind(|it| matches!(it, PushEvent::Confirmed(_)))
+            {
+                self.tail.on_confirmed(*confirmed);
+            }
+            return;
+        }
         if let Some((_, bookie)) = self.tail.source_of(stream) {
             let entries = events.iter().filter_map(|event| match event {
                 PushEvent::Entry(entry) => Some(entry),
@@ -306,7 +323,9 @@ impl TailDriver {
     fn prefer_near(&mut self) {
         if self.near_at <= self.quiet_since {
             self.near_at = self.quiet_since + NEAR_INTERVAL;
-            self.tail.on_near(self.reader.connections.registry().near(&self.reader.metadata()));
+            let reader = self.reader.clone();
+            self.requests
+                .push(Box::pin(async move { Response::Near(reader.caught_up_near().await) }));
         }
     }
 
@@ -344,6 +363,7 @@ impl TailDriver {
                     read => return self.on_metadata(read),
                 }
             }
+            Response::Near(near) => self.tail.on_near(near),
             Response::Permission(outcome) => {
                 self.is_confirming_denial = false;
                 outcome?;

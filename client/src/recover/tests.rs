@@ -1,8 +1,8 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use inkfast_protocol::LedgerState;
 use inkfast_protocol::messages::{Fence, FenceStatus, Read, kind};
+use inkfast_protocol::{LedgerState, Refusal};
 use inkfast_wire::{Frame, Peer, Service, Stream};
 use tokio::time::{Duration, timeout};
 
@@ -89,7 +89,8 @@ async fn recover_from(
     let (bookies, catalog) =
         test_bookie::start(bookie.clone(), deadlines, Budgets::default()).await;
     let ledger = test_ledger::create_ledger(&catalog).await.value.ledger;
-    let recovered = timeout(PATIENCE, recover(&bookies, &catalog, ledger)).await.unwrap();
+    let recovered =
+        timeout(PATIENCE, recover(&bookies, &catalog, ledger, Terms::default())).await.unwrap();
     let fencing = bookie.fencing.lock().unwrap().clone();
     (recovered, fencing)
 }

@@ -304,6 +304,9 @@ fn config(snapshot_entries: u64, timing: Timing) -> Result<openraft::Config, Sta
         election_timeout_min: ms(election_timeout_min),
         election_timeout_max: ms(election_timeout_max),
         enable_pre_vote: Some(true),
+        // A follower refuses votes while it gets heartbeats. So a leader without a majority pauses them, or it would keep
+        // the connected members from electing another one (openraft#2080).
+        quorum_loss_probe_interval: Some(ms(2 * election_timeout_max)),
         max_payload_entries: PAYLOAD_ENTRIES,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshot_entries),
         // `purge_log` purges, and openraft by itself never does. openraft's own policy could move the

@@ -88,8 +88,8 @@ use std::time::Duration;
 use futures::future::{BoxFuture, FutureExt};
 use inkfast_disk::Disks;
 use inkfast_wire::{
-    DEFAULT_MAX_CLIENTS, Endpoint, Identity, Net, Role, ServerConfig, check_listen_address,
-    loopback_warning, serve_with,
+    ClientLimits, DEFAULT_MAX_CLIENTS, Endpoint, Identity, Net, Role, ServerConfig,
+    check_listen_address, loopback_warning, serve_with,
 };
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -244,8 +244,9 @@ impl MetastoreServer {
             tasks.spawn(moved_members::find(addresses, transport, consensus.clone()));
         }
         let backup_failure = Arc::clone(&service.backup_failure);
-        let max_clients = options.max_clients.unwrap_or(DEFAULT_MAX_CLIENTS);
-        tasks.spawn(serve_with(endpoint.clone(), service, max_clients));
+        let total = options.max_clients.unwrap_or(DEFAULT_MAX_CLIENTS);
+        let clients = ClientLimits { total, per_name: options.max_clients_per_name };
+        tasks.spawn(serve_with(endpoint.clone(), service, clients));
         tracing::info!(%address, cluster = %local.identity.cluster, "metastore started");
         tokio::select! {
             joined = membership::join(&local, &endpoint, &storage, config.join) => joined?,

@@ -18,6 +18,8 @@ pub(crate) struct MemberMetrics {
     id: Uuid,
     pub(crate) change_seconds: Histogram,
     pub(crate) expired_leases: Counter,
+    pub(crate) queue: QueueMetrics,
+    slowdown: Gauge,
     leading: Gauge,
     term: Gauge,
     members: Gauge,
@@ -25,6 +27,13 @@ pub(crate) struct MemberMetrics {
     applied_index: Gauge,
     free_bytes: Gauge,
     capacity_bytes: Gauge,
+}
+
+/// The metrics of a member's queues of requests.
+#[derive(Clone)]
+pub(crate) struct QueueMetrics {
+    pub(crate) wait_seconds: Histogram,
+    pub(crate) refusals: Counter,
 }
 
 impl MemberMetrics {
@@ -35,6 +44,11 @@ impl MemberMetrics {
             id,
             change_seconds: histogram!("inkfast_metastore_change_seconds", &labels),
             expired_leases: counter!("inkfast_metastore_expired_leases_total", &labels),
+            queue: QueueMetrics {
+                wait_seconds: histogram!("inkfast_metastore_queue_seconds", &labels),
+                refusals: counter!("inkfast_metastore_refused_requests_total", &labels),
+            },
+            slowdown: gauge!("inkfast_metastore_slowdown", &labels),
             leading: gauge!("inkfast_metastore_leading", &labels),
             term: gauge!("inkfast_metastore_term", &labels),
             members: gauge!("inkfast_metastore_members", &labels),
@@ -45,7 +59,8 @@ impl MemberMetrics {
         }
     }
 
-    pub(crate) fn publish(&self, status: &ConsensusStatus) {
+    pub(crate) fn publish(&self, status: &ConsensusStatus, slowdown: u32) {
+        self.slowdown.set(slowdown);
         self.leading.set(f64::from(u8::from(status.leader == Some(self.id))));
         self.term.set(status.term as f64);
         self.members.set(status.members.len() as f64);
@@ -60,6 +75,19 @@ impl MemberMetrics {
 }
 
 fn describe() {
+    describe_histogram!(
+        "inkfast_metastore_queue_seconds",
+        Unit::Seconds,
+        "Time for which requests wait in the member before they are executed or refused"
+    );
+    describe_counter!(
+        "inkfast_metastore_refused_requests_total",
+        "Requests that were refused as busy, and that their clients retry"
+    );
+    describe_gauge!(
+        "inkfast_metastore_slowdown",
+        "Factor by which Raft's timeouts are extended because members respond slowly; normally 1"
+    );
     describe_histogram!(
         "inkfast_metastore_change_seconds",
         Unit::Seconds,

@@ -40,6 +40,7 @@ pub struct Options {
     pub(crate) min_free: Option<MinFree>,
     pub(crate) guard: Option<&'static dyn Guard>,
     pub(crate) max_clients: Option<usize>,
+    pub(crate) max_clients_per_name: Option<usize>,
     pub(crate) rack: Option<&'static str>,
 }
 
@@ -78,6 +79,13 @@ impl Options {
     #[must_use]
     pub const fn with_max_clients(mut self, max_clients: usize) -> Self {
         self.max_clients = Some(max_clients);
+        self
+    }
+
+    /// Sets the maximum number of concurrent connections of clients with the same certificate name. Unlimited by default.
+    #[must_use]
+    pub const fn with_max_clients_per_name(mut self, max_clients: Option<usize>) -> Self {
+        self.max_clients_per_name = max_clients;
         self
     }
 

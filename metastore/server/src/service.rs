@@ -11,7 +11,6 @@ use inkfast_metastore::state::{
 use inkfast_metastore::validation::{check_address, check_key, check_operation, check_scan};
 use inkfast_metastore::{Error, MemberReport, MemberStatus};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
@@ -20,10 +19,12 @@ mod disk_probe;
 mod disk_space;
 mod eras;
 mod leases;
+mod queue;
 mod senders;
 mod streams;
 
 use authorization::Caller;
+use queue::FairQueue;
 use senders::UnknownSenders;
 
 use crate::consensus::Consensus;
@@ -35,10 +36,9 @@ use crate::storage::Storage;
 use crate::storage::identity::LocalMember;
 use crate::storage::state_store::StateStore;
 
-/// The most keep-alives of clients in progress. Further ones wait.
-const CLIENT_KEEP_ALIVES_MAX: usize = 64;
-/// The most reads in progress. Further callers wait.
+/// The most reads and the most changes in progress. Further ones wait in a [`FairQueue`].
 const READS_MAX: usize = 64;
+const CHANGES_MAX: usize = 1024;
 /// How often the gauges are refreshed.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -51,10 +51,8 @@ pub(crate) struct MetastoreService {
     consensus: Consensus,
     leases: Arc<Mutex<LeaseDeadlines>>,
     feed: ChangeFeed,
-    /// The budget of [`READS_MAX`].
-    reads: Arc<Semaphore>,
-    /// The budget of [`CLIENT_KEEP_ALIVES_MAX`].
-    client_keep_alives: Arc<Semaphore>,
+    reads: FairQueue,
+    changes: FairQueue,
     clock: Arc<Mutex<CommandClock>>,
     eras: eras::Eras,
     unknown_senders: UnknownSenders,
@@ -101,16 +99,17 @@ impl MetastoreService {
             Consensus::start(storage, state_machine, transport.clone(), &local.address).await?;
         // No term is 0, so the first command sets the clock.
         let clock = CommandClock { term: 0, started_at: Instant::now(), started_ms: 0 };
+        let metrics = MemberMetrics::new(local.identity.id);
         let service = Self {
-            metrics: MemberMetrics::new(local.identity.id),
             local,
             transport,
             store,
             consensus: consensus.clone(),
             leases,
             feed,
-            reads: Arc::new(Semaphore::new(READS_MAX)),
-            client_keep_alives: Arc::new(Semaphore::new(CLIENT_KEEP_ALIVES_MAX)),
+            reads: FairQueue::new(READS_MAX, metrics.queue.clone()),
+            changes: FairQueue::new(CHANGES_MAX, metrics.queue.clone()),
+            metrics,
             clock: Arc::new(Mutex::new(clock)),
             unknown_senders: UnknownSenders::default(),
             disk_fault: Arc::default(),
@@ -125,7 +124,7 @@ impl MetastoreService {
     /// Publishes the state of the consensus as metrics, until it is dropped. It never waits for the disk.
     pub(crate) async fn publish_metrics(self) {
         loop {
-            self.metrics.publish(&self.consensus.status());
+            self.metrics.publish(&self.consensus.status(), self.consensus.slowdown());
             sleep(PUBLISH_INTERVAL).await;
         }
     }

@@ -28,8 +28,11 @@ pub struct Backup {
 }
 
 impl Backup {
-    pub(super) async fn begin(leader: &Arc<Leader>) -> Result<Self, Error> {
-        let opened = leader.open(Request::Backup, BEGIN_TIMEOUT).await?;
+    pub(super) async fn begin(
+        leader: &Arc<Leader>,
+        window: &Arc<inkfast_wire::Window>,
+    ) -> Result<Self, Error> {
+        let opened = leader.open(window, Request::Backup, BEGIN_TIMEOUT).await?;
         let first = opened.answer.piece()?;
         Ok(Self { stream: opened.stream, ended: first.is_empty(), first: Some(first) })
     }

@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::members::{Member, Members};
+use super::overload::Overload;
 use super::{AbortOnDrop, REFUSALS_MAX, jittered};
 use crate::error::Error;
 use crate::status::MemberStatus;
@@ -38,6 +39,7 @@ pub(super) struct Leader {
     denial: Mutex<Option<String>>,
     /// The era of the latest commit.
     pub(super) era: AtomicU64,
+    pub(super) overload: Overload,
 }
 
 /// The leader, as far as it is known.
@@ -92,6 +94,7 @@ impl Leader {
             search: Mutex::new(search),
             denial: Mutex::default(),
             era: AtomicU64::new(0),
+            overload: Overload::default(),
         }
     }
 

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use inkfast_wire::{Connection, Error as WireError, Frame, Stream, denied};
+use inkfast_wire::{Connection, Error as WireError, Frame, Stream, Window, denied};
 use tokio::time::{Instant, timeout};
 
 use super::leader::{Leader, Refusals, is_refusal};
 use super::members::Member;
-use super::{BACKOFF, REFUSALS_MAX};
+use super::{AbortOnDrop, BACKOFF, REFUSALS_MAX};
 use crate::command::Answer;
-use crate::error::Error;
+use crate::error::{BUSY, Error};
 use crate::messages::{Request, answer_from_frame, encode_request, era_in};
 
 /// The number of attempts before the backoff starts.
@@ -35,6 +35,8 @@ struct PendingRequest {
     /// Whether more answers follow on the same stream.
     keeps_stream: bool,
     timeout: Duration,
+    /// Whether it bypasses the window, the shared backoff and other streams.
+    is_urgent: bool,
     /// Whether it is a write.
     changes: bool,
     /// Whether a member may have applied the write, without an answer.
@@ -46,27 +48,57 @@ struct PendingRequest {
 type Reply = (Result<Answer, Error>, Option<Stream>);
 
 impl Leader {
-    /// Sends a request to the leader, and retries until there is an answer or the time is up.
+    /// Sends a request to the leader once the window has room, and retries until there is an answer or the time is up.
     pub(super) async fn ask(
+        self: &Arc<Self>,
+        window: &Arc<Window>,
+        request: Request,
+        limit: Duration,
+    ) -> Result<Answer, Error> {
+        let pending = PendingRequest::new(request, false, limit);
+        let (_, _, (answer, _)) = pending.complete_in(self, window).await?;
+        answer
+    }
+
+    /// Sends a read like [`ask`](Self::ask). The caller has a slot.
+    pub(super) async fn read(
+        self: &Arc<Self>,
+        frame: Frame,
+        limit: Duration,
+    ) -> Result<Answer, Error> {
+        let (_, (answer, _)) = PendingRequest::of_read(frame, limit).complete(self, limit).await?;
+        answer
+    }
+
+    /// Returns why requests get no answer.
+    pub(super) fn describe(&self) -> String {
+        let members = self.members().describe();
+        if self.overload.is_recent() { format!("{BUSY} ({members})") } else { members }
+    }
+
+    /// Sends a request that concerns liveness like [`ask`](Self::ask), but ahead of all others.
+    pub(super) async fn ask_urgently(
         self: &Arc<Self>,
         request: Request,
         limit: Duration,
     ) -> Result<Answer, Error> {
-        let mut pending = PendingRequest::new(request, false, limit);
-        let (_, (answer, _)) = pending.complete(self).await?;
+        let mut pending =
+            PendingRequest { is_urgent: true, ..PendingRequest::new(request, false, limit) };
+        let (_, (answer, _)) = pending.complete(self, limit).await?;
         answer
     }
 
     /// Sends a request like [`ask`](Self::ask), and returns the stream of the further answers.
     pub(super) async fn open(
         self: &Arc<Self>,
+        window: &Arc<Window>,
         request: Request,
         limit: Duration,
     ) -> Result<OpenedStream, Error> {
-        let mut pending = PendingRequest::new(request, true, limit);
-        let (member, (answer, stream)) = pending.complete(self).await?;
+        let pending = PendingRequest::new(request, true, limit);
+        let (connection, member, (answer, stream)) = pending.complete_in(self, window).await?;
         let answer = answer?;
-        match (stream, pending.connection) {
+        match (stream, connection) {
             (Some(stream), Some(connection)) => {
                 Ok(OpenedStream { answer, stream, connection, member })
             }
@@ -146,19 +178,53 @@ impl Leader {
 impl PendingRequest {
     fn new(request: Request, keeps_stream: bool, timeout: Duration) -> Self {
         let changes = request.changes();
-        let frame = encode_request(request);
-        Self { frame, keeps_stream, timeout, changes, may_be_applied: false, connection: None }
+        Self { keeps_stream, changes, ..Self::of_read(encode_request(request), timeout) }
+    }
+
+    const fn of_read(frame: Frame, timeout: Duration) -> Self {
+        Self {
+            frame,
+            keeps_stream: false,
+            timeout,
+            is_urgent: false,
+            changes: false,
+            may_be_applied: false,
+            connection: None,
+        }
+    }
+
+    /// Waits for a slot, and completes the request. The slot is kept during retries, so that their number is limited too.
+    async fn complete_in(
+        mut self,
+        leader: &Arc<Leader>,
+        window: &Arc<Window>,
+    ) -> Result<(Option<Connection>, Arc<Member>, Reply), Error> {
+        let (leader, window, limit) = (Arc::clone(leader), Arc::clone(window), self.timeout);
+        let mut task = AbortOnDrop(tokio::spawn(async move {
+            let entered = window.enter_within(limit).await;
+            let (_slot, used) = entered.ok_or_else(|| Error::unavailable(leader.describe()))?;
+            let (member, reply) = self.complete(&leader, limit - used).await?;
+            window.note_progress();
+            Ok((self.connection, member, reply))
+        }));
+        let ended =
+            |_| Error::TimedOut { timeout: limit, why: "the runtime is shutting down".into() };
+        (&mut task.0).await.map_err(ended)?
     }
 
     /// Returns the answer, and the member that gave it.
-    async fn complete(&mut self, leader: &Arc<Leader>) -> Result<(Arc<Member>, Reply), Error> {
+    async fn complete(
+        &mut self,
+        leader: &Arc<Leader>,
+        time_left: Duration,
+    ) -> Result<(Arc<Member>, Reply), Error> {
         let limit = self.timeout;
-        let denial = match timeout(limit, self.retry(leader)).await {
+        let denial = match timeout(time_left, self.retry(leader)).await {
             Ok(Some(responded)) => return Ok(responded),
             Ok(None) => leader.denial(),
             Err(_) => None,
         };
-        let why = leader.members().describe();
+        let why = leader.describe();
         Err(if self.may_be_applied {
             Error::TimedOut { timeout: limit, why }
         } else {
@@ -171,6 +237,9 @@ impl PendingRequest {
     async fn retry(&mut self, leader: &Arc<Leader>) -> Option<(Arc<Member>, Reply)> {
         let mut backoff = BACKOFF;
         for attempt in 1_u32.. {
+            if !self.is_urgent {
+                leader.overload.wait().await;
+            }
             let member = leader.find().await?;
             match leader.unless_leader_moves(&member, self.exchange(leader, &member)).await {
                 Some(Ok((Err(Error::NotLeader { leader: named }), _))) => {
@@ -203,7 +272,8 @@ impl PendingRequest {
             let ended = || WireError::Lost { why: "the member closed the stream".into() };
             (stream.receiver.next().await?.ok_or_else(ended)?, Some(stream))
         } else {
-            (connection.request(self.frame.clone(), self.timeout).await?, None)
+            let (frame, priority) = (self.frame.clone(), i32::from(self.is_urgent));
+            (connection.request_with_priority(frame, self.timeout, priority).await?, None)
         };
         let frame = answer;
         let answer =
@@ -211,7 +281,11 @@ impl PendingRequest {
         if let Ok(Answer::Committed(_)) = answer {
             leader.era.store(era_in(&frame), Ordering::Relaxed);
         }
-        if matches!(answer, Err(Error::NotLeader { .. })) {
+        let is_busy = answer.as_ref().is_err_and(Error::is_busy);
+        if is_busy {
+            leader.overload.on_refusal();
+        }
+        if is_busy || matches!(answer, Err(Error::NotLeader { .. })) {
             self.may_be_applied = before;
         }
         let answer = answer.map_err(|error| match error.denial() {

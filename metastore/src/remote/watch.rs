@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use inkfast_wire::Error as WireError;
+use inkfast_wire::{Error as WireError, Window};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
@@ -33,6 +33,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// The parts that all watches of a client share.
 pub(super) struct WatchContext {
     leader: Arc<Leader>,
+    window: Arc<Window>,
     /// How long a watch waits for a leader before it fails.
     timeout: Duration,
     permits: Arc<Semaphore>,
@@ -69,9 +70,9 @@ struct OpenWatch {
 }
 
 impl WatchContext {
-    pub(super) fn new(leader: Arc<Leader>, timeout: Duration) -> Self {
+    pub(super) fn new(leader: Arc<Leader>, window: Arc<Window>, timeout: Duration) -> Self {
         let permits = Arc::new(Semaphore::new(WATCHES_MAX));
-        Self { leader, timeout, permits, heartbeat: Mutex::default() }
+        Self { leader, window, timeout, permits, heartbeat: Mutex::default() }
     }
 
     /// Returns whether further watches should use a relay.
@@ -97,7 +98,7 @@ impl WatchContext {
                 sleep(jittered(HEARTBEAT_INTERVAL)).await;
                 let read = Request::Get { key: UNUSED_KEY.into(), stale: false };
                 // The result does not matter: a request without an answer searches for the leader.
-                let _ = leader.ask(read, timeout).await;
+                let _ = leader.ask_urgently(read, timeout).await;
             }
         })));
         *heartbeat = Arc::downgrade(&running);
@@ -146,10 +147,10 @@ impl RemoteWatch {
     async fn opened(&mut self) -> Result<&mut OpenWatch, Error> {
         if let State::Closed = self.state {
             let leader = self.context.leader.clone();
-            let timeout = self.context.timeout;
+            let (window, timeout) = (self.context.window.clone(), self.context.timeout);
             let request = Request::Watch { prefix: self.prefix.clone(), after: self.seen };
             let mut task = JoinSet::new();
-            task.spawn(async move { leader.open(request, timeout).await });
+            task.spawn(async move { leader.open(&window, request, timeout).await });
             self.state = State::Opening(task);
         }
         if let State::Opening(task) = &mut self.state {

@@ -1,7 +1,7 @@
 //! The deadlines of leases, in memory.
 //!
 //! The state stores the leases and their TTLs, and determines whether a lease exists. A keep-alive
-//! only moves the deadline in memory, so it costs no write. A restart renews every lease for its
+//! only moves the deadline in memory, so it needs no disk. A restart renews every lease for its
 //! full TTL.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,13 +10,28 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::keys::LeaseId;
-use crate::state::{self, Rows, StateError, lease_ttl};
+use crate::state::{self, Rows, StateError, lease_terms};
 
 /// The deadlines of all leases.
 #[derive(Debug, Default)]
 pub struct LeaseDeadlines {
-    by_lease: BTreeMap<LeaseId, (Duration, Instant)>,
+    by_lease: BTreeMap<LeaseId, Lease>,
     by_deadline: BTreeSet<(Instant, LeaseId)>,
+}
+
+/// What the state stores of a lease.
+#[derive(Debug)]
+pub struct LeaseTerms {
+    pub(super) ttl: Duration,
+    pub(super) owner: Option<String>,
+}
+
+#[derive(Debug)]
+struct Lease {
+    terms: LeaseTerms,
+    deadline: Instant,
+    /// The keep-alives that have arrived, and have no response yet.
+    holds: usize,
 }
 
 impl LeaseDeadlines {
@@ -36,52 +51,66 @@ impl LeaseDeadlines {
         lease: LeaseId,
         now: Instant,
     ) -> Result<(), StateError> {
-        self.end(lease);
-        if let Some(ttl) = lease_ttl(rows, lease)? {
-            self.begin(lease, ttl, now);
-        }
+        self.set(lease, lease_terms(rows, lease)?, now);
         Ok(())
     }
 
+    /// Like [`update`](Self::update), with what was read from the state.
+    pub fn set(&mut self, id: LeaseId, terms: Option<LeaseTerms>, now: Instant) {
+        let holds = self.end(id).map_or(0, |lease| lease.holds);
+        if let Some(terms) = terms {
+            self.begin(id, Lease { terms, deadline: now, holds }, now);
+        }
+    }
+
     /// Renews a lease for its full TTL. Returns false if it does not exist.
-    pub fn keep_alive(&mut self, lease: LeaseId, now: Instant) -> bool {
-        let Some((ttl, _)) = self.end(lease) else {
-            return false;
+    pub fn keep_alive(&mut self, id: LeaseId, now: Instant) -> bool {
+        self.end(id).map(|lease| self.begin(id, lease, now)).is_some()
+    }
+
+    /// Keeps a lease from expiring until it is [released](Self::release). Returns false if it does not exist, or
+    /// belongs to another certificate than the one with this name. Without a name, the owner does not matter.
+    pub fn hold(&mut self, id: LeaseId, name: Option<&str>) -> bool {
+        let may_use = |lease: &&mut Lease| {
+            lease.terms.owner.as_deref().zip(name).is_none_or(|(owner, name)| owner == name)
         };
-        self.begin(lease, ttl, now);
-        true
+        self.by_lease.get_mut(&id).filter(may_use).map(|lease| lease.holds += 1).is_some()
+    }
+
+    /// Ends a [hold](Self::hold), and renews the lease for its full TTL.
+    pub fn release(&mut self, id: LeaseId, now: Instant) {
+        if let Some(lease) = self.end(id) {
+            self.begin(id, Lease { holds: lease.holds.saturating_sub(1), ..lease }, now);
+        }
     }
 
     /// Renews every lease for its full TTL.
     pub fn restart(&mut self, now: Instant) {
         self.by_deadline.clear();
-        for (lease, (ttl, _)) in std::mem::take(&mut self.by_lease) {
-            self.begin(lease, ttl, now);
+        for (id, lease) in std::mem::take(&mut self.by_lease) {
+            self.begin(id, lease, now);
         }
     }
 
     /// Removes and returns the expired leases. The caller must revoke them in the state.
     pub fn take_expired(&mut self, now: Instant) -> Vec<LeaseId> {
-        let mut expired = Vec::new();
-        while let Some((deadline, lease)) = self.by_deadline.first().copied()
-            && deadline <= now
-        {
-            self.end(lease);
-            expired.push(lease);
-        }
+        let due = self.by_deadline.iter().take_while(|(deadline, _)| *deadline <= now);
+        let expired: Vec<_> =
+            due.map(|(_, id)| *id).filter(|id| self.by_lease[id].holds == 0).collect();
+        expired.iter().for_each(|id| drop(self.end(*id)));
         expired
     }
 
-    fn begin(&mut self, lease: LeaseId, ttl: Duration, now: Instant) {
-        let deadline = now + ttl;
-        self.by_lease.insert(lease, (ttl, deadline));
-        self.by_deadline.insert((deadline, lease));
+    fn begin(&mut self, id: LeaseId, lease: Lease, now: Instant) {
+        let deadline = now + lease.terms.ttl;
+        self.by_lease.insert(id, Lease { deadline, ..lease });
+        self.by_deadline.insert((deadline, id));
     }
 
-    fn end(&mut self, lease: LeaseId) -> Option<(Duration, Instant)> {
-        let (ttl, deadline) = self.by_lease.remove(&lease)?;
-        self.by_deadline.remove(&(deadline, lease));
-        Some((ttl, deadline))
+    fn end(&mut self, id: LeaseId) -> Option<Lease> {
+        let lease = self.by_lease.remove(&id)?;
+        self.by_deadline.remove(&(lease.deadline, id));
+        Some(lease)
     }
 }
 

@@ -28,9 +28,32 @@ const UNVALIDATED_HANDSHAKES_MAX: usize = 32;
 const ADDRESS_HANDSHAKES_MAX: usize = 96;
 const HANDSHAKES_MAX: usize = 512;
 
+/// The limits on the client connections to a server.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientLimits {
+    /// The limit for all clients together.
+    pub total: usize,
+    /// The limit for the clients with one certificate name, if there is one.
+    pub per_name: Option<usize>,
+}
+
+impl From<usize> for ClientLimits {
+    fn from(total: usize) -> Self {
+        Self { total, per_name: None }
+    }
+}
+
+/// The slot of a connection, released on drop.
+pub(crate) struct Slot {
+    _permit: OwnedSemaphorePermit,
+    _name: Option<Arc<()>>,
+}
+
 /// The connection slots. Each role has its own.
 pub(crate) struct ConnectionLimits {
-    max_clients: usize,
+    clients: ClientLimits,
+    /// Each slot of a client holds a reference for its name, if names are limited.
+    names: Mutex<BTreeMap<String, Arc<()>>>,
     /// The free slots, in the order of [`Role::ALL`].
     free: [Arc<Semaphore>; Role::ALL.len()],
     health_checks: Arc<Semaphore>,
@@ -39,12 +62,12 @@ pub(crate) struct ConnectionLimits {
 }
 
 impl ConnectionLimits {
-    pub(crate) fn new(max_clients: usize) -> Self {
-        let max_clients = max_clients.min(Semaphore::MAX_PERMITS);
+    pub(crate) fn new(clients: ClientLimits) -> Self {
+        let max_clients = clients.total.min(Semaphore::MAX_PERMITS);
         let slots = |role| if role == Role::Client { max_clients } else { OTHERS_MAX };
         let free = Role::ALL.map(|role| Arc::new(Semaphore::new(slots(role))));
         let health_checks = Arc::new(Semaphore::new(HEALTH_CHECKS_MAX));
-        Self { max_clients, free, health_checks, frames: Mutex::default() }
+        Self { clients, names: Mutex::default(), free, health_checks, frames: Mutex::default() }
     }
 
     /// Returns the budget for incomplete frames that all connections with a certificate share.
@@ -58,22 +81,36 @@ impl ConnectionLimits {
         })
     }
 
-    /// Takes a connection slot, which is released when the permit is dropped. The error is the
-    /// reason for rejecting the peer.
-    pub(crate) fn take_slot(
-        &self,
-        role: Role,
-        is_health_check: bool,
-    ) -> Result<OwnedSemaphorePermit, String> {
+    /// Takes a connection slot. The error is the reason for rejecting the peer.
+    pub(crate) fn take_slot(&self, peer: &PeerName, is_health_check: bool) -> Result<Slot, String> {
         if is_health_check && let Ok(slot) = Arc::clone(&self.health_checks).try_acquire_owned() {
-            return Ok(slot);
+            return Ok(Slot { _permit: slot, _name: None });
         }
+        let limit = self.clients.per_name.filter(|_| peer.role == Role::Client);
+        let name = limit.map(|limit| self.count_name(&peer.name, limit)).transpose()?;
+        Ok(Slot { _permit: self.take_permit(peer.role)?, _name: name })
+    }
+
+    fn count_name(&self, name: &str, limit: usize) -> Result<Arc<()>, String> {
+        let mut names = self.names.lock();
+        names.retain(|_, count| Arc::strong_count(count) > 1);
+        let count = names.entry(name.to_owned()).or_default();
+        if Arc::strong_count(count) > limit {
+            return Err(format!(
+                "too many clients with the certificate '{name}' are connected: the limit is \
+                 --max-clients-per-name {limit}"
+            ));
+        }
+        Ok(Arc::clone(count))
+    }
+
+    fn take_permit(&self, role: Role) -> Result<OwnedSemaphorePermit, String> {
         let free = Arc::clone(&self.free[role as usize]);
         free.try_acquire_owned().map_err(|_| match role {
             Role::Client => {
                 format!(
                     "too many clients are connected: the limit is --max-clients {}",
-                    self.max_clients
+                    self.clients.total
                 )
             }
             _ => format!(

@@ -83,8 +83,21 @@ impl Connection {
     /// If the request fails or its future is dropped, the stream is reset in both directions. The
     /// server may still have executed the request.
     pub async fn request(&self, frame: Frame, deadline: Duration) -> Result<Frame, Error> {
+        self.request_with_priority(frame, deadline, 0).await
+    }
+
+    /// Like [`request`](Self::request), on a stream with a [priority](crate::FrameSender::set_priority).
+    pub async fn request_with_priority(
+        &self,
+        frame: Frame,
+        deadline: Duration,
+        priority: i32,
+    ) -> Result<Frame, Error> {
         let exchange = async {
             let mut stream = self.open_stream().await?;
+            if priority != 0 {
+                stream.sender.set_priority(priority);
+            }
             stream.sender.send(&frame).await?;
             // Dropping this future while it waits must still reset the stream, so that the server
             // stops its work.

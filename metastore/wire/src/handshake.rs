@@ -4,12 +4,11 @@ use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
 use quinn::Connecting;
 use rustls::pki_types::CertificateDer;
-use tokio::sync::OwnedSemaphorePermit;
 use uuid::Uuid;
 
 use crate::{
     Connection, Endpoint, Error, Frame, Peer, PeerName, Role, Stream,
-    admission::ConnectionLimits,
+    admission::{ConnectionLimits, Slot},
     cluster::Origin,
     error::{CLOSE_BUSY, CLOSE_REFUSED},
     proto::{Hello, Welcome},
@@ -125,7 +124,7 @@ pub(crate) async fn accept(
     endpoint: &Endpoint,
     quinn: &quinn::Connection,
     limits: &ConnectionLimits,
-) -> Result<(Arc<Peer>, OwnedSemaphorePermit), Error> {
+) -> Result<(Arc<Peer>, Slot), Error> {
     let refuse = |code, why: String| {
         quinn.close(code, why.as_bytes());
         Error::refused_here(why)
@@ -139,7 +138,7 @@ pub(crate) async fn accept(
     };
     let ((peer, cluster), is_health_check) = checked.map_err(|why| refuse(CLOSE_REFUSED, why))?;
     let slot =
-        limits.take_slot(peer.name.role, is_health_check).map_err(|why| refuse(CLOSE_BUSY, why))?;
+        limits.take_slot(&peer.name, is_health_check).map_err(|why| refuse(CLOSE_BUSY, why))?;
     let welcome = Welcome {
         version: peer.version,
         cluster: encode_uuid(cluster),

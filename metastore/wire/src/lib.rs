@@ -174,8 +174,9 @@ mod silence;
 mod stored_certificate;
 mod stream;
 mod validity;
+mod window;
 
-pub use admission::DEFAULT_MAX_CLIENTS;
+pub use admission::{ClientLimits, DEFAULT_MAX_CLIENTS};
 pub use authority::CertificateAuthority;
 pub use backoff::Backoff;
 pub use certificate_state::{CertificateState, certificate_warning};
@@ -193,3 +194,4 @@ pub use remote::{Remote, Target};
 pub use serve::{Service, serve, serve_with};
 pub use stored_certificate::{Signer, StoredCertificate};
 pub use stream::{FrameReceiver, FrameSender, Stream};
+pub use window::Window;

@@ -8,14 +8,13 @@ use std::{
 };
 
 use tokio::{
-    sync::OwnedSemaphorePermit,
     task::JoinSet,
     time::{Instant, interval, timeout_at},
 };
 
 use crate::{
-    DEFAULT_MAX_CLIENTS, Endpoint, Error, Peer, Stream,
-    admission::{ConnectionLimits, Handshake, Handshakes},
+    ClientLimits, DEFAULT_MAX_CLIENTS, Endpoint, Error, Peer, Stream,
+    admission::{ConnectionLimits, Handshake, Handshakes, Slot},
     certificate_state::now_ms,
     error::{CLOSE_BUSY, CLOSE_REFUSED},
     handshake::{self, HANDSHAKE_DEADLINE},
@@ -74,10 +73,14 @@ pub async fn serve<S: Service>(endpoint: Endpoint, service: S) {
     serve_with(endpoint, service, DEFAULT_MAX_CLIENTS).await;
 }
 
-/// Like [`serve`], with another limit on client connections. Refusals name the option
-/// `--max-clients`.
-pub async fn serve_with<S: Service>(endpoint: Endpoint, service: S, max_clients: usize) {
-    let limits = Arc::new(ConnectionLimits::new(max_clients));
+/// Like [`serve`], with other limits on client connections. Refusals name the option
+/// `--max-clients` or `--max-clients-per-name`.
+pub async fn serve_with<S: Service>(
+    endpoint: Endpoint,
+    service: S,
+    clients: impl Into<ClientLimits>,
+) {
+    let limits = Arc::new(ConnectionLimits::new(clients.into()));
     let handshakes = Handshakes::default();
     let refusals = Arc::new(RefusalLog::default());
     let mut connections = JoinSet::new();
@@ -194,7 +197,7 @@ async fn accept(
     endpoint: &Endpoint,
     incoming: quinn::Incoming,
     limits: &ConnectionLimits,
-) -> Result<(quinn::Connection, Arc<Peer>, OwnedSemaphorePermit), Error> {
+) -> Result<(quinn::Connection, Arc<Peer>, Slot), Error> {
     let timed_out = || Error::TimedOut { what: "the handshake".into() };
     let deadline = Instant::now() + HANDSHAKE_DEADLINE;
     let ended = |error| match certificate_refusal(&error) {

@@ -134,6 +134,12 @@ impl FrameSender {
         }
     }
 
+    /// Waits until the peer no longer reads this direction of the stream.
+    pub async fn abandoned(&self) {
+        // An error means that the connection is lost.
+        let _ = self.stream.stopped().await;
+    }
+
     /// Sets the order in which the streams of a connection get to send: higher priorities first.
     /// The default is 0.
     pub fn set_priority(&self, priority: i32) {

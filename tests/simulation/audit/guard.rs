@@ -14,7 +14,7 @@ use inkfast_protocol::log::LogMetadata;
 use inkfast_wire::{PeerName, Role};
 
 use crate::invariants::only_holders_vouch;
-use crate::world::{elapsed, stall};
+use crate::world::{cpu, elapsed, stall};
 
 const SENDER_KEY: &str = "sender";
 /// Often longer than the lease of a bookie, so that two of them enforce retention.
@@ -69,6 +69,7 @@ impl Guard for SimulatedGuard {
         transaction: &Transaction,
         read: &ReadKey<'_>,
     ) -> Result<Verdict, StateError> {
+        cpu::charge(cpu::REQUEST * (1 + u32::try_from(transaction.writes.len()).unwrap()));
         let verdict = CatalogGuard.judge(caller, transaction, read)?;
         if !matches!(verdict, Verdict::Refused(_)) {
             only_holders_vouch::check(transaction, read)?;
@@ -105,6 +106,7 @@ impl Guard for SimulatedGuard {
         found: &KeyValue,
         read: &ReadKey<'_>,
     ) -> Result<Verdict, StateError> {
+        cpu::charge(cpu::REQUEST);
         // This is the last read before the transaction of a trim.
         if self.is_audited
             && caller.role == Role::Bookie
@@ -116,6 +118,7 @@ impl Guard for SimulatedGuard {
     }
 
     fn block(&self, caller: &PeerName, read: &ReadKey<'_>) -> Result<Option<String>, StateError> {
+        cpu::charge(cpu::REQUEST);
         CatalogGuard.block(caller, read)
     }
 

@@ -76,6 +76,22 @@ fn members_without_a_majority_name_no_leader() {
 }
 
 #[test]
+fn a_connected_majority_replaces_a_leader_that_reaches_one_of_its_members() {
+    simulate(
+        "regressions::metastore_leader::a_connected_majority_replaces_a_leader_that_reaches_one_of_its_members",
+        || {
+            let (mut scenario, [client]) = Scenario::start_with(5, 3);
+            scenario.run_for(20);
+            scenario.cluster.kill(4, None);
+            (2..4).for_each(|member| scenario.cut(0, member, true));
+            scenario.run_for(3);
+            let looked = scenario.begin(client, assert_registered(scenario.client(client)));
+            scenario.finish(looked);
+        },
+    );
+}
+
+#[test]
 fn leases_survive_a_change_of_the_leader() {
     simulate("regressions::metastore_leader::leases_survive_a_change_of_the_leader", || {
         let (mut scenario, [client]) = Scenario::start_with(3, 3);

@@ -66,16 +66,20 @@ fn a_replica_that_moves_back_during_its_erasure_is_complete() {
                     .unwrap();
             });
             scenario.cluster.machine(1).disks.set_slowness(Some(100));
+            let all = ledgers.clone();
             scenario.as_admin(machine, async move |client| {
                 let planner = Planner::new(&client);
                 let move_back = async |(step, ledger): (u64, _)| {
                     sleep(Duration::from_millis(step * 40)).await;
                     planner.transfer(ledger, &[(spare, first)].into()).await.unwrap();
-                    // No event shows that an erasure does not happen.
-                    sleep(Duration::from_secs(30)).await;
-                    assert_readable(&client, ledger).await;
                 };
-                join_all((0_u64..).zip(ledgers).map(move_back)).await;
+                join_all((0_u64..).zip(all).map(move_back)).await;
+            });
+            // No event shows that an erasure does not happen.
+            scenario.run_for(30);
+            scenario.cluster.machine(1).disks.set_slowness(None);
+            scenario.as_admin(machine, async move |client| {
+                join_all(ledgers.iter().map(|ledger| assert_readable(&client, *ledger))).await;
             });
         },
     );

@@ -83,7 +83,7 @@ fn write(scenario: &mut Scenario, clients: &[usize]) {
 }
 
 /// Returns the leases of the bookies' registrations.
-fn leases(scenario: &mut Scenario, client: usize) -> Vec<Option<LeaseId>> {
+pub(super) fn leases(scenario: &mut Scenario, client: usize) -> Vec<Option<LeaseId>> {
     let config = scenario.cluster.configs(client).admin;
     let read = scenario.begin(client, async move {
         let store = metastore::connect(&config, config.metastore.clone());

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use futures::future::join_all;
 use inkfast::{BookieId, Client, Error, LogOptions};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::process::simulate;
 use crate::scenario::Scenario;
@@ -132,4 +132,29 @@ fn reads_and_tails_stay_in_their_rack_while_it_responds() {
             assert_eq!(scenario.finish(tail), 150);
         },
     );
+}
+
+#[test]
+fn a_near_tail_keeps_up_while_its_bookie_lags() {
+    simulate("regressions::placement::a_near_tail_keeps_up_while_its_bookie_lags", || {
+        let (mut scenario, machine, _) = start(&["a", "b", "c"].map(|rack| (Some(rack), None)));
+        let (client, config) = (scenario.client(machine), scenario.cluster.client_config(machine));
+        let near_disks = scenario.cluster.machine(1).disks.clone();
+        let delays = scenario.finish(scenario.begin(machine, async move {
+            let writer = client.log("orders").take_over().await.unwrap();
+            let near = Client::connect_in_rack(config, "a").await.unwrap();
+            let (mut tail, mut delays) = (near.log("orders").tail(0), Vec::new());
+            for number in 0..600 {
+                near_disks.set_slowness((number >= 10).then_some(2000));
+                writer.append("record").await.unwrap().await.unwrap();
+                let confirmed_at = Instant::now();
+                tail.try_next().await.unwrap().unwrap();
+                delays.push(confirmed_at.elapsed());
+                sleep(Duration::from_millis(100)).await;
+            }
+            delays
+        }));
+        let late: Vec<_> = delays.into_iter().filter(|it| it.as_millis() > 100).collect();
+        assert!(!late.is_empty() && late.iter().all(|it| it.as_millis() < 1100), "{late:?}");
+    });
 }

@@ -1,7 +1,7 @@
 //! The processor of a machine that runs at a fiftieth of its speed, as if 49 busy processes shared its core.
 //!
-//! The process gets time slices of 8 ms, and waits 49 times as long on average between them. Each wake-up, datagram
-//! and disk operation uses processor time. A process that finds more work than fits into a slice does it all, and
+//! The process gets time slices of 8 ms, and waits 49 times as long on average between them. Each wake-up, datagram,
+//! request and disk operation uses processor time. A process that finds more work than fits into a slice does it all, and
 //! then waits 49 times as long as that took, while more work queues up. So needless retries slow everything down.
 
 use std::cell::Cell;
@@ -15,6 +15,8 @@ const SLICE: Duration = Duration::from_millis(8);
 pub(super) const WAKE_UP: Duration = Duration::from_micros(20);
 pub(super) const DISK_OPERATION: Duration = Duration::from_micros(50);
 pub(super) const DATAGRAM: Duration = Duration::from_micros(20);
+/// A request to the metastore, and each key that it writes.
+pub(crate) const REQUEST: Duration = Duration::from_micros(50);
 /// One step of a TLS handshake: key exchange, signatures and certificates. A server makes two, and a client one.
 pub(super) const HANDSHAKE_STEP: Duration = Duration::from_micros(500);
 
@@ -24,7 +26,7 @@ thread_local! {
 }
 
 /// Counts work of the current process.
-pub(super) fn charge(work: Duration) {
+pub(crate) fn charge(work: Duration) {
     WORK.set(WORK.get() + work);
 }
 

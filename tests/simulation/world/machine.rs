@@ -44,6 +44,8 @@ pub(crate) struct Machine {
     pub(crate) suspended: Duration,
     /// The most memory that its processes had at the end of a tick.
     pub(crate) memory_bytes_max: usize,
+    /// The processor time that its processes would have needed at full speed.
+    pub(crate) work: Duration,
     slice: Slice,
     number: u8,
     network: Network,
@@ -104,6 +106,7 @@ impl Machine {
             wall_clock_ahead: 0,
             suspended: Duration::ZERO,
             memory_bytes_max: 0,
+            work: Duration::ZERO,
             slice: Slice::default(),
             number,
             network: network.clone(),
@@ -202,6 +205,7 @@ impl Machine {
         process.timer_at = wait.map(|wait| now + wait);
         drop(owner);
         let work = cpu::WAKE_UP + cpu::take_work();
+        self.work += work;
         if is_slow {
             self.slice.spend(work);
         }

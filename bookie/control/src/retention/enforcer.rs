@@ -35,7 +35,8 @@ const REPORT_AFTER: Duration = Duration::from_secs(30);
 const REPORTED_MAX: usize = 16;
 /// How many logs share one reading of the clocks.
 const BATCH_LOGS_MAX: usize = 256;
-const VISITS_MAX: usize = 16;
+/// How many logs are visited at once. Their reads share requests.
+const VISITS_MAX: usize = 128;
 /// How many recoveries and deletions run beside the rounds.
 const TASKS_MAX: usize = 4;
 

@@ -6,19 +6,15 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::time::Duration;
 
 use inkfast_catalog::access::Subject;
 use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_protocol::{LedgerId, Refusal};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::timeout;
 
 use crate::service::bad_request;
 
-/// How long a client waits for the metastore at its first request for a ledger.
-const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 /// How many scans are in flight.
 const SCANS_MAX: usize = 4;
 /// A scan includes the waiting ledgers whose ids differ by at most this much.
@@ -46,7 +42,7 @@ impl Subjects {
         }
     }
 
-    /// Returns what a ledger belongs to.
+    /// Returns what a ledger belongs to. This waits for as long as the metastore or the caller does.
     pub(super) async fn of(self: &Arc<Self>, ledger: LedgerId) -> Result<Arc<Subject>, Refusal> {
         if let Some(subject) = self.known.lock().get(&ledger) {
             return Ok(Arc::clone(subject));
@@ -62,17 +58,15 @@ impl Subjects {
             // In a task of its own, so that a late response still serves the client's next attempt.
             tokio::spawn(Arc::clone(self).look_up(ledger, reply));
         }
-        let found = timeout(LOOKUP_TIMEOUT, receiver.wait_for(Option::is_some)).await;
-        match found.ok().and_then(|found| found.ok()?.clone()) {
+        let found = receiver.wait_for(Option::is_some).await;
+        match found.ok().and_then(|found| found.clone()) {
             Some(Ok(subject)) => Ok(subject),
             Some(Err(CatalogError::LedgerDeleted(_))) => Err(Refusal::Deleted),
             Some(Err(CatalogError::LedgerNotFound(_))) => {
                 Err(bad_request(format!("ledger {ledger} does not exist")))
             }
-            Some(Err(error)) => Err(Refusal::Unknown(error.to_string())),
-            None => Err(Refusal::Unknown(
-                "cannot check permissions: the metastore timed out".to_owned(),
-            )),
+            Some(Err(error)) => Err(Refusal::Unknown(format!("cannot check permissions: {error}"))),
+            None => Err(Refusal::Unknown("the bookie is shutting down".to_owned())),
         }
     }
 

@@ -52,7 +52,8 @@ impl Cluster {
     ) -> Result<Self, CommandError> {
         let endpoint = Endpoint::client(&Net::Os, identity, Uuid::new_v4(), None)
             .map_err(|error| CommandError::Failed(error.to_string()))?;
-        let metastore = Arc::new(RemoteMetastore::new(&endpoint, metastore, DEFAULT_TIMEOUT));
+        let metastore =
+            Arc::new(RemoteMetastore::new(&endpoint, metastore, DEFAULT_TIMEOUT).for_background());
         let catalog = Catalog::new(Arc::clone(&metastore) as _);
         let name = identity.name().name.clone();
         let client = Client::new(endpoint, catalog, name, Deadlines::default(), Budgets::default());

@@ -12,8 +12,10 @@ use tokio::time::{Instant, sleep};
 
 use super::gauges::Gauges;
 
-/// How often the process checks whether it was suspended.
+/// How often the process checks whether it was suspended, on average.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
+/// A check that is later than this has found the process paused.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// How often recorded latencies are sorted into their buckets, which frees memory.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// The buckets of latencies, in seconds.
@@ -50,18 +52,29 @@ impl Metrics {
     /// Measures how long the process gets no CPU time, and runs the upkeep of the recorder.
     pub(super) async fn maintain(self) {
         let suspended = gauge!("inkfast_suspended_seconds");
-        let mut looked_at = Instant::now();
-        let mut upkeep_at = looked_at;
+        suspended.increment(0.0);
+        let mut upkeep_at = Instant::now();
         loop {
-            let late = looked_at.elapsed().saturating_sub(TICK_INTERVAL);
-            looked_at = Instant::now();
-            suspended.increment(if late > TICK_INTERVAL { late.as_secs_f64() } else { 0.0 });
-            if looked_at >= upkeep_at {
+            let since = Instant::now();
+            if since >= upkeep_at {
                 self.totals.handle().run_upkeep();
-                upkeep_at = looked_at + UPKEEP_INTERVAL;
+                upkeep_at = since + UPKEEP_INTERVAL;
             }
-            sleep(TICK_INTERVAL).await;
+            // A fixed interval would fall into step with the period of a container's CPU limit.
+            let (since, interval) = (Instant::now(), TICK_INTERVAL.mul_f64(0.5 + fastrand::f64()));
+            sleep(interval).await;
+            suspended.increment(paused(interval, since.elapsed().saturating_sub(interval)));
         }
+    }
+}
+
+/// Estimates for how long the process was paused during a sleep that ended late. Short pauses fit between two checks, so
+/// each check is a sample that stands for its whole interval.
+fn paused(interval: Duration, late: Duration) -> Duration {
+    match late {
+        _ if late > TICK_INTERVAL => late,
+        _ if late > PAUSE_MIN => late + interval,
+        _ => Duration::ZERO,
     }
 }
 

@@ -8,6 +8,9 @@ use crate::{BookieId, EntryId, Fragment, LedgerId, Refusal, Replication, WriterI
 /// The maximum number of concurrent add sessions per stream.
 pub const SESSIONS_MAX: usize = 1 << 16;
 
+/// No session has this number. A refusal of it says that some new sessions wait for the metastore.
+pub const LOOKUP_NOTICE: u32 = u32::MAX;
+
 /// The length of an acknowledgement without its optional byte of flags.
 const ADDED_BYTES: usize = 20;
 const FLAG_FOLLOWED: u8 = 1;

@@ -48,6 +48,8 @@ pub(super) struct ActiveSession {
     owner: Footprint,
     queue: ReplicaQueue,
     unacknowledged: Unacknowledged,
+    /// Whether the bookie has acknowledged nothing yet.
+    is_new: bool,
 }
 
 impl Sessions {
@@ -72,8 +74,13 @@ impl Sessions {
         // The bookie has to know at once that the ledger has a writer: it may not append for long.
         flag.set();
         let queue = queue.replica(place, flag, Arc::clone(backlog));
-        let session =
-            ActiveSession { on_event, owner, queue, unacknowledged: Unacknowledged::default() };
+        let session = ActiveSession {
+            on_event,
+            owner,
+            queue,
+            unacknowledged: Unacknowledged::default(),
+            is_new: true,
+        };
         self.active.insert(number, session);
     }
 
@@ -100,6 +107,7 @@ impl Sessions {
         last: EntryId,
     ) -> Option<(OnAddEvent, Instant)> {
         let session = self.active.get_mut(&number)?;
+        session.is_new = false;
         let sent_at = session.unacknowledged.remove(first, last).unwrap_or_else(Instant::now);
         Some((Arc::clone(&session.on_event), sent_at))
     }
@@ -112,11 +120,11 @@ impl Sessions {
         }
     }
 
-    /// Returns the sessions that wait for the bookie, each with the time since when it does.
-    pub(super) fn waiting(&self) -> impl Iterator<Item = (u32, Instant)> {
-        self.active
-            .iter()
-            .filter_map(|(number, session)| Some((*number, session.unacknowledged.oldest()?)))
+    /// Returns the sessions that wait for the bookie, each with the time since when it does, and whether it is new.
+    pub(super) fn waiting(&self) -> impl Iterator<Item = (u32, Instant, bool)> {
+        self.active.iter().filter_map(|(number, session)| {
+            Some((*number, session.unacknowledged.oldest()?, session.is_new))
+        })
     }
 
     /// Gathers the frames that are sent next: from the sessions that are ready, in their order, and

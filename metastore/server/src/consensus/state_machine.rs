@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use futures::{Stream, TryStreamExt};
 use inkfast_metastore::messages::decode_command;
-use inkfast_metastore::state::{self, Answer, ChangeFeed, LeaseDeadlines, Operation, StateError};
+use inkfast_metastore::state::{
+    self, Answer, ChangeFeed, LeaseDeadlines, LeaseTerms, Operation, StateError,
+};
 use inkfast_metastore::{Change, LeaseId, Version};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
@@ -47,6 +49,8 @@ struct AppliedBatch {
     outcomes: Vec<Outcome>,
     changes: Vec<Change>,
     revision: Version,
+    /// The leases that were granted or have ended.
+    leases: Vec<(LeaseId, Option<LeaseTerms>)>,
 }
 
 impl StateMachine {
@@ -73,13 +77,13 @@ impl StateMachine {
         responders: Vec<Responder>,
         bytes: usize,
     ) -> Result<(), StateError> {
-        let leases = self.leases.clone();
-        let now = Instant::now();
         let size = BatchSize { entries: entries.len(), bytes };
-        let applied = self
-            .store
-            .apply(size, move |rows, meta| apply_all(rows, meta, entries, &leases, now))
-            .await?;
+        let applied =
+            self.store.apply(size, move |rows, meta| apply_all(rows, meta, entries)).await?;
+        // A TTL begins only now, because the disk may have been slow.
+        for (lease, terms) in applied.leases {
+            self.leases.lock().set(lease, terms, Instant::now());
+        }
         self.feed.publish(applied.changes, applied.revision);
         for (responder, outcome) in responders.into_iter().zip(applied.outcomes) {
             if let Some(responder) = responder {
@@ -178,13 +182,11 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     }
 }
 
-/// Applies entries in their order, and updates the leases that they grant or end.
+/// Applies entries in their order.
 fn apply_all(
     rows: &mut StateWriter<'_>,
     meta: &mut SnapshotMeta,
     entries: Vec<Entry>,
-    leases: &Mutex<LeaseDeadlines>,
-    now: Instant,
 ) -> Result<AppliedBatch, StateError> {
     let mut outcomes = Vec::with_capacity(entries.len());
     let mut changes = Vec::new();
@@ -197,11 +199,9 @@ fn apply_all(
         }
         outcomes.push(outcome);
     }
-    let mut leases = leases.lock();
-    for lease in changed_leases {
-        leases.update(rows, lease, now)?;
-    }
-    Ok(AppliedBatch { outcomes, changes, revision: state::revision(rows)? })
+    let read = |lease| Ok((lease, state::lease_terms(rows, lease)?));
+    let leases = changed_leases.into_iter().map(read).collect::<Result<_, StateError>>()?;
+    Ok(AppliedBatch { outcomes, changes, revision: state::revision(rows)?, leases })
 }
 
 /// Applies an entry. Returns its outcome, and the lease that its command ends, if any.

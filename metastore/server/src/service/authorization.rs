@@ -15,10 +15,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use inkfast_metastore::guard::{Guard, Verdict};
+use inkfast_metastore::limits::{OPERATION_BYTES, PAGE_BYTES_MAX};
 use inkfast_metastore::messages::Request;
 use inkfast_metastore::state::{self, Answer, Operation, Rows, StateError};
 use inkfast_metastore::validation::check_operation;
 use inkfast_metastore::{Condition, Error, LeaseId, Scan, Transaction, Version, Write};
+use inkfast_metastore::{KeyValue, Page};
 use inkfast_wire::{AUDIT, Peer, PeerName, Role, Stream};
 use tokio::time::sleep;
 use uuid::Uuid;
@@ -58,8 +60,9 @@ enum Judgement {
 }
 
 impl Caller {
-    pub(super) fn is_client(&self) -> bool {
-        self.name.role == Role::Client
+    /// Returns the owner of the leases that the caller may use; none for an admin, who may use all.
+    pub(super) fn lease_owner(&self) -> Option<String> {
+        (self.name.role != Role::Admin).then(|| self.name.to_string())
     }
 
     pub(crate) fn new(peer: &Peer, stream: &Stream) -> Self {
@@ -137,6 +140,7 @@ impl MetastoreService {
         operation: Operation,
     ) -> Outcome {
         self.check_leading()?;
+        let _slot = self.changes.enter().await?;
         tracing::debug!(%request, caller = %caller.name, "change requested");
         if let Operation::GrantLease { ttl } | Operation::GrantOwnedLease { ttl, .. } = operation {
             let owner = caller.name.to_string();
@@ -171,27 +175,41 @@ impl MetastoreService {
     /// Reads a key if the caller may read it.
     pub(super) async fn get_for(&self, caller: &Caller, key: String) -> Outcome {
         let (guard, name) = (self.guard, caller.name.clone());
-        let _permit = self.reads.acquire().await;
-        let read = self.store.read(move |rows| {
-            let found = state::get(rows, &key)?;
-            let verdict = match (guard, &found) {
-                (Some(guard), Some(found)) if name.role != Role::Admin => {
-                    guard.judge_read(&name, found, &|key| state::get(rows, key))?
-                }
-                _ => Verdict::Allowed,
-            };
-            Ok((found, verdict))
-        });
+        let _slot = self.reads.enter().await?;
+        let read = self.store.read(move |rows| read_key(rows, guard, &name, &key));
         match read.await? {
             (_, Verdict::Refused(why)) => Err(caller.refuse(&why)),
             (found, _) => Ok(Answer::Value(found)),
         }
     }
 
+    /// Reads keys into a page. That ends before a key which the caller may not read, or which does not fit.
+    pub(super) async fn get_each_for(&self, caller: &Caller, keys: Vec<String>) -> Outcome {
+        self.consensus.confirm().await?;
+        let (guard, name) = (self.guard, caller.name.clone());
+        let _slot = self.reads.enter().await?;
+        let read = self.store.read(move |rows| {
+            let mut page =
+                Page { entries: Vec::new(), more: false, revision: state::revision(rows)? };
+            let mut bytes = 0;
+            for key in keys {
+                let (Some(found), verdict) = read_key(rows, guard, &name, &key)? else { continue };
+                bytes += found.key.len() + found.value.len() + OPERATION_BYTES;
+                page.more = bytes > PAGE_BYTES_MAX || matches!(verdict, Verdict::Refused(_));
+                if page.more {
+                    break;
+                }
+                page.entries.push(found);
+            }
+            Ok(page)
+        });
+        Ok(Answer::Page(read.await?))
+    }
+
     /// Reads a page of keys unless the caller is blocked.
     pub(super) async fn scan_for(&self, caller: &Caller, scan: Scan) -> Outcome {
         let (guard, name) = (self.guard, caller.name.clone());
-        let _permit = self.reads.acquire().await;
+        let _slot = self.reads.enter().await?;
         let read = self.store.read(move |rows| match block(rows, guard, &name)? {
             Some(why) => Ok(Err(why)),
             None => state::scan(rows, &scan).map(Ok),
@@ -227,6 +245,7 @@ impl MetastoreService {
     /// Fails if a lease belongs to another process. Returns whether this member knows the lease.
     pub(super) async fn check_lease(&self, caller: &Caller, lease: LeaseId) -> Result<bool, Error> {
         let name = caller.name.to_string();
+        let _slot = self.reads.enter().await?;
         match self.store.read(move |rows| state::may_use_lease(rows, lease, &name)).await? {
             Some(false) if caller.name.role != Role::Admin => Err(caller.refuse(&foreign(lease))),
             found => Ok(found.is_some()),
@@ -241,7 +260,7 @@ impl MetastoreService {
         mut operation: Operation,
     ) -> Result<(Operation, Judgement), Error> {
         let (guard, caller) = (self.guard, caller.name.clone());
-        let _permit = self.reads.acquire().await;
+        let _slot = self.reads.enter().await?;
         let judged = self.store.read(move |rows| {
             let judgement = match state::answer_to(rows, request)? {
                 Some(answer) => Judgement::Responded(answer),
@@ -258,6 +277,23 @@ impl MetastoreService {
         });
         Ok(judged.await?)
     }
+}
+
+/// Reads a key, and returns whether a process may see it.
+fn read_key(
+    rows: &impl Rows,
+    guard: Option<&dyn Guard>,
+    name: &PeerName,
+    key: &str,
+) -> Result<(Option<KeyValue>, Verdict), StateError> {
+    let found = state::get(rows, key)?;
+    let verdict = match (guard, &found) {
+        (Some(guard), Some(found)) if name.role != Role::Admin => {
+            guard.judge_read(name, found, &|key| state::get(rows, key))?
+        }
+        _ => Verdict::Allowed,
+    };
+    Ok((found, verdict))
 }
 
 /// Returns why the guard blocks a process, if it does.

@@ -5,8 +5,9 @@
 
 use std::time::Duration;
 
-use inkfast_metastore::state::{self, Answer, Operation};
+use inkfast_metastore::state::{Answer, LeaseDeadlines, Operation};
 use inkfast_metastore::{Error, LeaseId};
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use uuid::Uuid;
@@ -20,8 +21,18 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
 /// A member that was suspended for this long gives all leases their whole TTL again: the keep-alives
 /// of that time may still be unread.
 const SUSPENDED: Duration = Duration::from_secs(1);
-/// How much later leases expire for each step by which Raft is slowed down: keep-alives are late then, too.
-const OVERLOAD_GRACE: Duration = Duration::from_secs(1);
+
+/// Keeps a lease from expiring while its keep-alive waits in this member. The client sends no other one meanwhile.
+struct Hold<'a> {
+    leases: &'a Mutex<LeaseDeadlines>,
+    lease: LeaseId,
+}
+
+impl Drop for Hold<'_> {
+    fn drop(&mut self) {
+        self.leases.lock().release(self.lease, Instant::now());
+    }
+}
 
 impl MetastoreService {
     /// Ends expired leases while this member leads. Runs until it is dropped.
@@ -41,9 +52,7 @@ impl MetastoreService {
             if term.is_some() && (term != last_term || was_suspended) {
                 self.leases.lock().restart(now);
             } else if term.is_some() {
-                let grace = OVERLOAD_GRACE * (self.consensus.slowdown() - 1);
-                let due = now.checked_sub(grace).map(|due| self.leases.lock().take_expired(due));
-                for lease in due.into_iter().flatten() {
+                for lease in self.leases.lock().take_expired(now) {
                     ending.spawn(self.clone().expire(lease));
                 }
             }
@@ -70,30 +79,24 @@ impl MetastoreService {
         }
     }
 
-    /// Gives a lease its whole TTL again.
+    /// Gives a lease its whole TTL again. The keep-alive counts from its arrival, and waits in no queue.
     pub(super) async fn keep_alive(&self, caller: &Caller, lease: LeaseId) -> Outcome {
-        // Bookies do not wait here, so no number of clients makes their registrations expire.
-        let _turn = match caller.is_client() {
-            true => self.client_keep_alives.acquire().await.ok(),
-            false => None,
-        };
-        let is_checked = self.check_lease(caller, lease).await?;
-        // Before leadership is confirmed, so that the lease cannot expire here during the round. If
-        // another member leads after that, it has given the lease its whole TTL anyway.
-        self.leases.lock().keep_alive(lease, Instant::now());
+        // If another member leads after the confirmation, it has given the lease its whole TTL anyway.
+        let _hold = self.hold(caller, lease);
         self.consensus.confirm().await?;
-        // The owner of a lease never changes.
-        if !is_checked {
-            self.check_lease(caller, lease).await?;
-        }
-        // Again, because the lease may have ended meanwhile, or may have been unknown here before:
-        // an earlier leader granted it, and the confirmation has waited until that was applied.
-        if self.leases.lock().keep_alive(lease, Instant::now()) {
+        // The lease may have ended meanwhile, or may have been unknown here before: an earlier leader
+        // granted it, and the confirmation has waited until that was applied.
+        if self.hold(caller, lease).is_some() {
             return Ok(Answer::Done);
         }
-        match self.store.read(move |rows| state::lease_ttl(rows, lease)).await? {
-            Some(_) => Err(Error::unavailable("the lease has expired, and is being revoked")),
-            None => Err(Error::LeaseNotFound),
+        match self.check_lease(caller, lease).await? {
+            true => Err(Error::unavailable("the lease has expired, and is being revoked")),
+            false => Err(Error::LeaseNotFound),
         }
+    }
+
+    fn hold(&self, caller: &Caller, lease: LeaseId) -> Option<Hold<'_>> {
+        let is_held = self.leases.lock().hold(lease, caller.lease_owner().as_deref());
+        is_held.then(|| Hold { leases: &self.leases, lease })
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use inkfast_metastore::messages::{
-    Request, committed_frame, decode_request, into_answer_frame, status_frame,
+    Request, committed_frame, decode_gets, decode_request, into_answer_frame, status_frame,
 };
 use inkfast_metastore::state::{self, Answer, ChangeBatch, PROGRESS_INTERVAL, Watcher};
 use inkfast_metastore::{Error, Version};
@@ -15,12 +15,18 @@ use super::MetastoreService;
 use super::authorization::Caller;
 use crate::backup::Backup;
 use crate::consensus::transport::{KIND_REFUSED, is_peer_request};
+use crate::raft::types::Outcome;
 
 /// How long a caller may take to read a part of a backup. An unread backup keeps old pages of the
 /// state on disk.
 const BACKUP_DEADLINE: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 30 });
 
 impl Service for MetastoreService {
+    fn for_connection(&self) -> Self {
+        let (reads, changes) = (self.reads.for_connection(), self.changes.for_connection());
+        Self { reads, changes, ..self.clone() }
+    }
+
     async fn serve(&self, peer: Arc<Peer>, mut stream: Stream) {
         match self.serve_requests(&peer, &mut stream).await {
             Ok(()) => stream.sender.finish(),
@@ -51,6 +57,12 @@ impl MetastoreService {
                     Some(why) => Frame { kind: KIND_REFUSED, body: why.into() },
                     None => self.consensus.answer(frame).await,
                 }
+            } else if let Some(keys) = decode_gets(&frame) {
+                tokio::select! {
+                    biased;
+                    () = stream.sender.abandoned() => return Ok(()),
+                    outcome = async { self.get_each_for(&caller, keys?).await } => self.encode(outcome),
+                }
             } else {
                 match decode_request(&frame) {
                     Ok(Request::Watch { prefix, after }) => {
@@ -63,16 +75,27 @@ impl MetastoreService {
                         }
                         Err(error) => into_answer_frame(Err(error)),
                     },
-                    request => match self.answer(&caller, request).await {
-                        Ok(Answer::Status(status)) => status_frame(self.report(status)),
-                        Ok(Answer::Committed(at)) => committed_frame(at, self.eras.latest_id()),
-                        outcome => into_answer_frame(outcome),
-                    },
+                    request => {
+                        let is_droppable = request.as_ref().is_ok_and(is_droppable);
+                        tokio::select! {
+                            biased;
+                            () = stream.sender.abandoned(), if is_droppable => return Ok(()),
+                            outcome = self.answer(&caller, request) => self.encode(outcome),
+                        }
+                    }
                 }
             };
             stream.sender.send(&answer).await?;
         }
         Ok(())
+    }
+
+    fn encode(&self, outcome: Outcome) -> Frame {
+        match outcome {
+            Ok(Answer::Status(status)) => status_frame(self.report(status)),
+            Ok(Answer::Committed(at)) => committed_frame(at, self.eras.latest_id()),
+            outcome => into_answer_frame(outcome),
+        }
     }
 
     /// Answers each request for more changes with the next changes, until the stream ends or the
@@ -107,9 +130,9 @@ impl MetastoreService {
     /// Starts a watch of a prefix from the first change after a revision on.
     pub(crate) async fn start_watch(&self, prefix: &str, after: Version) -> Result<Watcher, Error> {
         self.consensus.confirm().await?;
-        let permit = self.reads.acquire().await;
+        let slot = self.reads.enter().await?;
         let revision = self.store.read(state::revision).await?;
-        drop(permit);
+        drop(slot);
         self.feed.watch(prefix, after, revision)
     }
 
@@ -149,4 +172,10 @@ impl MetastoreService {
             }
         }
     }
+}
+
+/// Returns whether a request is dropped once its caller no longer waits. A change that was proposed takes effect
+/// nevertheless.
+const fn is_droppable(request: &Request) -> bool {
+    matches!(request, Request::Get { .. } | Request::Scan { .. } | Request::Change { .. })
 }

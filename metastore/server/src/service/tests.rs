@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::future::join_all;
 use inkfast_disk::{Executor, MemoryDisk};
 use inkfast_metastore::limits::VALUE_BYTES_MAX;
 use inkfast_metastore::messages::encode_request;
@@ -166,6 +167,66 @@ async fn keep_alive_fails_if_the_lease_ends_meanwhile() {
     assert_eq!(service.leases.lock().take_expired(Instant::now() + DEADLINE), [lease]);
     let kept = service.keep_alive(&caller, lease).await;
     assert!(matches!(kept, Err(Error::Unavailable { .. })), "{kept:?}");
+}
+
+#[tokio::test]
+async fn concurrent_reads_get_their_own_values_even_if_these_exceed_a_page() {
+    let (client, server, service) = start().await;
+    let addresses = vec![server.local_addr().to_string()];
+    tokio::spawn(serve(server, service));
+    let store = RemoteMetastore::new(&client, addresses, DEADLINE);
+    let keys = Vec::from_iter((0..600).map(|number| format!("key-{}", number % 400)));
+    let value = |key: &str| match key {
+        "key-21" | "key-31" | "key-351" => Some(vec![1; VALUE_BYTES_MAX]),
+        _ => key.ends_with(['1', '5']).then(|| key.into()),
+    };
+    for key in &keys[..400] {
+        if let Some(value) = value(key) {
+            store.commit(Transaction::new().put(key, value)).await.unwrap();
+        }
+    }
+    for (key, found) in keys.iter().zip(join_all(keys.iter().map(|key| store.get(key))).await) {
+        assert!(found.unwrap().map(|it| it.value.to_vec()) == value(key), "{key}");
+    }
+}
+
+#[tokio::test]
+async fn a_full_member_renews_leases_refuses_as_busy_and_drops_abandoned_requests() {
+    let (client, server, service) = start().await;
+    let addresses = vec![server.local_addr().to_string()];
+    let (served, mut ended) = tokio::sync::watch::channel(false);
+    tokio::spawn(serve(server, NotingEnds { service: service.clone(), served }));
+    let store = RemoteMetastore::new(&client, addresses.clone(), DEADLINE);
+    let lease = store.grant_lease(DEADLINE).await.unwrap();
+    let slots = join_all((0..READS_MAX).map(|_| service.reads.enter())).await;
+    store.keep_alive(lease).await.unwrap();
+
+    let impatient = RemoteMetastore::new(&client, addresses, Duration::from_secs(3));
+    let error = impatient.get("key").await.unwrap_err();
+    assert!(matches!(&error, Error::Unavailable { why } if why.contains("busy")), "{error}");
+    // Its retry was still waiting, and would be refused only a second later.
+    timeout(DEADLINE, ended.wait_for(|is_abandoned| *is_abandoned)).await.unwrap().unwrap();
+
+    drop(slots);
+    assert_eq!(store.get("key").await, Ok(None));
+}
+
+/// Answers as the real service, and notes when a stream has ended without an error although its caller has left.
+#[derive(Clone)]
+struct NotingEnds {
+    service: MetastoreService,
+    served: tokio::sync::watch::Sender<bool>,
+}
+
+impl Service for NotingEnds {
+    async fn serve(&self, peer: Arc<Peer>, mut stream: Stream) {
+        // A response to a caller that has left fails.
+        let is_ok = self.service.serve_requests(&peer, &mut stream).await.is_ok();
+        if is_ok && stream.sender.abandoned().now_or_never().is_some() {
+            self.served.send_replace(true);
+        }
+        stream.sender.finish();
+    }
 }
 
 /// Only the leader sees the keep-alives of a lease.

@@ -2,7 +2,7 @@
 
 use std::{pin::pin, sync::Arc, time::Instant};
 
-use inkfast_wire::{Endpoint, Error, Frame, Net, Role, serve_with};
+use inkfast_wire::{ClientLimits, Endpoint, Error, Frame, Identity, Net, Role, serve_with};
 use tokio::{net::UdpSocket, time::timeout};
 
 use crate::support::{
@@ -37,6 +37,30 @@ async fn clients_cannot_take_the_places_of_other_roles() {
     timeout(LONG, accepted).await.expect("there is a place again");
     assert_answers(&refused).await;
     assert_answers(&served[1]).await;
+}
+
+#[tokio::test]
+async fn one_certificate_name_cannot_take_all_connection_slots() {
+    let certs = Certs::new("main");
+    let identity = certs.identity(Role::Metastore);
+    let server = Endpoint::server(&Net::Os, &identity, server("127.0.0.1:0")).await.unwrap();
+    let address = server.local_addr().to_string();
+    let limits = ClientLimits { total: 2, per_name: Some(1) };
+    tokio::spawn(serve_with(server, EchoService::default(), limits));
+    let client = certs.client();
+    let [served, refused] = [remote(&client, &address), remote(&client, &address)];
+    assert_answers(&served).await;
+    let error = refused.connection().await.unwrap_err();
+    assert!(matches!(error, Error::Refused { temporary: true, .. }), "{error:?}");
+    assert!(error.to_string().contains("--max-clients-per-name 1"), "{error}");
+    certs.issue("client-other", ["client.main.inkfast", "other.client.main.inkfast"], |_| {});
+    let other = Identity::load(certs.dir.path(), Role::Client, Some("other")).unwrap();
+    let other = Endpoint::client(&Net::Os, &other, CLIENT, Some(CLUSTER)).unwrap();
+    assert_answers(&remote(&other, &address)).await;
+
+    served.close("done");
+    let accepted = async { while refused.connection().await.is_err() {} };
+    timeout(LONG, accepted).await.expect("the name has a slot again");
 }
 
 /// Returns the first packet of a connection attempt.

@@ -20,6 +20,7 @@ use crate::output::{Output, note};
 const LOGS_MAX: usize = 1_000_000;
 /// How many logs are opened, closed or deleted at once.
 const CONCURRENT_LOGS: usize = 512;
+const ANNOUNCEMENT: &str = "10.0.0.1:8080";
 
 #[derive(clap::Args)]
 pub(crate) struct IdleArgs {
@@ -33,6 +34,10 @@ pub(crate) struct IdleArgs {
     /// Announces each writer, as the leaders of a service do
     #[arg(long)]
     announce: bool,
+    /// Campaigns for the logs bench-NAME-0 and so on. A second process with the same NAME is the
+    /// standby, and takes over when the first is killed
+    #[arg(long, value_name = "NAME", conflicts_with = "announce")]
+    campaign: Option<String>,
     #[command(flatten)]
     output: Output,
 }
@@ -50,7 +55,7 @@ impl IdleArgs {
     pub(super) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         check_range("logs", self.logs, 1..=LOGS_MAX)?;
         let measure = async |client: &Client| {
-            let run = Uuid::new_v4();
+            let run = self.campaign.clone().unwrap_or_else(|| Uuid::new_v4().to_string());
             let names = (0..self.logs).map(|number| format!("bench-{run}-{number}"));
             let logs: Vec<_> = names.map(|name| client.log(&name)).collect();
             let report = self.measure(&logs).await;
@@ -65,13 +70,16 @@ impl IdleArgs {
     async fn measure(&self, logs: &[Log]) -> Result<IdleReport, Error> {
         let start = Instant::now();
         let open = async |log: &Log| {
-            let writer = match self.announce {
-                true => log.take_over().announce("10.0.0.1:8080").await?,
-                false => log.take_over().await?,
+            let writer = match (&self.campaign, self.announce) {
+                (Some(_), _) => log.campaign(ANNOUNCEMENT).await?,
+                (None, true) => log.take_over().announce(ANNOUNCEMENT).await?,
+                (None, false) => log.take_over().await?,
             };
             writer.append("first").await?.await.map(|_| writer)
         };
-        let opening = iter(logs).map(open).buffer_unordered(CONCURRENT_LOGS);
+        // A standby waits for all of its logs.
+        let at_once = if self.campaign.is_some() { logs.len() } else { CONCURRENT_LOGS };
+        let opening = iter(logs).map(open).buffer_unordered(at_once);
         let writers: Vec<_> = opening.try_collect().await?;
         let opened_per_second = logs.len() as f64 / start.elapsed().as_secs_f64();
         note(format_args!("{} writers are idle for {} s", writers.len(), self.seconds));

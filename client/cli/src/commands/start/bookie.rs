@@ -100,6 +100,10 @@ pub(crate) struct BookieSettings {
     /// not count towards this limit [default: 1024]
     #[arg(long, value_name = "N")]
     max_clients: Option<NonZeroU32>,
+    /// The maximum number of concurrent connections of clients with the same certificate name, so that
+    /// one of them cannot use up --max-clients [default: unlimited]
+    #[arg(long, value_name = "N")]
+    max_clients_per_name: Option<NonZeroU32>,
     /// The HTTP address for metrics, health checks, cluster status and the web console, host:port.
     /// There is no TLS or authentication
     #[arg(long, value_name = "ADDR")]
@@ -142,6 +146,7 @@ impl BookieSettings {
             buffered_io: self.buffered_io || file.buffered_io,
             lease: self.lease.or(file.lease),
             max_clients: self.max_clients.or(file.max_clients),
+            max_clients_per_name: self.max_clients_per_name.or(file.max_clients_per_name),
             http: self.http.or(file.http),
             http_host: or(self.http_host, file.http_host),
             http_records: self.http_records || file.http_records,
@@ -154,6 +159,8 @@ impl BookieSettings {
         let options = Options::default().with_checks_place(!self.new_bookie).with_group(group);
         let options = options.with_rolled_back(self.rolled_back);
         let options = self.lease.map_or(options, |lease| options.with_lease(lease));
+        let per_name = self.max_clients_per_name.map(|limit| limit.get() as usize);
+        let options = options.with_max_clients_per_name(per_name);
         let options = match self.max_clients {
             Some(max_clients) => options.with_max_clients(max_clients.get() as usize),
             None => options,

@@ -66,6 +66,10 @@ pub(crate) struct MetastoreSettings {
     /// not count towards this limit [default: 1024]
     #[arg(long, value_name = "N")]
     max_clients: Option<NonZeroU32>,
+    /// The maximum number of concurrent connections of clients with the same certificate name, so that
+    /// one of them cannot use up --max-clients [default: unlimited]
+    #[arg(long, value_name = "N")]
+    max_clients_per_name: Option<NonZeroU32>,
     /// The HTTP address for metrics, health checks, cluster status and the web console, host:port.
     /// There is no TLS or authentication
     #[arg(long, value_name = "ADDR")]
@@ -107,6 +111,7 @@ impl MetastoreSettings {
             round_trip: self.round_trip.or(file.round_trip),
             min_free: self.min_free.or(file.min_free),
             max_clients: self.max_clients.or(file.max_clients),
+            max_clients_per_name: self.max_clients_per_name.or(file.max_clients_per_name),
             http: self.http.or(file.http),
             http_host: if self.http_host.is_empty() { file.http_host } else { self.http_host },
             http_records: self.http_records || file.http_records,
@@ -124,6 +129,8 @@ impl MetastoreSettings {
             rack(self.rack.as_deref())?.map_or(options, |rack| options.with_rack(rack.leak()));
         let options = self.round_trip.map_or(options, |longest| options.with_round_trip(longest));
         let options = self.min_free.map_or(options, |min_free| options.with_min_free(min_free));
+        let per_name = self.max_clients_per_name.map(|limit| limit.get() as usize);
+        let options = options.with_max_clients_per_name(per_name);
         let options = match self.max_clients {
             Some(max_clients) => options.with_max_clients(max_clients.get() as usize),
             None => options,

@@ -1,0 +1,57 @@
+//! The second opinion of a tail that reads from its own rack.
+//!
+//! If all stripes came from one bookie, nothing would tell the tail that this one lags. So a bookie in another rack
+//! reports its last add confirmed, on a push stream without credit.
+
+use inkfast_protocol::messages::OpenTail;
+use inkfast_protocol::tail::StreamId;
+use inkfast_protocol::{BookieId, LedgerId};
+use inkfast_wire::Backoff;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+
+use crate::bookies::Connections;
+use crate::bookies::push_stream::{self, PushEvents, PushStream};
+
+/// The id of the witness's stream. The protocol's streams have higher ones.
+pub(super) const STREAM: StreamId = 0;
+/// The backoff before the next bookie is asked, after a stream has failed.
+const BACKOFF: Backoff = Backoff::from_millis(100, 2000);
+
+/// Follows the last add confirmed of one of some bookies, until it is dropped.
+#[derive(Default)]
+pub(super) struct Witness {
+    bookies: Vec<BookieId>,
+    task: JoinSet<()>,
+}
+
+impl Witness {
+    /// Sets the bookies that may be asked. The first one is, as long as it responds.
+    pub(super) fn choose_from(
+        &mut self,
+        bookies: Vec<BookieId>,
+        (connections, ledger): (&Connections, LedgerId),
+        events: &mpsc::Sender<PushEvents>,
+    ) {
+        if self.bookies == bookies {
+            return;
+        }
+        (self.bookies, self.task) = (bookies.clone(), JoinSet::new());
+        let (connections, events) = (connections.clone(), events.clone());
+        self.task.spawn(async move {
+            let (no_credit, mut backoff) = (watch::Sender::new(0), BACKOFF);
+            for bookie in bookies.into_iter().cycle() {
+                let request = OpenTail { ledger: ledger.get(), stripes: 1, ..OpenTail::default() };
+                let stream = PushStream { id: STREAM, bookie, request };
+                push_stream::run(
+                    connections.clone(),
+                    stream,
+                    no_credit.subscribe(),
+                    events.clone(),
+                )
+                .await;
+                backoff.wait().await;
+            }
+        });
+    }
+}

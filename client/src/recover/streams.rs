@@ -1,0 +1,147 @@
+//! The streams of a recovery to the bookies, and their events.
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::ops::RangeInclusive;
+
+use inkfast_protocol::messages::OpenSession;
+use inkfast_protocol::recovery::Round;
+use inkfast_protocol::{BookieId, Entry, EntryId, LedgerId, Refusal, Tenure};
+use tokio::sync::mpsc;
+
+use super::QUEUE_MAX;
+use crate::bookies::read_stream::{self, ReadResponse, ReadStream};
+use crate::bookies::{AddEvent, Bookies, SendQueue};
+
+/// A bookie's response, or the end of its stream.
+pub(super) enum Event {
+    Fenced { round: Round, place: usize, response: Result<Option<EntryId>, Refusal> },
+    Read { round: Round, place: usize, response: ReadResponse },
+    Written { target: WriteTarget, entries: RangeInclusive<EntryId> },
+    NotWritten { target: WriteTarget, refusal: Refusal },
+}
+
+impl Event {
+    pub(super) const fn is_progress(&self) -> bool {
+        match self {
+            Self::Fenced { response, .. } => response.is_ok(),
+            Self::Read { response, .. } => matches!(response.copy, Ok(_) | Err(Refusal::Absent)),
+            Self::Written { .. } => true,
+            Self::NotWritten { .. } => false,
+        }
+    }
+}
+
+/// Where entries are written back to: a place, for as long as it has the same bookie.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct WriteTarget {
+    pub(super) round: Round,
+    pub(super) place: usize,
+    pub(super) tenure: Tenure,
+}
+
+/// The streams to the bookies. They end when this is dropped.
+pub(super) struct Streams {
+    pub(super) bookies: Bookies,
+    ledger: LedgerId,
+    events: mpsc::Sender<Event>,
+    /// The requests to each place of a round.
+    reads: BTreeMap<(Round, usize), mpsc::Sender<Vec<EntryId>>>,
+    /// The entries to request next. A bookie fences the ledger for each request, not for each entry.
+    pub(super) to_read: BTreeMap<(Round, usize, BookieId), Vec<EntryId>>,
+    writes: BTreeMap<WriteTarget, SendQueue>,
+    /// How often bookies were asked again.
+    pub(super) retries: u32,
+}
+
+impl Streams {
+    pub(super) fn new(bookies: Bookies, ledger: LedgerId, events: mpsc::Sender<Event>) -> Self {
+        let (reads, to_read, writes) = Default::default();
+        Self { bookies, ledger, events, reads, to_read, writes, retries: 0 }
+    }
+
+    /// Returns the factor by which bookies get more time than at first. A bookie that is too slow
+    /// for one deadline would be too slow for it each time.
+    fn patience(&self) -> u32 {
+        1 << self.retries.min(4)
+    }
+
+    /// Runs a task that ends with the recovery.
+    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        let events = self.events.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                () = work => {}
+                () = events.closed() => {}
+            }
+        });
+    }
+
+    pub(super) fn fence(&mut self, round: Round, place: usize, bookie: BookieId) {
+        // Each round begins with this, and needs no stream of an earlier one.
+        self.reads.clear();
+        self.to_read.clear();
+        self.writes.clear();
+        let connections = self.bookies.connections().clone();
+        let deadline = connections.deadlines().add.saturating_mul(self.patience());
+        let ledger = self.ledger;
+        let events = self.events.clone();
+        self.spawn(async move {
+            let response = connections.fence(bookie, ledger, deadline).await;
+            let _ = events.send(Event::Fenced { round, place, response }).await;
+        });
+    }
+
+    /// Requests the entries of all read actions since the last call.
+    pub(super) fn send_reads(&mut self) {
+        for ((round, place, bookie), entries) in mem::take(&mut self.to_read) {
+            self.read(round, place, bookie, entries);
+        }
+    }
+
+    fn read(&mut self, round: Round, place: usize, bookie: BookieId, mut entries: Vec<EntryId>) {
+        if let Some(requests) = self.reads.get(&(round, place)) {
+            match requests.try_send(entries) {
+                Ok(()) => return,
+                Err(error) => entries = error.into_inner(),
+            }
+        }
+        let (requests, requested) = mpsc::channel(QUEUE_MAX);
+        // A new queue is not full.
+        let _ = requests.try_send(entries);
+        self.reads.insert((round, place), requests);
+        let connections = self.bookies.connections().clone();
+        let deadline = connections.deadlines().read.saturating_mul(self.patience());
+        let stream = ReadStream { bookie, ledger: self.ledger, fence: true, deadline };
+        let (sender, mut responses) = mpsc::channel(1);
+        self.spawn(read_stream::run(connections, stream, requested, sender));
+        let events = self.events.clone();
+        self.spawn(async move {
+            while let Some(responses) = responses.recv().await {
+                for response in responses {
+                    if events.send(Event::Read { round, place, response }).await.is_err() {
+                        return;
+                    }
+                }
+            }
+        });
+    }
+
+    pub(super) fn write(&mut self, target: WriteTarget, bookie: BookieId, entry: &Entry) {
+        let queue = self.writes.entry(target).or_insert_with(|| {
+            let events = self.events.clone();
+            let request = OpenSession { ledger: self.ledger.get(), ..OpenSession::default() };
+            self.bookies.write_back(bookie, request, move |event| {
+                // The channel has room for as many events as there are entries under way.
+                let _ = events.try_send(match event {
+                    AddEvent::Added { first, last, .. } => {
+                        Event::Written { target, entries: first..=last }
+                    }
+                    AddEvent::Ended(refusal) => Event::NotWritten { target, refusal },
+                });
+            })
+        });
+        // If the session has ended, its event has been sent.
+        queue.push_copy(entry.clone());
+    }
+}

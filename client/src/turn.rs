@@ -1,0 +1,61 @@
+//! Limits the takeovers that a client has in progress. When a process fails, its standby would otherwise overload the
+//! servers with thousands, until all of them time out.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use inkfast_wire::Window;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::sleep;
+
+/// How many takeovers a client has in progress.
+pub(crate) const TAKEOVERS_MAX: usize = 128;
+/// The longest delay that shuffles the campaigns which have to wait anyway.
+const SHUFFLE_MAX: Duration = Duration::from_millis(100);
+
+/// The permission of a takeover to send requests. It is kept to the end, except while the takeover waits for bookies
+/// that are down.
+pub(crate) struct Turn {
+    window: Arc<Window>,
+    slot: Option<OwnedSemaphorePermit>,
+    /// How long the takeover has waited while no other one succeeded. That counts towards its deadline.
+    pub(crate) waited: Duration,
+}
+
+impl Turn {
+    /// Waits for a turn. Returns none if no takeover has succeeded for the whole timeout.
+    pub(crate) async fn within(window: &Arc<Window>, timeout: Duration) -> Option<Self> {
+        let (slot, waited) = window.enter_within(timeout).await?;
+        Some(Self { window: Arc::clone(window), slot: Some(slot), waited })
+    }
+
+    /// Waits for the turn of a campaign, without a timeout. The order is random, so that several standbys do not
+    /// recover the same logs at the same time.
+    pub(crate) async fn of_campaign(window: &Arc<Window>) -> Self {
+        if window.is_full() {
+            sleep(SHUFFLE_MAX.mul_f64(fastrand::f64())).await;
+        }
+        Self {
+            window: Arc::clone(window),
+            slot: Some(window.enter().await),
+            waited: Duration::ZERO,
+        }
+    }
+
+    /// Lets another takeover have the turn.
+    pub(crate) fn leave(&mut self) {
+        self.slot = None;
+    }
+
+    /// Waits for a turn again, if it was [left](Self::leave).
+    pub(crate) async fn resume(&mut self) {
+        if self.slot.is_none() {
+            self.slot = Some(self.window.enter().await);
+        }
+    }
+
+    /// Ends the turn of a takeover that has reached a decision.
+    pub(crate) fn finish(self) {
+        self.window.note_progress();
+    }
+}

@@ -1,0 +1,103 @@
+//! Combines reads of keys. Those that have to wait share a request, so a busy metastore does less for each.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use inkfast_wire::Window;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::leader::Leader;
+use crate::error::Error;
+use crate::keys::KeyValue;
+use crate::messages::{GETS_MAX, Request, encode_gets, encode_request};
+
+type Outcome = Result<Option<KeyValue>, Error>;
+/// The callers of each key.
+type Batch = BTreeMap<String, Vec<oneshot::Sender<Outcome>>>;
+
+/// Sends each read after its call has begun, so the reads remain linearizable.
+pub(super) struct Gets {
+    leader: Arc<Leader>,
+    timeout: Duration,
+    window: Window,
+    /// Each batch has a task that waits for the window.
+    waiting: Mutex<VecDeque<Batch>>,
+}
+
+impl Gets {
+    /// `requests` is the number of batches in flight.
+    pub(super) fn new(leader: &Arc<Leader>, requests: usize, timeout: Duration) -> Arc<Self> {
+        let (leader, window) = (Arc::clone(leader), Window::new(requests));
+        Arc::new(Self { leader, timeout, window, waiting: Mutex::default() })
+    }
+
+    pub(super) async fn get(self: &Arc<Self>, key: &str) -> Outcome {
+        let (caller, response) = oneshot::channel();
+        let is_first = {
+            let mut waiting = self.waiting.lock();
+            let is_first = waiting.back().is_none_or(|batch| batch.len() == GETS_MAX);
+            waiting.extend(is_first.then(Batch::new));
+            let batch = waiting.back_mut().expect("a batch was just added");
+            batch.entry(key.to_owned()).or_default().push(caller);
+            is_first
+        };
+        if is_first {
+            tokio::spawn(Arc::clone(self).serve());
+        }
+        match self.window.unless_stalled(self.timeout, response).await {
+            Some((Ok(outcome), _)) => outcome,
+            _ => Err(Error::unavailable(self.leader.describe())),
+        }
+    }
+
+    async fn serve(self: Arc<Self>) {
+        let _slot = self.window.enter().await;
+        let mut batch = self.waiting.lock().pop_front().expect("each task has a batch");
+        let keys = Vec::from_iter(batch.keys().cloned());
+        let abandoned = async {
+            for caller in batch.values_mut().flatten() {
+                caller.closed().await;
+            }
+        };
+        let outcomes = tokio::select! {
+            biased;
+            () = abandoned => return,
+            outcomes = self.read(&keys) => outcomes,
+        };
+        for (callers, outcome) in batch.into_values().zip(outcomes) {
+            callers.into_iter().for_each(|caller| drop(caller.send(outcome.clone())));
+        }
+    }
+
+    /// Returns the outcome for each of some keys, which are sorted.
+    async fn read(&self, keys: &[String]) -> Vec<Outcome> {
+        let mut outcomes = Vec::with_capacity(keys.len());
+        if keys.len() > 1 {
+            let read = self.leader.read(encode_gets(keys.to_vec()), self.timeout).await;
+            match read.and_then(|answer| answer.page()) {
+                Ok(page) => {
+                    self.window.note_progress();
+                    let last = page.entries.last().map(|last| &last.key);
+                    let count = keys.partition_point(|key| !page.more || Some(key) <= last);
+                    let mut found = page.entries.into_iter().peekable();
+                    let take = |key: &String| Ok(found.next_if(|it| it.key == *key));
+                    outcomes.extend(keys[..count].iter().map(take));
+                }
+                // A member of an earlier release does not know the request.
+                Err(Error::BadRequest { .. }) => {}
+                Err(error) => return vec![Err(error); keys.len()],
+            }
+        }
+        let single = async |key: &String| {
+            let request = encode_request(Request::Get { key: key.clone(), stale: false });
+            let found = self.leader.read(request, self.timeout).await?.value()?;
+            self.window.note_progress();
+            Ok(found)
+        };
+        outcomes.extend(join_all(keys[outcomes.len()..].iter().map(single)).await);
+        outcomes
+    }
+}
