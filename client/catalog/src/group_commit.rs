@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 
+use futures::future::{BoxFuture, FutureExt, join, join_all};
 use futures::stream::{StreamExt, iter};
 use inkfast_metastore::limits::TRANSACTION_OPERATIONS_MAX;
 use inkfast_metastore::{Error, Metastore, Transaction, Version};
@@ -54,7 +55,10 @@ impl GroupCommit {
     /// empty, since an earlier group may have taken them all.
     async fn commit_next_group(self) {
         let _turn = self.0.group_turn.lock().await;
-        let mut group = self.take_group();
+        self.commit_group(self.take_group()).await;
+    }
+
+    async fn commit_group(&self, mut group: Vec<Pending>) {
         let merged = match group.as_mut_slice() {
             [] => return,
             [single] => mem::take(&mut single.transaction),
@@ -63,9 +67,16 @@ impl GroupCommit {
         match self.0.store.commit(merged).await {
             // One transaction is at fault, and the metastore has written nothing of the others
             // either.
-            Err(Error::Conflict { .. } | Error::BadRequest { .. } | Error::LeaseNotFound)
-                if group.len() > 1 =>
-            {
+            Err(Error::Conflict { key, .. }) if group.len() > 1 => {
+                let is_suspect = |pending: &Pending| {
+                    pending.transaction.conditions.iter().any(|it| it.key() == &key)
+                };
+                let (suspects, mut half): (_, Vec<_>) = group.into_iter().partition(is_suspect);
+                // The metastore names only the first conflict, and halves find the others in few rounds.
+                let halves = [half.split_off(half.len() / 2), half].map(|it| self.commit_part(it));
+                join(self.commit_singly(suspects), join_all(halves)).await;
+            }
+            Err(Error::BadRequest { .. } | Error::LeaseNotFound) if group.len() > 1 => {
                 self.commit_singly(group).await;
             }
             outcome => {
@@ -75,6 +86,10 @@ impl GroupCommit {
                 group.into_iter().for_each(|pending| pending.end(outcome.clone()));
             }
         }
+    }
+
+    fn commit_part(&self, part: Vec<Pending>) -> BoxFuture<'_, ()> {
+        self.commit_group(part).boxed()
     }
 
     /// Fails the queued transactions too. The last of thousands would otherwise learn that the
@@ -127,7 +142,6 @@ fn merge(group: &[Pending]) -> Transaction {
 
 #[cfg(test)]
 mod tests {
-    use futures::future::join_all;
     use inkfast_metastore::{MemoryMetastore, Scan};
 
     use super::*;
@@ -172,6 +186,17 @@ mod tests {
             let found = store.get(&format!("{key}")).await.unwrap().unwrap();
             assert_eq!((&found.value[..], Ok(found.version)), (&b"new"[..], all[key].clone()));
         }
+    }
+
+    #[tokio::test]
+    async fn a_few_conflicts_cost_a_few_transactions() {
+        let (store, version) = filled().await;
+        let changed = store.commit(Transaction::new().delete("7").delete("300")).await.unwrap();
+        let group = GroupCommit::new(store.clone());
+        let all = join_all((0..500).map(|key| group.commit(replace(key, version)))).await;
+        assert_eq!(Vec::from_iter((0..500).filter(|key| all[*key].is_err())), [7, 300]);
+        let revision = store.scan(Scan::new("")).await.unwrap().revision;
+        assert_eq!(revision, Version::new(changed.get() + 3));
     }
 
     #[tokio::test]
