@@ -17,14 +17,17 @@ use inkfast_protocol::rebuild::{Closing, set_length};
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 use inkfast_wire::Endpoint;
 
+use outline::Addresses;
 use plan::{Holdings, Inventory, Witness};
 use source::Source;
 
+pub use outline::Outline;
 pub use plan::{LOST_AND_FOUND, Plan};
 pub use report::{InForce, Report};
 
 pub(crate) mod doubt;
 pub(crate) mod fate;
+mod outline;
 mod plan;
 mod report;
 mod source;
@@ -33,14 +36,13 @@ mod undo;
 /// How many ledgers are closed at once.
 const CLOSINGS_MAX: usize = 128;
 
-/// Bookies, each with the addresses that a catalog has for it.
-type Addresses = BTreeSet<(BookieId, Vec<String>)>;
-
 /// What to restore from.
 #[derive(Debug, Default)]
 pub struct Request {
     /// The keys of a backup, if there is one.
     pub backup: Snapshot,
+    /// The other sources, if there are several.
+    pub outlines: Vec<Outline>,
     /// The addresses of bookies. Further ones are taken from the catalog.
     pub bookies: Vec<String>,
     /// The first number of the new metastore, unless the bookies have seen a higher one. A restore without the bookies
@@ -61,6 +63,8 @@ pub struct Prepared {
     pub first_number: u64,
     /// The bookie whose mirror the plan starts from, instead of the backup.
     pub mirror: Option<String>,
+    /// Whether a source has changes that are not part of the restored history.
+    pub has_foreign_source: bool,
     /// Why each bookie that was asked and has not responded has failed, by its address.
     pub failures: BTreeMap<String, String>,
     /// Whether all bookies can fence writers and list entries for this certificate: it is an admin's.
@@ -74,7 +78,7 @@ struct Sources<'a> {
     failures: BTreeMap<String, String>,
     /// The given addresses that have not responded.
     silent_addresses: BTreeSet<String>,
-    /// The bookies that have responded, and failed later.
+    /// The bookies that have responded and failed later, and the silent ones of another history.
     failed: BTreeSet<BookieId>,
 }
 
@@ -84,7 +88,14 @@ pub fn prepare(endpoint: &Endpoint, request: Request) -> BoxFuture<'_, Result<Pr
 }
 
 async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
-    let Request { backup: mut snapshot, bookies, first_number, is_dry_run, accepts_loss } = request;
+    let Request {
+        backup: mut snapshot,
+        mut outlines,
+        bookies,
+        first_number,
+        is_dry_run,
+        accepts_loss,
+    } = request;
     let mut sources = Sources {
         endpoint,
         responding: BTreeMap::new(),
@@ -94,11 +105,15 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
     };
     sources.add(bookies.into_iter().map(|address| (None, vec![address])).collect()).await;
     sources.silent_addresses = sources.failures.keys().cloned().collect();
-    let backup = snapshot.history();
-    let mirror = sources.find_catalog(&mut snapshot).await?;
-    let chosen = snapshot.history();
-    let is_backup_foreign =
-        !chosen.includes(backup.mark()) && !backup.was_rolled_back_from(chosen.mark());
+    outlines.push(Outline::of(&snapshot));
+    let given = outlines.len();
+    let mirror = sources.find_catalog(&mut snapshot, &mut outlines).await?;
+    let history = snapshot.history();
+    let is_foreign = |outline: &&Outline| !history.includes(outline.mark);
+    let has_foreign_source = outlines[..given].iter().any(|it| is_foreign(&it));
+    // They may have confirmed records in another history, even if this one has never used them.
+    let strangers = outlines.iter().filter(is_foreign).flat_map(|it| &it.bookies).map(|it| it.0);
+    sources.failed.extend(strangers.filter(|id| !sources.responding.contains_key(id)));
     let has_mirror = sources.responding.values().any(|it| it.mirror_revision() > 0);
     sources.check(is_dry_run)?;
     let seen = sources.responding.values().map(Source::highest_number);
@@ -112,7 +127,6 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
     let mut is_trial = is_dry_run || is_anyone_unsure && !accepts_loss;
     let (mut plan, is_exact) = loop {
         let inventory = sources.inventory((!is_trial).then_some(first_number), has_mirror).await?;
-        let inventory = Inventory { is_backup_foreign, ..inventory };
         let is_exact = inventory.can_close;
         let plan = Plan::new(snapshot.clone(), &set_aside, inventory)?;
         let fenced_below = first_number;
@@ -133,7 +147,14 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
     if !is_dry_run && (accepts_loss || !plan.report().risks_loss()) {
         plan.permit_writing(first_number);
     }
-    Ok(Prepared { plan, first_number, mirror, failures: sources.failures, is_exact })
+    Ok(Prepared {
+        plan,
+        first_number,
+        mirror,
+        has_foreign_source,
+        failures: sources.failures,
+        is_exact,
+    })
 }
 
 /// Returns a first number that is above one which the old metastore has issued.
@@ -156,37 +177,47 @@ impl Sources<'_> {
         }
     }
 
-    /// Finds all bookies that the backup or a mirror names, and replaces the backup by the best mirror. Returns the
+    /// Finds all bookies that a source or a mirror names, and replaces the backup by the best mirror. Returns the
     /// address of the bookie that has it.
-    async fn find_catalog(&mut self, snapshot: &mut Snapshot) -> Result<Option<String>, Error> {
+    async fn find_catalog(
+        &mut self,
+        snapshot: &mut Snapshot,
+        outlines: &mut Vec<Outline>,
+    ) -> Result<Option<String>, Error> {
         let (backup, mut asked) = (snapshot.clone(), BTreeSet::new());
-        let mut named = BTreeSet::from_iter(backup.addresses());
-        self.add_named(&named, &mut asked).await;
+        self.add_named(outlines, &mut asked).await;
         loop {
-            let mirror = self.choose_mirror(snapshot, &mut named).await?;
+            let mirror = self.choose_mirror(snapshot, outlines).await?;
             // A mirror may name a bookie that has a better one.
-            if !self.add_named(&named, &mut asked).await {
+            if self.add_named(outlines, &mut asked).await {
+                snapshot.clone_from(&backup);
+                continue;
+            }
+            let history = backup.history();
+            if history.is_rolled_back || !history.includes(snapshot.history().mark()) {
                 return Ok(mirror);
             }
-            snapshot.clone_from(&backup);
+            *snapshot = backup;
+            return Ok(None);
         }
     }
 
     /// Connects to the bookies that were not asked yet. Returns whether one has responded.
-    async fn add_named(&mut self, named: &Addresses, asked: &mut Addresses) -> bool {
+    async fn add_named(&mut self, outlines: &[Outline], asked: &mut Addresses) -> bool {
+        let named: Addresses = outlines.iter().flat_map(|it| it.bookies.clone()).collect();
         let count = self.responding.len();
         let new = named.difference(asked).filter(|(id, _)| !self.responding.contains_key(id));
         self.add(new.map(|(id, at)| (Some(*id), at.clone())).collect()).await;
-        asked.clone_from(named);
+        *asked = named;
         self.responding.len() > count
     }
 
-    /// Replaces the snapshot by the best mirror of the responding bookies, and returns the address of its bookie. Notes
-    /// the bookies that the mirrors on the way name.
+    /// Replaces the snapshot by the best mirror of the responding bookies, and returns the address of its bookie. Adds
+    /// the outline of each mirror that it reads.
     async fn choose_mirror(
         &self,
         snapshot: &mut Snapshot,
-        named: &mut Addresses,
+        outlines: &mut Vec<Outline>,
     ) -> Result<Option<String>, Error> {
         let sources = self.responding.values().filter(|it| it.mirror_revision() > 0);
         let mut sources = Vec::from_iter(sources);
@@ -201,13 +232,13 @@ impl Sources<'_> {
                 continue;
             }
             let found = source.read_mirror(None).await?;
+            outlines.push(Outline::of(&found));
             let other = found.history();
             let is_better = match is_preferred {
                 true => known.is_rolled_back || !known.includes(other.mark()),
                 false => known.was_rolled_back_from(other.mark()) || other.includes(known.mark()),
             };
             if is_better {
-                named.extend(found.addresses());
                 snapshot.update(found);
                 mirror = Some(source.address.clone());
             }
@@ -290,8 +321,9 @@ impl Sources<'_> {
         }
         self.responding.retain(|id, _| inventory.bookies.contains_key(id));
         self.check(true)?;
-        inventory.is_original =
-            self.responding.values().any(|it| it.has_refused_rollback() && !it.is_foreign);
+        // A refusal may be left from an earlier rollback, so those of two histories decide nothing.
+        let refusers = || self.responding.values().filter(|it| it.has_refused_rollback());
+        inventory.is_original = refusers().count() > 0 && refusers().all(|it| !it.is_foreign);
         inventory.silent_addresses = self.silent_addresses.clone();
         inventory.failed = self.failed.clone();
         inventory.can_close = self.responding.values().all(Source::can_close);

@@ -34,7 +34,7 @@ pub(crate) struct HistoryCheck(Arc<Shared>);
 struct Shared {
     metastore: Arc<dyn Metastore>,
     catalog: Catalog,
-    disks: Vec<Arc<dyn Disk>>,
+    disks: Mutex<Vec<Arc<dyn Disk>>>,
     executor: Executor,
     /// The latest state that the bookie has seen, and the latest history that has passed.
     known: Mutex<(Mark, History)>,
@@ -54,7 +54,13 @@ impl HistoryCheck {
         let known = Mutex::new((seen.await.unwrap_or_default(), History::default()));
         let (catalog, is_refusing) =
             (Catalog::new(Arc::clone(&metastore)), watch::Sender::new(false));
+        let disks = Mutex::new(disks);
         Self(Arc::new(Shared { metastore, catalog, disks, executor, known, is_refusing }))
+    }
+
+    /// Sets the directories that record a rollback, once the new ones are formatted.
+    pub(crate) fn record_on(&self, disks: Vec<Arc<dyn Disk>>) {
+        *self.0.disks.lock() = disks;
     }
 
     /// Returns the metastore's history. Fails if it was rolled back, or cannot be read.
@@ -124,7 +130,8 @@ impl HistoryCheck {
     async fn remember(&self, seen: Mark, is_original: bool) {
         let mut files = [FOLLOWED_ROLLBACK, REFUSED_ROLLBACK];
         files.rotate_left(usize::from(is_original));
-        for disk in self.0.disks.clone() {
+        let disks = self.0.disks.lock().clone();
+        for disk in disks {
             let write = move || match files.iter().any(|it| it.read(&*disk) > seen.first_ledger) {
                 true => Ok(()),
                 false => files[0].raise(&*disk, seen.revision),

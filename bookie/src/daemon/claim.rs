@@ -81,6 +81,7 @@ pub(super) async fn claim_directories(
     let own_name = name.clone();
     let claim = move || ownership::claim(checked, cluster, &own_name);
     let claimed = executor.run(claim).await?;
+    history.record_on(claimed.usable.iter().map(|(it, _)| Arc::clone(&it.disk)).collect());
     while let Err(error) = add_cookie(catalog, claimed.bookie.id, &name).await {
         wait_if_unavailable(metastore, error).await?;
     }

@@ -132,23 +132,30 @@ fn a_restore_asks_before_it_drops_the_history_of_a_backup() {
     simulate(
         "regressions::rollbacks::a_restore_asks_before_it_drops_the_history_of_a_backup",
         || {
-            let (mut scenario, [client]) = Scenario::start(5);
-            let (_, original) = follow_a_rollback(&mut scenario, client);
+            let (mut scenario, [client]) = Scenario::start(6);
+            let (old, new) = (1..4, 4..7);
+            new.clone().for_each(|bookie| scenario.cluster.stop(bookie));
             scenario.run_for(1);
-            let followers = Vec::from_iter(scenario.cluster.shape.bookies().skip(3));
-            followers.iter().for_each(|bookie| scenario.cluster.stop(*bookie));
-            scenario.cluster.roll_back_metastore(original);
+            write(&mut scenario, client, "one");
+            old.clone().for_each(|bookie| scenario.cluster.stop(bookie));
+            scenario.run_for(1);
+            let copies = scenario.cluster.snapshot_metastore();
+            new.clone().for_each(|bookie| scenario.cluster.start(bookie));
+            scenario.run_for(2);
+            write(&mut scenario, client, "two");
             let config = scenario.cluster.configs(client).admin;
-            let backup = scenario.as_admin(client, async move |admin| {
-                admin.catalog().set_repair_settings(&Default::default()).await.unwrap();
+            let backup = scenario.finish(scenario.begin(client, async move {
                 back_up(&connect(&config, config.metastore.clone())).await.unwrap()
-            });
-            scenario.cluster.destroy_metastore();
-            followers.iter().for_each(|bookie| scenario.cluster.start(*bookie));
+            }));
+            new.for_each(|bookie| scenario.cluster.kill(bookie, None));
+            scenario.cluster.roll_back_metastore(copies);
+            old.for_each(|bookie| scenario.cluster.start(bookie));
             scenario.run_for(STEP_SECONDS);
+            scenario.cluster.destroy_metastore();
             let request = Request { backup, is_dry_run: true, ..Request::default() };
-            let report = survey_with(&mut scenario, request).unwrap().1.plan.report();
-            assert!(report.is_contested && report.foreign_bookies.is_empty(), "{report:?}");
+            let found = survey_with(&mut scenario, request).unwrap().1;
+            let report = found.plan.report();
+            assert!(found.has_foreign_source && report.risks_loss(), "{report:?}");
         },
     );
 }
@@ -165,8 +172,8 @@ fn a_restore_asks_the_bookies_of_the_mirror_that_it_takes() {
             scenario.cluster.stop(follower);
             let copies = write_past_a_copy(&mut scenario, client);
             scenario.cluster.kill(refuser, None);
-            scenario.cluster.kill(newest, None);
-            scenario.cluster.empty_disks(newest);
+            scenario.cluster.destroy(newest);
+            scenario.cluster.unmask(newest);
             scenario.cluster.start(newest);
             scenario.run_for(STEP_SECONDS);
             scenario.cluster.kill(informed, None);

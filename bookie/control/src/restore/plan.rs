@@ -41,14 +41,13 @@ pub(super) struct Inventory {
     pub(super) bookies: BTreeMap<BookieId, Witness>,
     /// The given addresses that have not responded.
     pub(super) silent_addresses: BTreeSet<String>,
-    /// The bookies that have responded, and failed later. They may still serve writers.
+    /// The bookies that have responded and failed later, and the silent ones of another history. Writers may have
+    /// used them, whatever the snapshot says.
     pub(super) failed: BTreeSet<BookieId>,
     /// Whether the snapshot is a mirror, which knows where the replicas are.
     pub(super) has_mirror: bool,
-    /// Whether a bookie of the snapshot's history has refused a rolled-back metastore.
+    /// Whether a bookie of the snapshot's history has refused a rolled-back metastore, and no foreign one has.
     pub(super) is_original: bool,
-    /// Whether the backup has changes that the snapshot lacks, and may be of the original history.
-    pub(super) is_backup_foreign: bool,
     /// Whether the bookies have fenced all writers, and list their entries. Otherwise the ledgers are left to
     /// recoveries, and every log gets a gap.
     pub(super) can_close: bool,
@@ -124,8 +123,8 @@ impl Plan {
         plan.report.changed_acls = changed_acls(&plan.snapshot, set_aside);
         let foreign = plan.inventory.bookies.values().filter(|it| it.is_foreign);
         plan.report.foreign_bookies = foreign.map(|it| it.address.clone()).collect();
-        let has_rival = !plan.report.foreign_bookies.is_empty() || plan.inventory.is_backup_foreign;
-        plan.report.is_contested = has_rival && !plan.inventory.is_original;
+        plan.report.is_contested =
+            !plan.report.foreign_bookies.is_empty() && !plan.inventory.is_original;
         plan.take_known_ledgers();
         let (links, unlabelled) = plan.add_new_ledgers();
         let mut logs = plan.relink_logs(links)?;

@@ -42,7 +42,7 @@ pub struct Report {
     pub needs_all_bookies: bool,
     /// The addresses of the bookies that have followed another history.
     pub foreign_bookies: Vec<String>,
-    /// Whether there are such bookies or such a backup, and no bookie has seen which history was rolled back.
+    /// Whether there are such bookies, and no bookie has seen which history was rolled back.
     pub is_contested: bool,
     /// The clients whose ACL is not the one from before a restore that is undone.
     pub changed_acls: BTreeSet<String>,

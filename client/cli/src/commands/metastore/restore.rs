@@ -91,7 +91,9 @@ impl RecoverArgs {
         };
         let progress = Progress::spinner("asking the bookies".to_owned());
         let mut source = None;
-        if let Some(Backup { path, summary, snapshot }) = best_of(sources).await? {
+        if let Some(Backup { path, summary, snapshot }) =
+            best_of(sources, &mut request.outlines).await?
+        {
             // Bookies of another cluster are refused.
             endpoint.adopt_or_match_cluster(summary.cluster);
             (source, request.backup) = (Some(path), snapshot);
@@ -105,9 +107,8 @@ impl RecoverArgs {
         print_prepared(&found, &report, source.as_deref())?;
         if report.is_contested && !accept_loss {
             return Err(CommandError::Failed(
-                "the bookies and sources have two histories of the metastore, and no bookie has seen which one was \
-                 rolled back: start all bookies and repeat the command; if that does not help, pass --accept-loss \
-                 to keep the history above, or first stop its bookies to keep the other"
+                "the bookies have followed two histories of the metastore, and none has seen which one was rolled \
+                 back: pass --accept-loss to keep the one above, or first stop its bookies to keep the other"
                     .to_owned(),
             ));
         }

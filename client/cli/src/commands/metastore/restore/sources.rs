@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use inkfast_catalog::mirror::Snapshot;
+use inkfast_control::restore::Outline;
 use inkfast_metastore_server::{BackupSummary, read_backup};
 
 use super::blocking;
@@ -36,8 +37,11 @@ impl Backup {
     }
 }
 
-/// Reads all sources, and returns the newest. Fails if they belong to several clusters.
-pub(super) async fn best_of(sources: Vec<PathBuf>) -> Result<Option<Backup>, CommandError> {
+/// Reads all sources, adds their outlines to a list, and returns the newest. Fails if they belong to several clusters.
+pub(super) async fn best_of(
+    sources: Vec<PathBuf>,
+    outlines: &mut Vec<Outline>,
+) -> Result<Option<Backup>, CommandError> {
     let mut best = None::<Backup>;
     let expand = |path: PathBuf| match backups_in(&path) {
         Some(backups) => backups.into_iter().map(|it| (it, true)).collect(),
@@ -61,6 +65,7 @@ pub(super) async fn best_of(sources: Vec<PathBuf>) -> Result<Option<Backup>, Com
                 next.path.display()
             )));
         }
+        outlines.push(Outline::of(&next.snapshot));
         if best.as_ref().is_none_or(|best| next.rank() > best.rank()) {
             best = Some(next);
         }

@@ -21,6 +21,12 @@ pub(super) fn print_prepared(
     for (address, why) in &prepared.failures {
         note(format_args!("warning: bookie {address} does not respond: {why}"));
     }
+    if prepared.has_foreign_source {
+        note(format_args!(
+            "warning: a source has changes that were rolled back or never committed, and these are dropped: check \
+             the access rules and policies below"
+        ));
+    }
     if !prepared.is_exact {
         note(format_args!(
             "warning: the bookies cannot fence the writers, because admin.pem is missing: every log gets a gap, \
