@@ -29,6 +29,9 @@ const QUEUE_MAX: usize = 128 << 10;
 /// The backoff before requests to bookies that gave no definite response are retried.
 const BOOKIE_BACKOFF: Backoff = Backoff::from_millis(100, 1600);
 
+/// After this many times the deadline of an add without a response, even registered bookies count as down.
+const STALLED_TIMEOUTS: u32 = 4;
+
 /// What a takeover adds to a recovery.
 #[derive(Default)]
 pub(crate) struct Terms<'a> {
@@ -87,6 +90,7 @@ async fn run(
         turn,
         premise,
         progressed_at: Instant::now(),
+        retried_at: None,
     };
     loop {
         while let Some(action) = recovery.next_action() {
@@ -116,7 +120,7 @@ async fn run(
             }
             () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {
                 driver.resume_turn().await;
-                driver.retry_at = None;
+                (driver.retry_at, driver.retried_at) = (None, Some(Instant::now()));
                 driver.streams.retries += 1;
                 recovery.on_retry();
             }
@@ -137,22 +141,24 @@ struct RecoveryDriver<'a> {
     premise: Option<Condition>,
     /// When a bookie has last given a definite response.
     progressed_at: Instant,
+    retried_at: Option<Instant>,
 }
 
 impl RecoveryDriver<'_> {
-    /// Leaves the turn during a backoff for bookies that are down. Slow ones are no reason: further takeovers would
-    /// only add to their load.
+    /// Leaves the turn during a backoff for bookies that are down, or that refuse. Slow ones are no reason: further
+    /// takeovers would only add to their load.
     fn leave_turn_if_stuck(&mut self) {
         let Some(turn) = self.turn.as_mut().filter(|_| self.retry_at.is_some()) else { return };
         let (connections, ledger) = (self.metadata.connections, &self.known.value);
-        let ensemble = &ledger.last_fragment().ensemble;
+        let (ensemble, deadlines) = (&ledger.last_fragment().ensemble, connections.deadlines());
         let is_running =
             |place: &usize| connections.registry().registration(ensemble[*place]).is_some();
         let running: Places = (0..ensemble.len()).filter(is_running).collect();
-        let is_stalled = self.progressed_at.elapsed() > connections.deadlines().add;
-        if !ledger.replication.is_fenced_by(running)
-            || is_stalled && running.iter().count() < ensemble.len()
-        {
+        // A retry that fails this soon has not timed out.
+        let is_refused = self.retried_at.is_some_and(|it| it.elapsed() < deadlines.read / 2);
+        let timeouts = if running.iter().count() < ensemble.len() { 1 } else { STALLED_TIMEOUTS };
+        let is_stalled = self.progressed_at.elapsed() > deadlines.add.saturating_mul(timeouts);
+        if is_refused || is_stalled || !ledger.replication.is_fenced_by(running) {
             turn.leave();
         }
     }

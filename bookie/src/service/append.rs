@@ -48,7 +48,7 @@ const WAITING_BYTES_MAX: usize = 8 << 20;
 /// in idle stores. It is less than a client waits for an add.
 const STALL_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 2000 });
 /// How often the client is told that sessions wait for the metastore.
-const NOTICE_INTERVAL: Duration = Duration::from_millis(250);
+const NOTICE_INTERVAL: Duration = Duration::from_millis(500);
 
 impl BookieService {
     /// Takes adds and answers them, until the client ends the stream or breaks the protocol.
@@ -156,9 +156,7 @@ impl AddStream {
                     None
                 }
                 () = sleep_until(self.notice_at), if Arc::strong_count(&self.lookups) > 1 => {
-                    self.notice_at = Instant::now() + NOTICE_INTERVAL;
-                    let why = "new sessions are waiting for the metastore";
-                    self.refuse(LOOKUP_NOTICE, Refusal::Unknown(why.to_owned()))?;
+                    self.on_slow_lookup()?;
                     None
                 }
                 () = rules.next() => {
@@ -302,6 +300,20 @@ impl AddStream {
             None => self.opening.push(find),
         }
         self.dismiss_writers(vec![number])
+    }
+
+    /// Tells the client that new sessions wait for the metastore. Refuses them if their entries hold up the others.
+    fn on_slow_lookup(&mut self) -> Result<(), Refusal> {
+        self.notice_at = Instant::now() + NOTICE_INTERVAL;
+        let mut numbers = vec![LOOKUP_NOTICE];
+        if self.waiting_bytes >= WAITING_BYTES_MAX
+            && self.sessions.values().any(|it| it.store.is_some())
+        {
+            let waiting = self.sessions.iter().filter(|(_, it)| !it.waiting.is_empty());
+            numbers.extend(waiting.map(|(number, _)| number));
+        }
+        let refusal = Refusal::Unknown("new sessions are waiting for the metastore".to_owned());
+        numbers.into_iter().try_for_each(|number| self.refuse(number, refusal.clone()))
     }
 
     /// Refuses the writers among some sessions if an operator has made the bookie read-only or drains it. So

@@ -16,7 +16,7 @@ use tokio::time::{Duration, Instant, sleep_until};
 use super::delivery::{self, Delivery};
 use super::metadata_watch::MetadataWatch;
 use super::range;
-use super::reader::LedgerReader;
+use super::reader::{HEDGING_DELAY, LedgerReader};
 use super::stripe::Stripe;
 use super::witness::{self, Witness};
 use crate::bookies::denial;
@@ -433,7 +433,9 @@ impl TailDriver {
         let now = Instant::now();
         self.awaited = entry.map(|entry| {
             let stripe = self.tail.stripe_of(entry);
-            let late_at = now + self.stripes[stripe].lateness();
+            // A near bookie was not chosen for its speed.
+            let most = if self.witness.is_needed() { HEDGING_DELAY } else { Duration::MAX };
+            let late_at = now + self.stripes[stripe].lateness().min(most);
             Awaited { entry, stripe, since: now, late_at, overdue_at: now + OVERDUE }
         });
     }

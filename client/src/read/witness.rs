@@ -26,6 +26,11 @@ pub(super) struct Witness {
 }
 
 impl Witness {
+    /// Returns whether only near bookies push, although there are others.
+    pub(super) const fn is_needed(&self) -> bool {
+        !self.bookies.is_empty()
+    }
+
     /// Sets the bookies that may be asked. The first one is, as long as it responds.
     pub(super) fn choose_from(
         &mut self,

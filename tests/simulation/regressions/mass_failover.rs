@@ -326,3 +326,59 @@ fn reads_that_share_a_request_are_denied_singly() {
         assert_eq!(is_read, [vec![false, true, false], vec![true, false]]);
     });
 }
+
+/// Two bookies cannot tell what the open ledgers had, so no recovery succeeds although all bookies respond.
+#[test]
+fn takeovers_that_bookies_refuse_make_way_for_others() {
+    simulate(
+        "regressions::mass_failover::takeovers_that_bookies_refuse_make_way_for_others",
+        || {
+            let (mut scenario, [first, second]) = Scenario::start(3);
+            Service::lead(&mut scenario, first, 200);
+            scenario.cluster.kill(first, None);
+            (1..3).for_each(|bookie| scenario.cluster.kill(bookie, None));
+            for bookie in 1..3 {
+                scenario.cluster.empty_disks(bookie);
+                scenario.cluster.start(bookie);
+            }
+            scenario.run_for(15);
+            let standby = Service::start(&scenario, second, 200);
+            scenario.run_for(2);
+            let other = scenario.begin(second, scenario.client(second).log("other").take_over());
+            scenario.run_for(2);
+            assert_eq!(standby.counts(), (0, 0));
+            assert!(other.is_finished() && scenario.finish(other).is_ok());
+        },
+    );
+}
+
+#[test]
+fn a_burst_that_waits_for_the_metastore_holds_up_no_open_writer() {
+    simulate(
+        "regressions::mass_failover::a_burst_that_waits_for_the_metastore_holds_up_no_open_writer",
+        || {
+            let (mut scenario, [machine]) = Scenario::start(3);
+            deny_by_default(&mut scenario, machine, "*");
+            let client = scenario.client(machine);
+            let open = scenario.begin(machine, client.log("open").take_over());
+            let open = scenario.finish(open).unwrap();
+            scenario.run_for(1);
+            (1..4).for_each(|bookie| scenario.cut(METASTORE, bookie, true));
+            let slowest = scenario.finish(scenario.begin(machine, async move {
+                let (new, mut slowest) =
+                    (client.log("new").take_over().await.unwrap(), Duration::ZERO);
+                for _ in 0..24 {
+                    drop(new.append(vec![7; 500_000]).await.unwrap());
+                }
+                for _ in 0..20 {
+                    let since = elapsed();
+                    open.append("record").await.unwrap().await.unwrap();
+                    slowest = slowest.max(elapsed() - since);
+                    sleep(Duration::from_millis(100)).await;
+                }
+                slowest
+            }));
+            assert!(slowest < Duration::from_secs(1), "{slowest:?}");
+        },
+    );
+}

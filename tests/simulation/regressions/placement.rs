@@ -155,6 +155,6 @@ fn a_near_tail_keeps_up_while_its_bookie_lags() {
             delays
         }));
         let late: Vec<_> = delays.into_iter().filter(|it| it.as_millis() > 100).collect();
-        assert!(!late.is_empty() && late.iter().all(|it| it.as_millis() < 1100), "{late:?}");
+        assert!(!late.is_empty() && late.iter().all(|it| it.as_millis() < 200), "{late:?}");
     });
 }
