@@ -165,11 +165,9 @@ impl RecoveryDriver<'_> {
 
     async fn resume_turn(&mut self) {
         let Some(turn) = &mut self.turn else { return };
-        tokio::select! {
-            biased;
-            () = turn.resume() => {}
-            () = self.metadata.deadline_passed() => {}
-        }
+        let StoredMetadata { connections, begun_at, .. } = &mut self.metadata;
+        let left = connections.deadlines().recovery.saturating_sub(begun_at.elapsed());
+        *begun_at += turn.resume(left).await;
     }
 
     /// Fails if an event is a denial that the metastore confirms. Makes any other denial a temporary refusal.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use inkfast_wire::Window;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// How many takeovers a client has in progress.
 pub(crate) const TAKEOVERS_MAX: usize = 128;
@@ -47,11 +47,16 @@ impl Turn {
         self.slot = None;
     }
 
-    /// Waits for a turn again, if it was [left](Self::leave).
-    pub(crate) async fn resume(&mut self) {
-        if self.slot.is_none() {
-            self.slot = Some(self.window.enter().await);
+    /// Waits for a turn again if it was [left](Self::leave), like [`within`](Self::within). Returns the part of the
+    /// wait that does not count towards the deadline.
+    pub(crate) async fn resume(&mut self, timeout: Duration) -> Duration {
+        if self.slot.is_some() {
+            return Duration::ZERO;
         }
+        let since = Instant::now();
+        let (slot, used) = self.window.enter_within(timeout).await.unzip();
+        self.slot = slot;
+        since.elapsed().saturating_sub(used.unwrap_or(timeout))
     }
 
     /// Ends the turn of a takeover that has reached a decision.

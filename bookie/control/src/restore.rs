@@ -78,8 +78,10 @@ struct Sources<'a> {
     failures: BTreeMap<String, String>,
     /// The given addresses that have not responded.
     silent_addresses: BTreeSet<String>,
-    /// The bookies that have responded and failed later, and the silent ones of another history.
+    /// The bookies that have responded, and failed later.
     failed: BTreeSet<BookieId>,
+    /// The silent bookies that another history has used.
+    strangers: BTreeSet<BookieId>,
 }
 
 /// Asks the bookies for everything that they know. Fails if none responds, or if one still reaches a metastore.
@@ -102,6 +104,7 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
         failures: BTreeMap::new(),
         silent_addresses: BTreeSet::new(),
         failed: BTreeSet::new(),
+        strangers: BTreeSet::new(),
     };
     sources.add(bookies.into_iter().map(|address| (None, vec![address])).collect()).await;
     sources.silent_addresses = sources.failures.keys().cloned().collect();
@@ -112,8 +115,11 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
     let is_foreign = |outline: &&Outline| !history.includes(outline.mark);
     let has_foreign_source = outlines[..given].iter().any(|it| is_foreign(&it));
     // They may have confirmed records in another history, even if this one has never used them.
-    let strangers = outlines.iter().filter(is_foreign).flat_map(|it| &it.bookies).map(|it| it.0);
-    sources.failed.extend(strangers.filter(|id| !sources.responding.contains_key(id)));
+    let is_unknown = |id: &BookieId| snapshot.last_registration(*id).is_none();
+    let strangers = outlines.iter().filter(is_foreign).flat_map(|it| {
+        it.bookies.iter().map(|(id, _)| *id).filter(|id| it.used.contains(id) || is_unknown(id))
+    });
+    sources.strangers.extend(strangers.filter(|id| !sources.responding.contains_key(id)));
     let has_mirror = sources.responding.values().any(|it| it.mirror_revision() > 0);
     sources.check(is_dry_run)?;
     let seen = sources.responding.values().map(Source::highest_number);
@@ -326,6 +332,7 @@ impl Sources<'_> {
         inventory.is_original = refusers().count() > 0 && refusers().all(|it| !it.is_foreign);
         inventory.silent_addresses = self.silent_addresses.clone();
         inventory.failed = self.failed.clone();
+        inventory.strangers = self.strangers.clone();
         inventory.can_close = self.responding.values().all(Source::can_close);
         Ok(inventory)
     }

@@ -8,10 +8,10 @@ use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 
-use futures::future::{BoxFuture, FutureExt, join, join_all};
+use futures::future::{BoxFuture, FutureExt, join_all};
 use futures::stream::{StreamExt, iter};
 use inkfast_metastore::limits::TRANSACTION_OPERATIONS_MAX;
-use inkfast_metastore::{Error, Metastore, Transaction, Version};
+use inkfast_metastore::{Condition, Error, Metastore, Transaction, Version};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -67,14 +67,20 @@ impl GroupCommit {
         match self.0.store.commit(merged).await {
             // One transaction is at fault, and the metastore has written nothing of the others
             // either.
-            Err(Error::Conflict { key, .. }) if group.len() > 1 => {
-                let is_suspect = |pending: &Pending| {
-                    pending.transaction.conditions.iter().any(|it| it.key() == &key)
+            Err(Error::Conflict { key, found }) if group.len() > 1 => {
+                let fails = |condition: &Condition| match condition {
+                    _ if condition.key() != key => false,
+                    Condition::Absent { .. } => found.is_some(),
+                    Condition::At { version, .. } => found != Some(*version),
                 };
-                let (suspects, mut half): (_, Vec<_>) = group.into_iter().partition(is_suspect);
+                let (failed, mut half): (Vec<_>, Vec<_>) =
+                    group.into_iter().partition(|it| it.transaction.conditions.iter().any(fails));
+                for pending in failed {
+                    pending.end(Err(Error::Conflict { key: key.clone(), found }));
+                }
                 // The metastore names only the first conflict, and halves find the others in few rounds.
                 let halves = [half.split_off(half.len() / 2), half].map(|it| self.commit_part(it));
-                join(self.commit_singly(suspects), join_all(halves)).await;
+                join_all(halves).await;
             }
             Err(Error::BadRequest { .. } | Error::LeaseNotFound) if group.len() > 1 => {
                 self.commit_singly(group).await;

@@ -41,9 +41,10 @@ pub(super) struct Inventory {
     pub(super) bookies: BTreeMap<BookieId, Witness>,
     /// The given addresses that have not responded.
     pub(super) silent_addresses: BTreeSet<String>,
-    /// The bookies that have responded and failed later, and the silent ones of another history. Writers may have
-    /// used them, whatever the snapshot says.
+    /// The bookies that have responded, and failed later. They may still serve writers.
     pub(super) failed: BTreeSet<BookieId>,
+    /// The silent bookies that another history has used.
+    pub(super) strangers: BTreeSet<BookieId>,
     /// Whether the snapshot is a mirror, which knows where the replicas are.
     pub(super) has_mirror: bool,
     /// Whether a bookie of the snapshot's history has refused a rolled-back metastore, and no foreign one has.
@@ -335,6 +336,7 @@ impl Plan {
                 site: last.as_ref().map(Site::of),
                 was_registered: !absent.contains(&id)
                     || self.inventory.failed.contains(&id)
+                    || self.inventory.strangers.contains(&id) && !named.contains(&id)
                     || last.is_none() && named.contains(&id)
                     || registered.is_none_or(|it| it.contains(&id)),
                 has_ledgers: named.contains(&id),
@@ -465,7 +467,11 @@ impl Plan {
         let is_absent = |it: &BookieId| {
             !self.inventory.bookies.contains_key(it) && !self.snapshot.is_decommissioned(*it)
         };
-        known.chain(others).chain(self.inventory.failed.iter().copied()).filter(is_absent).collect()
+        known
+            .chain(others)
+            .chain(self.inventory.failed.union(&self.inventory.strangers).copied())
+            .filter(is_absent)
+            .collect()
     }
 
     fn incomplete_bookies(&self) -> impl Iterator<Item = BookieId> {
