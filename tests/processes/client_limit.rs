@@ -24,3 +24,11 @@ fn a_refused_client_learns_the_option_and_admins_and_health_checks_are_served() 
     assert!(refusal.contains("would lose its majority"), "{refusal}");
     drop(client);
 }
+
+#[test]
+fn a_bookie_refuses_a_limit_per_name_that_permits_no_takeover() {
+    let home = TempDir::new().unwrap();
+    let cli = Cli::new(home.path(), home.path().join("client.toml"));
+    let error = cli.run(&["start", "bookie", "--max-clients-per-name", "1"]).expect_failure(2);
+    assert!(error.contains("must be at least 2"), "{error}");
+}

@@ -34,8 +34,8 @@ pub(crate) struct IdleArgs {
     /// Announces each writer, as the leaders of a service do
     #[arg(long)]
     announce: bool,
-    /// Campaigns for the logs bench-NAME-0 and so on. A second process with the same NAME is the
-    /// standby, and takes over when the first is killed
+    /// Campaigns for the logs bench-NAME-0 and so on. Once they are idle, start a second process
+    /// with the same NAME as the standby, and end the first with kill -9
     #[arg(long, value_name = "NAME", conflicts_with = "announce")]
     campaign: Option<String>,
     #[command(flatten)]

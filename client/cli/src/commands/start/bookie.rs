@@ -160,6 +160,10 @@ impl BookieSettings {
         let options = options.with_rolled_back(self.rolled_back);
         let options = self.lease.map_or(options, |lease| options.with_lease(lease));
         let per_name = self.max_clients_per_name.map(|limit| limit.get() as usize);
+        if per_name == Some(1) {
+            let why = "--max-clients-per-name must be at least 2, because a takeover needs two connections";
+            return Err(CommandError::Usage(why.to_owned()));
+        }
         let options = options.with_max_clients_per_name(per_name);
         let options = match self.max_clients {
             Some(max_clients) => options.with_max_clients(max_clients.get() as usize),
