@@ -166,8 +166,8 @@ impl RecoveryDriver<'_> {
     async fn resume_turn(&mut self) {
         let Some(turn) = &mut self.turn else { return };
         let StoredMetadata { connections, begun_at, .. } = &mut self.metadata;
-        let left = connections.deadlines().recovery.saturating_sub(begun_at.elapsed());
-        *begun_at += turn.resume(left).await;
+        let end = connections.clock().end(*begun_at, connections.deadlines().recovery);
+        *begun_at += turn.resume(end.saturating_duration_since(Instant::now())).await;
     }
 
     /// Fails if an event is a denial that the metastore confirms. Makes any other denial a temporary refusal.

@@ -80,7 +80,7 @@ struct Sources<'a> {
     silent_addresses: BTreeSet<String>,
     /// The bookies that have responded, and failed later.
     failed: BTreeSet<BookieId>,
-    /// The silent bookies that another history has used.
+    /// The silent bookies of another history.
     strangers: BTreeSet<BookieId>,
 }
 
@@ -114,11 +114,8 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
     let history = snapshot.history();
     let is_foreign = |outline: &&Outline| !history.includes(outline.mark);
     let has_foreign_source = outlines[..given].iter().any(|it| is_foreign(&it));
-    // They may have confirmed records in another history, even if this one has never used them.
-    let is_unknown = |id: &BookieId| snapshot.last_registration(*id).is_none();
-    let strangers = outlines.iter().filter(is_foreign).flat_map(|it| {
-        it.bookies.iter().map(|(id, _)| *id).filter(|id| it.used.contains(id) || is_unknown(id))
-    });
+    // They may have confirmed records in another history, even if they were idle when it was last seen.
+    let strangers = outlines.iter().filter(is_foreign).flat_map(|it| &it.bookies).map(|it| it.0);
     sources.strangers.extend(strangers.filter(|id| !sources.responding.contains_key(id)));
     let has_mirror = sources.responding.values().any(|it| it.mirror_revision() > 0);
     sources.check(is_dry_run)?;

@@ -73,8 +73,10 @@ impl GroupCommit {
                     Condition::Absent { .. } => found.is_some(),
                     Condition::At { version, .. } => found != Some(*version),
                 };
-                let (failed, mut half): (Vec<_>, Vec<_>) =
-                    group.into_iter().partition(|it| it.transaction.conditions.iter().any(fails));
+                // Callers infer from a conflict that the conditions before it hold.
+                let (failed, mut half): (Vec<_>, Vec<_>) = group
+                    .into_iter()
+                    .partition(|it| it.transaction.conditions.first().is_some_and(fails));
                 for pending in failed {
                     pending.end(Err(Error::Conflict { key: key.clone(), found }));
                 }
@@ -203,6 +205,20 @@ mod tests {
         assert_eq!(Vec::from_iter((0..500).filter(|key| all[*key].is_err())), [7, 300]);
         let revision = store.scan(Scan::new("")).await.unwrap().revision;
         assert_eq!(revision, Version::new(changed.get() + 3));
+    }
+
+    #[tokio::test]
+    async fn a_conflict_names_the_first_condition_of_its_own_transaction() {
+        let (store, version) = filled().await;
+        let changed = store.commit(Transaction::new().put("1", "").put("9", "")).await.unwrap();
+        let group = GroupCommit::new(store);
+        let all = (0..2).map(|key| {
+            let mut transaction = replace(key, version);
+            transaction.conditions.push(Condition::At { key: "9".into(), version });
+            group.commit(transaction)
+        });
+        let conflict = |key: &str| Err(Error::Conflict { key: key.into(), found: Some(changed) });
+        assert_eq!(join_all(all).await, [conflict("9"), conflict("1")]);
     }
 
     #[tokio::test]

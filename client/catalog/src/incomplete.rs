@@ -146,7 +146,9 @@ impl Catalog {
         let (key, version) = (Key::Replica(bookie, ledger), store_version(version));
         let mut transaction = Transaction::new().replace(key, version, Vec::new());
         let unchanged = at(Key::Ledger(ledger), Some(store_version(known.version)));
-        transaction.conditions.extend([registered, unchanged]);
+        // A whole group shares this condition, and fails at once if it comes first.
+        transaction.conditions.insert(0, registered);
+        transaction.conditions.push(unchanged);
         Ok(unless_conflict(self.replica_commits.commit(transaction).await)?.is_some())
     }
 

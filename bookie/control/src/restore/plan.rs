@@ -43,7 +43,7 @@ pub(super) struct Inventory {
     pub(super) silent_addresses: BTreeSet<String>,
     /// The bookies that have responded, and failed later. They may still serve writers.
     pub(super) failed: BTreeSet<BookieId>,
-    /// The silent bookies that another history has used.
+    /// The silent bookies of another history.
     pub(super) strangers: BTreeSet<BookieId>,
     /// Whether the snapshot is a mirror, which knows where the replicas are.
     pub(super) has_mirror: bool,
@@ -336,7 +336,7 @@ impl Plan {
                 site: last.as_ref().map(Site::of),
                 was_registered: !absent.contains(&id)
                     || self.inventory.failed.contains(&id)
-                    || self.inventory.strangers.contains(&id) && !named.contains(&id)
+                    || self.inventory.strangers.contains(&id)
                     || last.is_none() && named.contains(&id)
                     || registered.is_none_or(|it| it.contains(&id)),
                 has_ledgers: named.contains(&id),
