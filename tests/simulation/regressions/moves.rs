@@ -70,7 +70,7 @@ fn a_replica_that_moves_back_during_its_erasure_is_complete() {
             scenario.as_admin(machine, async move |client| {
                 let planner = Planner::new(&client);
                 let move_back = async |(step, ledger): (u64, _)| {
-                    sleep(Duration::from_millis(step * 40)).await;
+                    sleep(Duration::from_millis(step * 100)).await;
                     planner.transfer(ledger, &[(spare, first)].into()).await.unwrap();
                 };
                 join_all((0_u64..).zip(all).map(move_back)).await;
