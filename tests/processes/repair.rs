@@ -78,7 +78,7 @@ fn many_ledgers_are_repaired_though_a_second_bookie_is_lost() {
     wait_until("all replicas are complete", || cluster.cli.run(&["status"]).status == Some(0));
     cluster.bookies[0].kill();
     for bookie in &mut cluster.bookies[1..] {
-        bookie.process().wait_for_log("finished a repair round");
+        bookie.process().wait_for_log("repairs planned");
     }
     cluster.bookies[1].kill();
     let deleted: Vec<_> = ledgers.drain(..100).collect();
