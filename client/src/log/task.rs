@@ -274,7 +274,13 @@ impl LogTask {
             if !has_unconfirmed {
                 return Ok(Fates::UNKNOWN);
             }
-            run(&self.log, Settlement::new(self.known.value.id, epoch)).await
+            let fates = run(&self.log, Settlement::new(self.known.value.id, epoch)).await?;
+            let (ledger, writer) = {
+                let driver = driver.lock();
+                (driver.ledger(), driver.writer_id())
+            };
+            let stored = self.log.client.catalog().existing_ledger(ledger).await?;
+            Ok(fates.checked(writer, stored.map(|it| it.value.writer)))
         };
         let clock = self.log.client.bookies().connections().clock();
         let settled = clock.timeout(time, Box::pin(settlement)).await;

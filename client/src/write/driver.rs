@@ -208,6 +208,11 @@ impl WriterDriver {
         self.writer.metadata().ledger
     }
 
+    /// Returns the id of the ledger's writer.
+    pub(crate) const fn writer_id(&self) -> inkfast_protocol::WriterId {
+        self.writer.metadata().writer
+    }
+
     /// Returns why the writer can only close, if so.
     pub(crate) fn failure(&self) -> Option<Error> {
         self.failure.clone()

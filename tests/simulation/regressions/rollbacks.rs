@@ -61,6 +61,54 @@ fn no_position_is_confirmed_twice() {
     });
 }
 
+/// Lets a writer of a rolled-back metastore wait for a record at position 2, and restores the original history, which
+/// has a record with the same position and epoch. `is_trimmed` removes the first ledger of that epoch from it.
+fn assert_unknown_after_a_reissued_epoch(is_trimmed: bool) {
+    let (mut scenario, [client]) = Scenario::start(3);
+    write(&mut scenario, client, "one");
+    let copies = scenario.cluster.snapshot_metastore();
+    call(&mut scenario, client, async move |log| {
+        let writer = log.take_over().await.unwrap();
+        writer.append("two").await.unwrap().await.unwrap();
+        log.roll().await.unwrap();
+        writer.append("three").await.unwrap().await.unwrap();
+        writer.close().await.unwrap();
+        if is_trimmed {
+            assert_eq!(log.trim(2).await.unwrap(), 2);
+        }
+    });
+    scenario.run_for(STEP_SECONDS);
+    bookies(&scenario).into_iter().for_each(|it| scenario.cut(METASTORE, it, true));
+    scenario.cluster.roll_back_metastore(copies);
+    let writer = call(&mut scenario, client, async |log| log.take_over().await).unwrap();
+    let append = scenario.begin(client, async move {
+        drop(writer.append("other").await?);
+        writer.append("another").await?.await
+    });
+    scenario.cluster.destroy_metastore();
+    bookies(&scenario).into_iter().for_each(|it| scenario.cut(METASTORE, it, false));
+    scenario.run_for(8);
+    let (cluster, found) = survey(&mut scenario).unwrap();
+    scenario.cluster.restore_metastore(cluster, found.first_number, found.plan);
+    let outcome = scenario.finish(append);
+    assert!(matches!(outcome, Err(Error::Unknown { position: 2, .. })), "{outcome:?}");
+}
+
+#[test]
+fn a_writer_does_not_take_the_record_of_another_history_for_its_own() {
+    simulate(
+        "regressions::rollbacks::a_writer_does_not_take_the_record_of_another_history_for_its_own",
+        || assert_unknown_after_a_reissued_epoch(false),
+    );
+}
+
+#[test]
+fn a_writer_without_its_ledger_confirms_nothing() {
+    simulate("regressions::rollbacks::a_writer_without_its_ledger_confirms_nothing", || {
+        assert_unknown_after_a_reissued_epoch(true);
+    });
+}
+
 /// The log's first segment is deleted only in the other history.
 #[test]
 fn bookies_delete_nothing_for_a_rolled_back_metastore() {

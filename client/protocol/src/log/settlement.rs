@@ -3,7 +3,7 @@
 use std::mem;
 
 use super::{LogMetadata, LogOperation, LogRequest, LogResponse, LogStep, Segment, unexpected};
-use crate::LedgerId;
+use crate::{LedgerId, WriterId};
 
 /// Determines which unconfirmed records of a fenced writer are in the log.
 ///
@@ -112,6 +112,19 @@ impl LogOperation for Settlement {
 impl Fates {
     /// The outcome of every record is unknown.
     pub const UNKNOWN: Self = Self { unknown_below: u64::MAX, end: u64::MAX };
+
+    /// Keeps only the outcomes that are certain to be about `writer`'s records. `stored` is the writer in the metadata
+    /// of its last ledger, if that exists.
+    ///
+    /// A rolled-back metastore issues ids again, so the records of an epoch may be those of another writer.
+    #[must_use]
+    pub fn checked(self, writer: WriterId, stored: Option<WriterId>) -> Self {
+        match stored {
+            Some(stored) if stored == writer => self,
+            Some(_) => Self::UNKNOWN,
+            None => Self { unknown_below: self.unknown_below.max(self.end), ..self },
+        }
+    }
 
     /// Returns the outcome of the record that was appended at this position.
     pub const fn of(&self, position: u64) -> Fate {
