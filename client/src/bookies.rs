@@ -16,7 +16,7 @@ use inkfast_catalog::Catalog;
 use inkfast_protocol::BookieId;
 use inkfast_protocol::messages::OpenSession;
 use inkfast_wire::Endpoint;
-use parking_lot::Mutex;
+use inkfast_wire::sync::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::{Budgets, Deadlines};
@@ -151,7 +151,8 @@ impl Bookies {
             streams.iter().flat_map(|((bookie, _), all)| all.iter().map(move |one| (bookie, one)));
         if let Some((bookie, slowest)) = all.max_by_key(|(_, stream)| stream.backlog_bytes()) {
             let backlog_bytes = slowest.backlog_bytes();
-            tracing::warn!(%bookie, backlog_bytes, "bookie too slow, dropped from its ledgers");
+            let address = self.connections().registry().address(*bookie);
+            tracing::warn!(%bookie, address, backlog_bytes, "bookie too slow, dropped from its ledgers");
             slowest.give_up();
         }
     }

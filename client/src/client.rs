@@ -12,8 +12,8 @@ use inkfast_metastore::{Metastore, RemoteMetastore};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::Load;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, Placement, Refusal, WriterId};
+use inkfast_wire::sync::Mutex;
 use inkfast_wire::{Endpoint, PeerName, Window};
-use parking_lot::Mutex;
 use tokio::time::{Duration, timeout};
 use uuid::Uuid;
 

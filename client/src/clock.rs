@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use parking_lot::Mutex;
+use inkfast_wire::sync::Mutex;
 use tokio::time::{Duration, Instant, sleep, sleep_until};
 
 /// How often a running process looks at the clock.

@@ -10,7 +10,7 @@ use inkfast_catalog::retention::SegmentLimits;
 use inkfast_catalog::rolls::{Directive, DirectiveUpdate};
 use inkfast_catalog::subscription::{Subscription, Update};
 use inkfast_protocol::LedgerId;
-use parking_lot::Mutex;
+use inkfast_wire::sync::Mutex;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use inkfast_catalog::{Catalog, METASTORE_BACKOFF};
 use inkfast_metastore::limits::LEASE_KEYS_MAX;
 use inkfast_metastore::{Error as StoreError, LeaseId};
-use parking_lot::Mutex;
+use inkfast_wire::sync::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 

@@ -110,6 +110,7 @@
 //! # Limitations
 //! There are no transactions, and there is no ordering across logs.
 
+pub use self::metrics::LATENCY_BUCKETS;
 pub use bytes::Bytes;
 pub use client::{BookieInfo, Client};
 pub use config::{Budgets, Config, Deadlines};

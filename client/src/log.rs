@@ -53,6 +53,7 @@ mod records;
 mod reserved;
 mod retention;
 mod roll;
+mod shared_requests;
 mod take_over;
 mod task;
 mod times;

@@ -8,6 +8,10 @@ use metrics::{
     gauge, histogram,
 };
 
+/// The upper bounds of the buckets of latencies, in seconds, for which the dashboard is made.
+pub const LATENCY_BUCKETS: [f64; 14] =
+    [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+
 /// The metrics of all writers of a client.
 pub(crate) struct WriterMetrics {
     appended_records: Counter,

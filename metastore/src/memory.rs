@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use inkfast_wire::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 

@@ -10,6 +10,7 @@ import io.inkfast.LogConsumer;
 import io.inkfast.LogInfo;
 import io.inkfast.LogIterator;
 import io.inkfast.LogOptions;
+import io.inkfast.LogProperties;
 import io.inkfast.LogRecord;
 import io.inkfast.LogWriter;
 import io.inkfast.Retention;
@@ -38,6 +39,7 @@ public final class Driver {
     private final Map<String, LogConsumer> consumers = new HashMap<>();
     /** The version that the last cursor_get has read, by log and cursor. */
     private final Map<List<String>, Long> versions = new HashMap<>();
+    private LogProperties properties;
     /** The words of the current command. */
     private List<String> words;
 
@@ -104,6 +106,19 @@ public final class Driver {
             case "seal" -> List.of(log().seal());
             case "position_at" -> List.of(log().positionAt(Instant.ofEpochMilli(number(2))));
             case "trim" -> List.of(log().trim(number(2)));
+            case "position_near" -> {
+                Instant time = collect(log().read(number(2)), 1).get(0).time();
+                yield List.of(log().positionAt(time.plusNanos(1000 * number(3))));
+            }
+            case "trim_older" -> List.of(log().trimOlder(Instant.ofEpochMilli(number(2))));
+            case "roll" -> List.of(log().roll());
+            case "replay" -> collect(writer().read(number(2), number(3)), Long.MAX_VALUE);
+            case "properties" -> {
+                properties = log().properties();
+                yield properties.names().stream().map(name -> name + ":" + format(properties.get(name))).toList();
+            }
+            case "set_property" -> none(() -> log().setProperties(properties.with(words.get(2), bytes(words.get(3)))));
+            case "commit_at" -> none(() -> consumer().commitAt(number(2)));
             case "created" -> none(log()::awaitCreated);
             case "delete" -> none(log()::delete);
             case "disconnect" -> none(client::close);

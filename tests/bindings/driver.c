@@ -16,14 +16,13 @@ typedef struct {
     inkfast_handle handle;
     /* The epoch of a writer, or the position of a consumer. */
     int64_t number;
-    char log[256];
     /* What a reader has taken, and how much of that was used. */
     uint8_t *items;
     int64_t size, offset;
 } Object;
 
 typedef struct {
-    uint64_t position, epoch;
+    uint64_t position, epoch, time;
     uint32_t length;
     const char *bytes;
 } Item;
@@ -31,6 +30,7 @@ typedef struct {
 static inkfast_handle client;
 static Object objects[OBJECTS_MAX];
 static int64_t cursor_version;
+static uint64_t properties_log, properties_version;
 /* The words of the command, the last call, and the results so far. */
 static char *words[WORDS_MAX];
 static inkfast_call last;
@@ -159,8 +159,8 @@ static int next_item(Object *reader, Item *item) {
         reader->offset = 0;
     }
     const uint8_t *header = reader->items + reader->offset;
-    *item = (Item){little_endian(header, 8), little_endian(header + 8, 8), (uint32_t)little_endian(header + 24, 4),
-                   (const char *)header + HEADER_BYTES};
+    *item = (Item){little_endian(header, 8), little_endian(header + 8, 8), little_endian(header + 16, 8),
+                   (uint32_t)little_endian(header + 24, 4), (const char *)header + HEADER_BYTES};
     reader->offset += HEADER_BYTES + (item->length == UINT32_MAX ? 0 : (int64_t)item->length);
     return 1;
 }
@@ -171,6 +171,8 @@ static int print_item(Item item) {
         return fprintf(results, " %d %.*s", item.epoch != UINT64_MAX, has_bytes ? (int)item.length : 1,
                        has_bytes ? item.bytes : "-");
     }
+    if (is("position_near"))
+        return show(inkfast_position_at_us(LOG(1), item.time * 1000 + (uint64_t)argument(3)), "position");
     if (!is("unpack")) return fprintf(results, " %" PRIu64 ":%.*s", item.position, (int)item.length, item.bytes);
     /* The C interface does not unpack batches, so this gets the error for invalid input from another call. */
     if (item.bytes[0] != '\n') return run(inkfast_events(0));
@@ -196,7 +198,6 @@ static int open_object(inkfast_call call, const char *handle, const char *printe
     release(object);
     object->handle = (inkfast_handle)field(handle);
     object->number = field(number);
-    snprintf(object->log, sizeof object->log, "%s", words[2]);
     return 1;
 }
 
@@ -226,9 +227,12 @@ static int on_object(inkfast_handle options) {
         object->number = argument(2);
         return run(inkfast_seek(it, (uint64_t)object->number));
     }
-    if (is("lag")) {
-        if (!run(inkfast_end(client, TEXT(object->log)))) return 0;
-        return fprintf(results, " %" PRId64, field("end") - object->number) > 0;
+    if (is("commit_at")) return run(inkfast_commit(it, (uint64_t)argument(2)));
+    if (is("lag")) return show(inkfast_lag(it, (uint64_t)object->number), "lag");
+    if (is("replay")) {
+        set_unless_absent(options, "from", 2);
+        set_unless_absent(options, "to", 3);
+        return print_items(inkfast_writer_read(it, options), INT64_MAX);
     }
     if (!is("next")) return -1;
     Item item;
@@ -265,7 +269,7 @@ static int execute(inkfast_handle options) {
         inkfast_options_bytes(options, "announce", TEXT(words[3]));
         return open_object(inkfast_campaign(LOG(2), options), "writer", "next", "epoch");
     }
-    if (is("read") || is("tail") || is("unpack")) {
+    if (is("read") || is("tail") || is("unpack") || is("position_near")) {
         set_unless_absent(options, "from", 2);
         if (is("read")) set_unless_absent(options, "to", 3);
         if (is("tail")) inkfast_options_number(options, "follow", 1);
@@ -284,6 +288,21 @@ static int execute(inkfast_handle options) {
     if (is("seal")) return show(inkfast_seal(LOG(1)), "end");
     if (is("position_at")) return show(inkfast_position_at(LOG(1), (uint64_t)argument(2)), "position");
     if (is("trim")) return show(inkfast_trim(LOG(1), (uint64_t)argument(2)), "first");
+    if (is("trim_older")) return show(inkfast_trim_older_us(LOG(1), (uint64_t)argument(2) * 1000), "first");
+    if (is("roll")) return show(inkfast_roll(LOG(1)), "position");
+    if (is("properties")) {
+        if (!run(inkfast_properties(LOG(1)))) return 0;
+        properties_log = (uint64_t)field("log_id");
+        properties_version = (uint64_t)field("version");
+        char value[256];
+        for (uint64_t index = 0; print_bytes("names", index); index++)
+            fprintf(results, ":%.*s", (int)inkfast_result_bytes(last, "values", index, value, sizeof value), value);
+        return 1;
+    }
+    if (is("set_property")) {
+        inkfast_options_bytes(options, words[2], TEXT(words[3]));
+        return run(inkfast_set_properties(LOG(1), properties_log, properties_version, options));
+    }
     if (is("created")) return run(inkfast_created(LOG(1)));
     if (is("delete")) return run(inkfast_delete(LOG(1)));
     if (is("disconnect")) return run(inkfast_disconnect(client));

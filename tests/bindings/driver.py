@@ -4,6 +4,7 @@ Both modes run the same commands: `resolve` awaits a result only if it is a coro
 """
 
 import asyncio
+import copy
 import inspect
 import sys
 
@@ -73,6 +74,7 @@ class Driver:
         self.writers = {}
         self.consumers = {}
         self.versions = {}
+        self.properties = None
 
     async def execute(self, line):
         command, *words = line.split(" ")
@@ -177,6 +179,31 @@ class Driver:
 
     async def do_trim(self, log, position):
         return [await resolve(self.log(log).trim(int(position)))]
+
+    async def do_position_near(self, log, position, microseconds):
+        [record] = await collect(self.log(log).read(int(position)), 1)
+        return [await resolve(self.log(log).position_at(record.time + int(microseconds) / 1e6))]
+
+    async def do_trim_older(self, log, time):
+        return [await resolve(self.log(log).trim_older(int(time) / 1000))]
+
+    async def do_roll(self, log):
+        return [await resolve(self.log(log).roll())]
+
+    async def do_replay(self, writer, start, end):
+        return await collect(self.writers[writer].read(int(start), int(end)))
+
+    async def do_properties(self, log):
+        self.properties = await resolve(self.log(log).properties())
+        return [f"{name}:{show(value)}" for name, value in self.properties.values.items()]
+
+    async def do_set_property(self, log, name, value):
+        properties = copy.deepcopy(self.properties)
+        properties.values[name] = value.encode()
+        await resolve(self.log(log).set_properties(properties))
+
+    async def do_commit_at(self, consumer, position):
+        await resolve(self.consumers[consumer].commit_at(int(position)))
 
     async def do_created(self, log):
         await resolve(self.log(log).created())

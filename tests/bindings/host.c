@@ -113,7 +113,8 @@ static void metrics_and_events(void) {
     static char text[1 << 16];
     assert(inkfast_wait(metrics, TIMEOUT) == INKFAST_OK);
     inkfast_result_bytes(metrics, "text", 0, text, sizeof text - 1);
-    assert(strstr(text, "inkfast_client_append_seconds") != NULL);
+    assert(strstr(text, "inkfast_client_append_seconds{quantile=") != NULL);
+    assert(strstr(text, "inkfast_client_append_seconds_bucket{le=\"+Inf\"} 1") != NULL);
 }
 
 int main(void) {

@@ -24,7 +24,7 @@ fn start() -> (Runtime, Cluster) {
 }
 
 fn run_golden_scripts(language: Language) {
-    for script in ["logs", "writers"] {
+    for script in ["logs", "segments", "writers"] {
         let (runtime, cluster) = start();
         let mut driver = Driver::start(language, &cluster);
         for line in read(&format!("tests/bindings/golden/{script}.txt")).lines() {
@@ -72,6 +72,31 @@ fn programs_in_c_run() {
     assert!(run("client/c/examples/bench.c", &["100", "10", "0.1"]).starts_with("entries/s "));
     run("tests/bindings/host.c", &[]);
     runtime.block_on(cluster.stop());
+}
+
+/// A forked child inherits each such value in whatever state another thread has left it.
+#[cfg(target_os = "linux")]
+#[test]
+fn every_process_wide_value_was_reviewed() {
+    let library = std::env::current_exe().unwrap().with_file_name("libinkfast_c.so");
+    let mut nm = std::process::Command::new("nm");
+    let output = nm.args(["--demangle", "--format=sysv"]).arg(library).output().unwrap();
+    let symbols = String::from_utf8(output.stdout).unwrap();
+    let writable =
+        symbols.lines().filter(|line| line.ends_with("|.data") || line.ends_with("|.bss"));
+    let names =
+        writable.filter_map(|line| line.split('|').next()).filter(|name| name.contains("::"));
+    let names: BTreeSet<_> = names.map(|name| name.trim().trim_start_matches('<')).collect();
+    assert!(names.iter().any(|name| name.starts_with("inkfast_c::process::FORKS")), "{names:?}");
+    let list = read("tests/bindings/statics.txt");
+    let reviewed: Vec<_> =
+        list.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+    // The call sites of `tracing` are registered without a lock.
+    let is_new = |name: &&str| {
+        !name.contains("::__CALLSITE") && !reviewed.iter().any(|it| name.starts_with(it))
+    };
+    let new: Vec<_> = names.into_iter().filter(is_new).collect();
+    assert!(new.is_empty(), "make these safe to fork, and add them to statics.txt: {new:#?}");
 }
 
 /// Returns the names of functions in a source: the words with this prefix that a parenthesis follows.

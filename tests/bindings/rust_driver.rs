@@ -8,8 +8,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use futures::{StreamExt, TryStreamExt};
 use inkfast::{
-    Client, Consumer, CursorVersion, Error, Log, LogOptions, LogWriter, Record, Replication,
-    Retention, Start,
+    Client, Consumer, CursorVersion, Error, Log, LogOptions, LogWriter, Properties, Record,
+    Replication, Retention, Start,
 };
 
 type Results = Result<Vec<String>, Error>;
@@ -19,6 +19,7 @@ struct State {
     writers: BTreeMap<String, LogWriter>,
     consumers: BTreeMap<String, Consumer>,
     version: CursorVersion,
+    properties: Option<Properties>,
 }
 
 /// The other tests start this program again, and make this test the driver. Otherwise it does nothing.
@@ -33,6 +34,7 @@ async fn run() {
         writers: BTreeMap::new(),
         consumers: BTreeMap::new(),
         version: CursorVersion::UNSET,
+        properties: None,
     };
     println!();
     for line in stdin().lines().map(Result::unwrap) {
@@ -90,11 +92,12 @@ impl State {
                 self.consumers.insert(consumer.to_owned(), opened);
                 one(position)
             }
-            [command @ ("next" | "commit" | "seek" | "lag"), consumer, ..] => {
+            [command @ ("next" | "commit" | "commit_at" | "seek" | "lag"), consumer, ..] => {
                 let consumer = self.consumers.get_mut(consumer).unwrap();
                 match command {
                     "next" => one(or_dash(consumer.next().await.transpose()?.as_ref().map(show))),
                     "commit" => consumer.commit().await.map(none),
+                    "commit_at" => consumer.commit_at(number(words[2])).await.map(none),
                     "lag" => one(consumer.lag().await?),
                     _ => {
                         consumer.seek(number(words[2]));
@@ -102,12 +105,25 @@ impl State {
                     }
                 }
             }
+            ["properties", name] => self.read_properties(&log(name)).await,
+            ["set_property", name, key, value] => self.set_property(&log(name), key, value).await,
             [command, name, ref rest @ ..] => match self.writers.get(name) {
                 Some(writer) => on_writer(writer, command, rest).await,
                 None => on_log(&log(name), command, rest).await,
             },
             _ => panic!("{words:?}"),
         }
+    }
+
+    async fn read_properties(&mut self, log: &Log) -> Results {
+        let values = &self.properties.insert(log.properties().await?).values;
+        Ok(values.iter().map(|(name, value)| format!("{name}:{}", text(value))).collect())
+    }
+
+    async fn set_property(&self, log: &Log, name: &str, value: &str) -> Results {
+        let mut properties = self.properties.clone().unwrap();
+        properties.values.insert(name.to_owned(), value.to_owned().into());
+        log.set_properties(&mut properties).await.map(none)
     }
 
     fn add_writer(&mut self, name: &str, writer: LogWriter) -> Results {
@@ -142,6 +158,9 @@ async fn on_writer(writer: &LogWriter, command: &str, rest: &[&str]) -> Results 
                 ));
             }
             Ok(results)
+        }
+        ("replay", [from, to]) => {
+            writer.read(number(from)..number(to)).map_ok(|it| show(&it)).try_collect().await
         }
         ("flush", []) => one(writer.flush().await?),
         ("linearize", []) => one(writer.ensure_linearizable().await?),
@@ -201,6 +220,14 @@ async fn on_log(log: &Log, command: &str, rest: &[&str]) -> Results {
         ("position_at", [time]) => {
             one(log.position_at(UNIX_EPOCH + Duration::from_millis(number(time))).await?)
         }
+        ("position_near", [position, micros]) => {
+            let time = log.read(number(position)..).next().await.unwrap()?.time;
+            one(log.position_at(time + Duration::from_micros(number(micros))).await?)
+        }
+        ("trim_older", [time]) => {
+            one(log.trim_older(UNIX_EPOCH + Duration::from_millis(number(time))).await?)
+        }
+        ("roll", []) => one(log.roll().await?),
         ("trim", [position]) => one(log.trim(number(position)).await?),
         ("created", []) => log.created().await.map(none),
         ("delete", []) => log.delete().await.map(none),

@@ -9,8 +9,8 @@
  *
  * The library keeps no pointer of the caller, calls no callback, and installs no signal handler. Every function may be
  * called from any thread. Text is UTF-8. The names of options and fields end with a NUL; all other text has a length.
- * A pointer may be NULL if its length is 0. Times are in milliseconds, and points in time are Unix time. Flags are 0
- * or 1. */
+ * A pointer may be NULL if its length is 0. Times are in milliseconds, or in microseconds if a name ends with `_us`.
+ * Points in time are Unix time. Flags are 0 or 1. */
 #ifndef INKFAST_H
 #define INKFAST_H
 
@@ -51,6 +51,7 @@ enum {
     INKFAST_BUDGET_FULL = 26,
     INKFAST_DENIED = 27,
     INKFAST_SEALED = 28,
+    INKFAST_PROPERTIES_CHANGED = 29,
     INKFAST_PENDING = 100,    /* Not an error: the call has not finished. */
     INKFAST_BAD_HANDLE = 101, /* The handle was freed, or is of another type. */
     INKFAST_FORKED = 102,     /* The handle was inherited through fork. The child can connect a new client. */
@@ -88,7 +89,8 @@ int64_t inkfast_version(void *buffer, uint64_t size);
  * Freeing a call cancels it. A cancelled reserve, confirmed, flush, closed or ready has no effect and loses no record.
  * Any other call may have taken effect.
  * Freeing a writer that is not closed is like a crash: its announcement ends, and calls that wait for its records fail
- * with INKFAST_UNKNOWN. Other calls on a freed writer or reader fail with INKFAST_CLOSED.
+ * with INKFAST_UNKNOWN. If it has unconfirmed records, a warning reports their number. Other calls on a freed writer or
+ * reader fail with INKFAST_CLOSED.
  * A freed client lives as long as its writers, readers and calls. */
 int32_t inkfast_free(inkfast_handle handle);
 
@@ -132,20 +134,21 @@ int64_t inkfast_queue_next(inkfast_handle queue, int64_t timeout);
  * `identity`, the name of a certificate in it; or the PEM texts `authority`, `certificate` and `key`.
  * The deadlines are `add_deadline`, `read_deadline`, `metastore_deadline`, `quorum_deadline`, `close_deadline` and
  * `recovery_deadline`, and the budgets `unconfirmed_bytes` and `backlog_bytes`. `threads` is 1 by default. The flag
- * `metrics` enables inkfast_metrics. */
+ * `metrics` enables inkfast_metrics. Reads prefer the bookies in `rack` (bytes), which is INKFAST_RACK by default. */
 inkfast_call inkfast_connect(inkfast_handle options);
 /* Closes all connections. The client's writers end as if they were freed, and its readers and calls fail with
  * INKFAST_CLOSED. */
 inkfast_call inkfast_disconnect(inkfast_handle client);
 /* Result: `names`, a list of bytes. */
 inkfast_call inkfast_list_logs(inkfast_handle client);
-/* Result: `text` (bytes), in the format of Prometheus. It covers all clients of the process that enable metrics. */
+/* Result: `text` (bytes), in the format of Prometheus. It covers all clients of the process that enable metrics.
+ * A latency is a summary, and also has the `_bucket` series of a histogram. */
 inkfast_call inkfast_metrics(inkfast_handle client);
 
 /* ---- Writers ---- */
 
 /* Takes over a log, creates it if necessary, and fences its previous writer. Result: `writer`, `epoch`, and `next`,
- * the position of the next record.
+ * the position of the next record; and the client's `close_deadline` and `unconfirmed_bytes`.
  *
  * Options: `after`, the epoch that the log must have, or the flag `only_new`; `announce` (bytes) and its `lease`,
  * from 0.5 s to 24 h; and the options of a log, as in inkfast_set_options. */
@@ -166,11 +169,12 @@ inkfast_call inkfast_reserve(inkfast_handle writer, uint64_t length);
  *
  * Records are confirmed in order, so one call for the oldest pending record serves all. After an error, ask for each
  * remaining position: their outcomes can differ. INKFAST_UNKNOWN means that the record may be in the log, and any other
- * error of the writer that it is not. */
+ * error of the writer that it is not. If the outcome is known, the call has finished when it is returned. */
 inkfast_call inkfast_confirmed(inkfast_handle writer, uint64_t position);
 /* Waits for all records appended so far, and fails like the first one that fails. Result: `end`. */
 inkfast_call inkfast_flush(inkfast_handle writer);
-/* Like inkfast_flush, and verifies that no other client has taken over. Result: `end`. */
+/* Like inkfast_flush, and verifies that no other client has taken over. Concurrent calls share a request. Result:
+ * `end`. */
 inkfast_call inkfast_ensure_linearizable(inkfast_handle writer);
 /* Waits until the writer has terminated, and fails with the reason. */
 inkfast_call inkfast_closed(inkfast_handle writer);
@@ -184,18 +188,22 @@ inkfast_call inkfast_status(inkfast_handle writer);
 
 /* ---- Readers ---- */
 
-/* These four return a reader in the field `reader`. The first three send no request, and have finished when they
+/* These five return a reader in the field `reader`. The first four send no request, and have finished when they
  * return. */
 
 /* Reads records. Options: `from`, by default the first remaining position; `to`, the exclusive end; the flag `follow`,
  * which waits for new records until the log is sealed, and needs `from`; or only the flag `only_new`, which follows
  * from the end of the log. That end is looked up only while an inkfast_ready runs: let the first one finish. */
 inkfast_call inkfast_read(inkfast_handle client, const void *log, uint64_t log_length, inkfast_handle options);
+/* Reads the records that are confirmed to a writer now. Its own need no request to the metastore. Options: `from` and
+ * `to`. */
+inkfast_call inkfast_writer_read(inkfast_handle writer, inkfast_handle options);
 /* Watches the log's writer. An item has the epoch unless the log does not exist, and the announcement as its bytes,
  * if there is one. */
 inkfast_call inkfast_leaders(inkfast_handle client, const void *log, uint64_t log_length);
 /* Reads the library's log messages up to a level, from all clients of the process. An item has the level as its
- * position. 1,000 messages are kept, and a message reports how many were dropped. */
+ * position. 1,000 messages are kept, and a message reports how many were dropped. The result also has the handle
+ * `subscription`. If you read and free it, the reader ends after the messages so far. */
 inkfast_call inkfast_events(int32_t level);
 /* Follows a log from a cursor on, and retries while servers are unavailable. A new cursor is created at the first
  * remaining position or, with the flag `at_end`, at the end. The result also has `position`, that of the first item. */
@@ -213,8 +221,12 @@ inkfast_call inkfast_ready(inkfast_handle reader);
  * little-endian, and have all bits set if they are absent. An absent length means that there are no bytes. */
 int64_t inkfast_take(inkfast_handle reader, void *buffer, uint64_t size);
 /* Stores a position in a consumer's cursor: the one after the last record that you have processed. It is safe to
- * retry. Fails with INKFAST_CURSOR_MOVED if someone else has moved the cursor. */
+ * retry. Fails with INKFAST_CURSOR_MOVED if someone else has moved the cursor. Of concurrent commits, the one
+ * that was called last prevails. */
 inkfast_call inkfast_commit(inkfast_handle consumer, uint64_t position);
+/* Result: `lag`, the number of positions from the one after the last record that you have processed to the end of the
+ * log. Fails with INKFAST_LOG_DELETED if the consumer's log was deleted, even if there is a new one with its name. */
+inkfast_call inkfast_lag(inkfast_handle consumer, uint64_t position);
 /* Discards the items that were not taken, and continues a consumer at a position. */
 inkfast_call inkfast_seek(inkfast_handle consumer, uint64_t position);
 
@@ -229,11 +241,18 @@ inkfast_call inkfast_end(inkfast_handle client, const void *log, uint64_t log_le
 inkfast_call inkfast_created(inkfast_handle client, const void *log, uint64_t log_length);
 /* Result: `position`, that of the first record written at or after a time. */
 inkfast_call inkfast_position_at(inkfast_handle client, const void *log, uint64_t log_length, uint64_t time);
+/* The same for a finer clock. The library rounds the time as it does those of records. */
+inkfast_call inkfast_position_at_us(inkfast_handle client, const void *log, uint64_t log_length, uint64_t time_us);
 /* Looks up the record that the writer with an epoch has appended at a position. Result: `outcome`. */
 inkfast_call inkfast_outcome(inkfast_handle client, const void *log, uint64_t log_length, uint64_t epoch,
                              uint64_t position);
 /* Deletes the whole segments before a position. Result: `first`, the first remaining position. */
 inkfast_call inkfast_trim(inkfast_handle client, const void *log, uint64_t log_length, uint64_t before);
+/* Deletes the segments whose records are all older than a time. Result: `first`. */
+inkfast_call inkfast_trim_older_us(inkfast_handle client, const void *log, uint64_t log_length, uint64_t time_us);
+/* Ends the current segment, so that its records can be trimmed. A live writer continues, and is not fenced. Result:
+ * `position`, at which the next segment starts. */
+inkfast_call inkfast_roll(inkfast_handle client, const void *log, uint64_t log_length);
 /* Ends the log permanently, and fences its writer. Result: `end`. */
 inkfast_call inkfast_seal(inkfast_handle client, const void *log, uint64_t log_length);
 /* Deletes the log with its records and cursors, and fences its writer. */
@@ -250,6 +269,13 @@ inkfast_call inkfast_set_options(inkfast_handle client, const void *log, uint64_
 inkfast_call inkfast_retention(inkfast_handle client, const void *log, uint64_t log_length);
 /* Replaces the retention policy. Options: `age`, `bytes`, and the flag `ignores_cursors`. */
 inkfast_call inkfast_set_retention(inkfast_handle client, const void *log, uint64_t log_length, inkfast_handle options);
+
+/* Result: `names` and `values`, two lists of bytes; and `log_id` and `version`, for inkfast_set_properties. */
+inkfast_call inkfast_properties(inkfast_handle client, const void *log, uint64_t log_length);
+/* Replaces all properties by `values`, a set of options with bytes, of at most 16 KiB. Fails with
+ * INKFAST_PROPERTIES_CHANGED if they have changed since they were read. Result: `version`, the new one. */
+inkfast_call inkfast_set_properties(inkfast_handle client, const void *log, uint64_t log_length, uint64_t log_id,
+                                    uint64_t version, inkfast_handle values);
 
 /* Result: `names`, a list of bytes, and the list `positions`. */
 inkfast_call inkfast_cursors(inkfast_handle client, const void *log, uint64_t log_length);

@@ -10,8 +10,9 @@ use tokio::task::AbortHandle;
 
 use crate::failure::{Failure, OK, PENDING};
 use crate::fields::{Fields, Value};
-use crate::handles::{self, Object};
+use crate::handles;
 use crate::lock;
+use crate::object::Object;
 use crate::queue::{Queue, wait_while};
 
 pub(crate) type CallResult = Result<Fields, Failure>;

@@ -1,17 +1,21 @@
 //! The library's log messages.
 
-use std::io::{self, Write};
+use std::fmt::{self, Write};
 use std::sync::Arc;
 
 use futures::stream::{self, StreamExt};
 use inkfast::Bytes;
 use tokio::sync::broadcast::{self, error::RecvError};
-use tracing::{Level, Metadata};
-use tracing_subscriber::fmt::MakeWriter;
+use tracing::field::Field;
+use tracing::level_filters::LevelFilter;
+use tracing::span::{Attributes, Id, Record};
+use tracing::{Event, Level, Metadata, Subscriber};
 
 use crate::call::Call;
 use crate::failure::Failure;
-use crate::handles::process;
+use crate::fields::Value;
+use crate::object::Freed;
+use crate::process::{process, without_fork};
 use crate::reader::{Item, Reader, Source};
 use crate::session::Threads;
 
@@ -21,39 +25,45 @@ const MESSAGES_MAX: usize = 1000;
 const LEVELS: [Level; 3] = [Level::ERROR, Level::WARN, Level::INFO];
 const WARN: u64 = 2;
 
-/// Sends each formatted message, with a level, to the readers of this process.
-struct Broadcast(u64);
+/// Sends each message, with its level, to the readers of this process. Unlike the usual subscribers, it has no locks
+/// that a forked child could inherit.
+struct Broadcast;
 
-impl MakeWriter<'_> for Broadcast {
-    type Writer = Self;
-
-    fn make_writer(&self) -> Self {
-        Self(self.0)
+impl Subscriber for Broadcast {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        metadata.is_event() && LEVELS.contains(metadata.level())
     }
 
-    fn make_writer_for(&self, metadata: &Metadata<'_>) -> Self {
-        Self(
-            (1..)
-                .zip(LEVELS)
-                .find(|(_, level)| level == metadata.level())
-                .map_or(self.0, |(number, _)| number),
-        )
+    fn max_level_hint(&self) -> Option<LevelFilter> {
+        Some(LevelFilter::INFO)
     }
-}
 
-impl Write for Broadcast {
-    fn write(&mut self, message: &[u8]) -> io::Result<usize> {
+    fn event(&self, event: &Event<'_>) {
+        let Some(events) = process().events.get() else { return };
+        let level = (1..).zip(LEVELS).find(|(_, level)| level == event.metadata().level());
+        let mut message = format!("{}:", event.metadata().target());
+        event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
+            // Writing to a string succeeds.
+            let _ = match field.name() {
+                "message" => write!(message, " {value:?}"),
+                name => write!(message, " {name}={value:?}"),
+            };
+        });
         // There may be no reader.
-        let _ = process()
-            .events
-            .get()
-            .map(|events| events.send((self.0, message.trim_ascii().to_vec())));
-        Ok(message.len())
+        let _ = events.send((level.map_or(WARN, |(number, _)| number), message));
     }
 
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+    fn new_span(&self, _: &Attributes<'_>) -> Id {
+        Id::from_u64(1)
     }
+
+    fn record(&self, _: &Id, _: &Record<'_>) {}
+
+    fn record_follows_from(&self, _: &Id, _: &Id) {}
+
+    fn enter(&self, _: &Id) {}
+
+    fn exit(&self, _: &Id) {}
 }
 
 pub(crate) fn open(level: i32) -> Result<Arc<Call>, Failure> {
@@ -61,31 +71,32 @@ pub(crate) fn open(level: i32) -> Result<Arc<Call>, Failure> {
     let level = level.ok_or_else(|| Failure::invalid("the level must be 1, 2 or 3"))?;
     let receiver =
         process().events.get_or_init(|| broadcast::Sender::new(MESSAGES_MAX)).subscribe();
-    let format = tracing_subscriber::fmt()
-        .with_writer(Broadcast(WARN))
-        .with_ansi(false)
-        .with_level(false)
-        .without_time();
     // It fails for every reader but the first.
-    let _ = format.with_max_level(Level::INFO).try_init();
-    let items = stream::unfold(receiver, move |mut receiver| async move {
-        let (position, message) = loop {
-            match receiver.recv().await {
-                Ok((found, _)) if found > level => {}
-                Ok(event) => break event,
-                Err(RecvError::Lagged(count)) => {
-                    break (WARN, format!("{count} log messages were dropped").into());
+    let _ = without_fork(|| tracing::subscriber::set_global_default(Broadcast));
+    let subscription = Freed::default();
+    let items =
+        stream::unfold((receiver, subscription.clone()), move |(mut receiver, ended)| async move {
+            let (position, message) = loop {
+                // A receiver that has used up its task's budget would seem to be empty.
+                match ended.unless(tokio::task::unconstrained(receiver.recv())).await? {
+                    Ok((found, _)) if found > level => {}
+                    Ok(event) => break event,
+                    Err(RecvError::Lagged(count)) => {
+                        break (WARN, format!("{count} log messages were dropped"));
+                    }
+                    Err(RecvError::Closed) => return None,
                 }
-                Err(RecvError::Closed) => return None,
-            }
-        };
-        let item = Item {
-            position: Some(position),
-            epoch: None,
-            time_ms: None,
-            bytes: Some(Bytes::from(message)),
-        };
-        Some((Ok(item), receiver))
-    });
-    Ok(Call::finished(Ok(vec![Reader::field(Source::Stream(items.boxed()), Threads::start(1)?)])))
+            };
+            let item = Item {
+                position: Some(position),
+                epoch: None,
+                time_ms: None,
+                bytes: Some(Bytes::from(message)),
+            };
+            Some((Ok(item), (receiver, ended)))
+        });
+    Ok(Call::finished(Ok(vec![
+        Reader::field(Source::Stream(items.boxed()), Threads::start(1)?),
+        ("subscription", Value::Object(Arc::new(subscription))),
+    ])))
 }

@@ -7,6 +7,7 @@
 use std::ffi::{CStr, c_char, c_int};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Once};
+use std::time::Duration;
 use std::{ptr, slice};
 
 use inkfast::Bytes;
@@ -15,6 +16,7 @@ use crate::call::Call;
 use crate::failure::{Failure, OK};
 use crate::fields::{OptionSet, Options, Value};
 use crate::log::on_log;
+use crate::process::{after_fork, before_fork};
 use crate::queue::Queue;
 use crate::{events, handles, log, reader, session, writer};
 
@@ -91,7 +93,7 @@ fn checked_length(pointer: *const u8, length: u64) -> Result<usize, Failure> {
 fn guarded<T>(function: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
     static FORK_HANDLER: Once = Once::new();
     FORK_HANDLER.call_once(|| {
-        pthread_atfork(None, None, Some(handles::on_fork));
+        pthread_atfork(Some(before_fork), Some(after_fork), Some(handles::after_fork_in_child));
     });
     catch_unwind(AssertUnwindSafe(function)).unwrap_or(Err(Failure::Internal))
 }
@@ -247,6 +249,7 @@ calls! {
     fn inkfast_read(client: u64, log: Input, length: u64, options: u64) {
         reader::read(client, log.text(length)?, options)
     }
+    fn inkfast_writer_read(writer: u64, options: u64) { writer::read(writer, options) }
     fn inkfast_leaders(client: u64, log: Input, length: u64) { reader::leaders(client, log.text(length)?) }
     fn inkfast_events(level: i32) { events::open(level) }
     fn inkfast_consumer(client: u64, log: Input, length: u64, cursor: Input, cursor_length: u64, options: u64) {
@@ -254,6 +257,7 @@ calls! {
     }
     fn inkfast_ready(reader: u64) { reader::ready(reader) }
     fn inkfast_commit(consumer: u64, position: u64) { reader::commit(consumer, position) }
+    fn inkfast_lag(consumer: u64, position: u64) { reader::lag(consumer, position) }
     fn inkfast_seek(consumer: u64, position: u64) { reader::seek(consumer, position) }
 
     fn inkfast_info(client: u64, log: Input, length: u64) { on_log(client, log.text(length)?, log::info) }
@@ -262,12 +266,24 @@ calls! {
     fn inkfast_seal(client: u64, log: Input, length: u64) { on_log(client, log.text(length)?, log::seal) }
     fn inkfast_delete(client: u64, log: Input, length: u64) { on_log(client, log.text(length)?, log::delete) }
     fn inkfast_retention(client: u64, log: Input, length: u64) { on_log(client, log.text(length)?, log::retention) }
+    fn inkfast_roll(client: u64, log: Input, length: u64) { on_log(client, log.text(length)?, log::roll) }
+    fn inkfast_properties(client: u64, log: Input, length: u64) { on_log(client, log.text(length)?, log::properties) }
     fn inkfast_cursors(client: u64, log: Input, length: u64) { on_log(client, log.text(length)?, log::cursors) }
     fn inkfast_get_options(client: u64, log: Input, length: u64) {
         on_log(client, log.text(length)?, log::get_options)
     }
     fn inkfast_position_at(client: u64, log: Input, length: u64, time: u64) {
-        on_log(client, log.text(length)?, |log| log::position_at(log, time))
+        on_log(client, log.text(length)?, |log| log::position_at(log, Duration::from_millis(time)))
+    }
+    fn inkfast_position_at_us(client: u64, log: Input, length: u64, time: u64) {
+        on_log(client, log.text(length)?, |log| log::position_at(log, Duration::from_micros(time)))
+    }
+    fn inkfast_trim_older_us(client: u64, log: Input, length: u64, time: u64) {
+        on_log(client, log.text(length)?, |log| log::trim_older(log, Duration::from_micros(time)))
+    }
+    fn inkfast_set_properties(client: u64, log: Input, length: u64, log_id: u64, version: u64, values: u64) {
+        let values = Options::read(values, Options::all_bytes)?;
+        on_log(client, log.text(length)?, |log| log::set_properties(log, values, log_id, version))
     }
     fn inkfast_outcome(client: u64, log: Input, length: u64, epoch: u64, position: u64) {
         on_log(client, log.text(length)?, |log| log::outcome(log, epoch, position))

@@ -7,8 +7,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use inkfast::Bytes;
 
 use crate::failure::Failure;
-use crate::handles::{self, Object};
+use crate::handles;
 use crate::lock;
+use crate::object::Object;
 
 #[derive(Clone)]
 pub(crate) enum Value {
@@ -140,6 +141,15 @@ impl Options {
             Some(_) => Err(Failure::invalid(format!("the option `{name}` must be bytes"))),
             None => Ok(None),
         }
+    }
+
+    /// Removes all options, which must be bytes.
+    pub(crate) fn all_bytes(&mut self) -> Result<BTreeMap<String, Bytes>, Failure> {
+        let names: Vec<_> = self.0.keys().cloned().collect();
+        names
+            .into_iter()
+            .map(|name| Ok((name.clone(), self.bytes(&name)?.unwrap_or_default())))
+            .collect()
     }
 
     pub(crate) fn text(&mut self, name: &str) -> Result<Option<String>, Failure> {

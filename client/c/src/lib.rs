@@ -5,12 +5,13 @@
 //! | module | contents |
 //! |---|---|
 //! | `exports` | the exported functions, which convert pointers and catch panics; the only unsafe code |
-//! | `handles` | the table of all objects, and its replacement after `fork` |
+//! | `object`, `handles` | the table of all objects |
+//! | `process` | the state of the whole process, and its replacement after `fork` |
 //! | `call`, `queue`, `fields`, `failure` | operations in progress, and their options and results |
 //! | `session` | a client with its runtime |
-//! | `writer`, `reader`, `log`, `events` | the operations |
+//! | `writer`, `reader`, `log`, `events`, `metrics`, `recorder` | the operations |
 //!
-//! It uses the locks of the standard library, which have no global state that `fork` could leave inconsistent.
+//! `tests/bindings/statics.txt` lists every process-wide value of the library, with the reason why `fork` leaves it usable.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -21,8 +22,12 @@ mod failure;
 mod fields;
 mod handles;
 mod log;
+mod metrics;
+mod object;
+mod process;
 mod queue;
 mod reader;
+mod recorder;
 mod session;
 mod writer;
 

@@ -1,9 +1,10 @@
 //! The calls on a log and its cursors.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use inkfast::{Log, LogOptions, Outcome, Replication, Retention};
+use inkfast::{Bytes, Log, LogOptions, Outcome, Properties, Replication, Retention};
 
 use crate::call::{Call, CallResult};
 use crate::failure::Failure;
@@ -47,11 +48,13 @@ pub(crate) async fn created(log: Log) -> CallResult {
     Ok(log.created().await.map(|()| Vec::new())?)
 }
 
-pub(crate) async fn position_at(log: Log, time_ms: u64) -> CallResult {
-    let time = UNIX_EPOCH.checked_add(Duration::from_millis(time_ms));
-    let time =
-        time.ok_or_else(|| Failure::invalid(format!("the time {time_ms} is out of range")))?;
-    Ok(vec![("position", log.position_at(time).await?.into())])
+pub(crate) async fn position_at(log: Log, time: Duration) -> CallResult {
+    Ok(vec![("position", log.position_at(system_time(time)?).await?.into())])
+}
+
+fn system_time(unix_time: Duration) -> Result<SystemTime, Failure> {
+    let time = UNIX_EPOCH.checked_add(unix_time);
+    time.ok_or_else(|| Failure::invalid(format!("the time {unix_time:?} is out of range")))
 }
 
 pub(crate) async fn outcome(log: Log, epoch: u64, position: u64) -> CallResult {
@@ -66,6 +69,37 @@ pub(crate) async fn outcome(log: Log, epoch: u64, position: u64) -> CallResult {
 
 pub(crate) async fn trim(log: Log, before: u64) -> CallResult {
     Ok(vec![("first", log.trim(before).await?.into())])
+}
+
+pub(crate) async fn trim_older(log: Log, time: Duration) -> CallResult {
+    Ok(vec![("first", log.trim_older(system_time(time)?).await?.into())])
+}
+
+pub(crate) async fn roll(log: Log) -> CallResult {
+    Ok(vec![("position", log.roll().await?.into())])
+}
+
+pub(crate) async fn properties(log: Log) -> CallResult {
+    let properties = log.properties().await?;
+    let (log_id, version) = properties.revision();
+    Ok(vec![
+        ("log_id", log_id.into()),
+        ("version", version.into()),
+        ("values", properties.values.values().cloned().collect()),
+        ("names", properties.values.into_keys().collect()),
+    ])
+}
+
+pub(crate) async fn set_properties(
+    log: Log,
+    values: BTreeMap<String, Bytes>,
+    log_id: u64,
+    version: u64,
+) -> CallResult {
+    let mut properties = Properties::at_revision(values, log_id, version)
+        .ok_or_else(|| Failure::invalid("read the log's properties before you replace them"))?;
+    log.set_properties(&mut properties).await?;
+    Ok(vec![("version", properties.revision().1.into())])
 }
 
 pub(crate) async fn seal(log: Log) -> CallResult {

@@ -8,8 +8,8 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::failure::Failure;
-use crate::handles::Object;
 use crate::lock;
+use crate::object::Object;
 
 pub(crate) struct Queue {
     /// None once the queue is freed. Each call is added once, so the number of calls bounds it.

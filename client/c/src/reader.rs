@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 use std::ops::Bound;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use futures::stream::{BoxStream, StreamExt};
+use futures::stream::{BoxStream, Stream, StreamExt};
 use futures::{FutureExt, TryStreamExt};
 use inkfast::{Bytes, Consumer, Error, Leader, Record, Start};
 use tokio::sync::{MutexGuard, watch};
@@ -12,8 +13,9 @@ use tokio::sync::{MutexGuard, watch};
 use crate::call::{Call, CallResult};
 use crate::failure::Failure;
 use crate::fields::{Options, Value, unix_time_ms};
-use crate::handles::{self, Freed, Object};
+use crate::handles;
 use crate::lock;
+use crate::object::{Freed, Object};
 use crate::session::{Session, Threads, on_client};
 
 /// Once the items in the buffer have this size, no more are collected.
@@ -26,6 +28,9 @@ pub(crate) struct Reader {
     /// How many commits and seeks wait for the source. A call that only waits for an item lets them pass.
     queued: watch::Sender<usize>,
     buffer: Mutex<Buffer>,
+    commits_begun: AtomicU64,
+    /// The number of the latest commit that has succeeded, counted from 1.
+    last_commit: AtomicU64,
     freed: Freed,
     threads: Arc<Threads>,
 }
@@ -127,10 +132,18 @@ impl Reader {
             Source::Stream(items) => Source::Stream(items.fuse().boxed()),
             consumer => consumer,
         };
-        let (queued, buffer, freed) = Default::default();
+        let (queued, buffer, commits_begun, last_commit, freed) = Default::default();
         (
             "reader",
-            Value::Object(Arc::new(Self { source: source.into(), queued, buffer, freed, threads })),
+            Value::Object(Arc::new(Self {
+                source: source.into(),
+                queued,
+                buffer,
+                commits_begun,
+                last_commit,
+                freed,
+                threads,
+            })),
         )
     }
 
@@ -197,23 +210,34 @@ pub(crate) fn read(client: u64, log: &str, options: u64) -> Result<Arc<Call>, Fa
         if options.flag("only_new")? {
             return Ok(log.tail_new());
         }
-        let from = options.number("from")?;
         if options.flag("follow")? {
+            let from = options.number("from")?;
             return Ok(
                 log.tail(from.ok_or_else(|| Failure::invalid("the option `follow` needs `from`"))?)
             );
         }
-        let end = options.number("to")?.map_or(Bound::Unbounded, Bound::Excluded);
-        Ok(log.read((from.map_or(Bound::Unbounded, Bound::Included), end)))
+        Ok(log.read(read_range(options)?))
     })?;
-    let source = Source::Stream(records.map_ok(Item::from).boxed());
-    Ok(Call::finished(Ok(vec![Reader::field(source, Arc::clone(&session.threads))])))
+    Ok(open(records, &session.threads))
+}
+
+pub(crate) fn read_range(options: &mut Options) -> Result<(Bound<u64>, Bound<u64>), Failure> {
+    let start = options.number("from")?.map_or(Bound::Unbounded, Bound::Included);
+    Ok((start, options.number("to")?.map_or(Bound::Unbounded, Bound::Excluded)))
+}
+
+/// Returns a finished call with a reader of some items.
+pub(crate) fn open<T: Into<Item> + 'static>(
+    items: impl Stream<Item = Result<T, Error>> + Send + 'static,
+    threads: &Arc<Threads>,
+) -> Arc<Call> {
+    let source = Source::Stream(items.map_ok(Into::into).boxed());
+    Call::finished(Ok(vec![Reader::field(source, Arc::clone(threads))]))
 }
 
 pub(crate) fn leaders(client: u64, log: &str) -> Result<Arc<Call>, Failure> {
     let session = handles::get::<Session>(client)?;
-    let source = Source::Stream(session.client.log(log).leaders().map_ok(Item::from).boxed());
-    Ok(Call::finished(Ok(vec![Reader::field(source, Arc::clone(&session.threads))])))
+    Ok(open(session.client.log(log).leaders(), &session.threads))
 }
 
 pub(crate) fn consumer(
@@ -260,9 +284,24 @@ pub(crate) fn take(
 }
 
 pub(crate) fn commit(consumer: u64, position: u64) -> Result<Arc<Call>, Failure> {
+    on_reader(consumer, |reader| {
+        let number = reader.commits_begun.fetch_add(1, Ordering::SeqCst) + 1;
+        async move {
+            let mut source = reader.interrupt().await;
+            // The tasks of two calls can start in any order.
+            if number > reader.last_commit.load(Ordering::SeqCst) {
+                source.consumer()?.commit_at(position).await?;
+                reader.last_commit.store(number, Ordering::SeqCst);
+            }
+            Ok(Vec::new())
+        }
+    })
+}
+
+pub(crate) fn lag(consumer: u64, position: u64) -> Result<Arc<Call>, Failure> {
     on_reader(consumer, |reader| async move {
-        reader.interrupt().await.consumer()?.commit_at(position).await?;
-        Ok(Vec::new())
+        let lag = reader.interrupt().await.consumer()?.lag_at(position);
+        Ok(vec![("lag", lag.await?.into())])
     })
 }
 

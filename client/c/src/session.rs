@@ -5,23 +5,21 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use inkfast::{Budgets, Bytes, Client, Config, Deadlines, Identity, Role};
-use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::call::{Call, CallResult};
 use crate::failure::Failure;
 use crate::fields::{Options, Value};
-use crate::handles::{self, Object};
+use crate::handles;
+use crate::object::Object;
+use crate::process::{polled_without_fork, process, without_fork};
+use crate::recorder;
 
 const THREADS_MAX: usize = 256;
 /// The longest deadline. Timers overflow beyond some length.
 const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The largest budget.
 const BUDGET_BYTES_MAX: usize = usize::MAX >> 8;
-/// How often the recorder folds its samples into histograms.
-const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
-
-static METRICS: OnceLock<PrometheusHandle> = OnceLock::new();
 
 /// A runtime. Dropping it never blocks.
 pub(crate) struct Threads {
@@ -35,6 +33,8 @@ pub(crate) struct Threads {
 #[derive(Clone)]
 pub(crate) struct Session {
     pub(crate) client: Client,
+    pub(crate) deadlines: Deadlines,
+    pub(crate) budgets: Budgets,
     pub(crate) threads: Arc<Threads>,
 }
 
@@ -45,11 +45,13 @@ impl Threads {
         if !(1..=THREADS_MAX).contains(&count) {
             return Err(Failure::invalid(format!("`threads` must be between 1 and {THREADS_MAX}")));
         }
-        let runtime = Builder::new_multi_thread()
-            .worker_threads(count)
-            .thread_name("inkfast")
-            .enable_all()
-            .build();
+        let runtime = without_fork(|| {
+            Builder::new_multi_thread()
+                .worker_threads(count)
+                .thread_name("inkfast")
+                .enable_all()
+                .build()
+        });
         let runtime = runtime.map_err(|error| {
             Failure::invalid(format!("cannot start the client's runtime: {error}"))
         })?;
@@ -86,25 +88,32 @@ impl Drop for Threads {
 }
 
 pub(crate) fn connect(options: u64) -> Result<Arc<Call>, Failure> {
-    let (source, threads, has_metrics, limits) = Options::read(options, |options| {
+    let (source, rack, threads, has_metrics, limits) = Options::read(options, |options| {
         Ok((
             Source::of(options)?,
+            options.text("rack")?,
             options.size("threads")?,
             options.flag("metrics")?,
             limits(options)?,
         ))
     })?;
     let threads = Threads::start(threads.unwrap_or(1))?;
-    Ok(Arc::clone(&threads).call(async move {
+    // The first connection initializes the process-wide values of the dependencies.
+    Ok(Arc::clone(&threads).call(polled_without_fork(async move {
         if has_metrics {
-            tokio::spawn(keep_up(METRICS.get_or_init(install_recorder)));
+            tokio::spawn(recorder::enable().keep_up());
         }
         let mut config = source.load()?;
-        (config.deadlines, config.budgets) = limits(config.deadlines, config.budgets);
-        let client = Client::connect(config).await?;
+        let (deadlines, budgets) = limits(config.deadlines, config.budgets);
+        (config.deadlines, config.budgets) = (deadlines, budgets);
+        let client = match rack {
+            Some(rack) => Client::connect_in_rack(config, &rack).await?,
+            None => Client::connect(config).await?,
+        };
         threads.client.get_or_init(|| client.clone());
-        Ok(vec![("client", Value::Object(Arc::new(Session { client, threads })))])
-    }))
+        let session = Session { client, deadlines, budgets, threads };
+        Ok(vec![("client", Value::Object(Arc::new(session)))])
+    })))
 }
 
 /// Starts a call on a client.
@@ -133,25 +142,11 @@ pub(crate) fn list_logs(client: u64) -> Result<Arc<Call>, Failure> {
 }
 
 pub(crate) fn metrics(client: u64) -> Result<Arc<Call>, Failure> {
-    let recorder = METRICS
+    let metrics = process()
+        .metrics
         .get()
         .ok_or_else(|| Failure::invalid("connect with the option `metrics` to record metrics"))?;
-    on_client(client, |_| async move { Ok(vec![("text", recorder.render().into())]) })
-}
-
-fn install_recorder() -> PrometheusHandle {
-    let recorder = PrometheusBuilder::new().build_recorder();
-    let handle = recorder.handle();
-    // This library has its own copy of the global recorder, which nothing else sets.
-    let _ = metrics::set_global_recorder(recorder);
-    handle
-}
-
-async fn keep_up(recorder: &PrometheusHandle) {
-    loop {
-        tokio::time::sleep(UPKEEP_INTERVAL).await;
-        recorder.run_upkeep();
-    }
+    on_client(client, |_| async move { Ok(vec![("text", metrics.render().into())]) })
 }
 
 /// Where the addresses and the certificates come from. Files are read in the runtime, so that no caller blocks.

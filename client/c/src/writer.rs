@@ -10,9 +10,10 @@ use inkfast::{Bytes, Error, Log, LogWriter, PAYLOAD_BYTES_MAX, Reserved};
 use crate::call::{Call, CallResult};
 use crate::failure::Failure;
 use crate::fields::{Options, Value};
-use crate::handles::{self, Freed, Object};
+use crate::handles;
+use crate::object::{Freed, Object};
 use crate::session::{Threads, on_client};
-use crate::{lock, log};
+use crate::{lock, log, reader};
 
 /// The longest lease that the metastore grants.
 const LEASE_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -33,6 +34,8 @@ struct Reservation {
 
 impl Object for Writer {
     fn on_free(&self) {
+        // The last call drops the writer later, and the process may have ended by then.
+        self.writer.warn_of_unconfirmed();
         self.freed.set();
     }
 }
@@ -57,6 +60,8 @@ pub(crate) fn take_over(
                 ("writer", Value::Object(writer)),
                 ("epoch", epoch.into()),
                 ("next", next.into()),
+                ("close_deadline", session.deadlines.close.into()),
+                ("unconfirmed_bytes", session.budgets.unconfirmed_bytes.into()),
             ])
         }
     })
@@ -121,11 +126,20 @@ pub(crate) fn reserve(writer: u64, length: u64) -> Result<Arc<Call>, Failure> {
 }
 
 pub(crate) fn confirmed(writer: u64, position: u64) -> Result<Arc<Call>, Failure> {
+    if let Some(known) = handles::get::<Writer>(writer)?.writer.confirmed(position).now_or_never() {
+        return Ok(Call::finished(end(known)));
+    }
     on_writer(
         writer,
         Some(position),
         move |it| async move { end(it.writer.confirmed(position).await) },
     )
+}
+
+pub(crate) fn read(writer: u64, options: u64) -> Result<Arc<Call>, Failure> {
+    let writer = handles::get::<Writer>(writer)?;
+    let range = Options::read(options, reader::read_range)?;
+    Ok(reader::open(writer.writer.read(range), &writer.threads))
 }
 
 pub(crate) fn flush(writer: u64) -> Result<Arc<Call>, Failure> {

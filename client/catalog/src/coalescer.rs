@@ -4,7 +4,7 @@ use std::mem;
 use std::sync::Arc;
 
 use inkfast_metastore::Error as StoreError;
-use parking_lot::Mutex;
+use inkfast_wire::sync::Mutex;
 use tokio::sync::oneshot;
 
 use crate::CatalogError;

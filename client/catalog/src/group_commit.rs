@@ -12,7 +12,7 @@ use futures::future::{BoxFuture, FutureExt, join_all};
 use futures::stream::{StreamExt, iter};
 use inkfast_metastore::limits::TRANSACTION_OPERATIONS_MAX;
 use inkfast_metastore::{Condition, Error, Metastore, Transaction, Version};
-use parking_lot::Mutex;
+use inkfast_wire::sync::Mutex;
 use tokio::sync::oneshot;
 
 /// How many transactions are in flight when the transactions of a group are committed singly.

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use inkfast_metastore::{Metastore, Version};
 use inkfast_protocol::{BookieId, LedgerId};
 use inkfast_wire::Backoff;
-use parking_lot::Mutex;
+use inkfast_wire::sync::Mutex;
 
 pub use bookies::{Registrations, rack_label};
 pub use error::CatalogError;

@@ -5,7 +5,6 @@ import io.inkfast.Client;
 import io.inkfast.InkfastException;
 import io.inkfast.Log;
 import io.inkfast.LogIterator;
-import io.inkfast.LogOptions;
 import io.inkfast.LogRecord;
 import io.inkfast.LogWriter;
 import io.inkfast.TestCluster;
@@ -19,8 +18,6 @@ import java.util.stream.Stream;
 public final class ReplicatedService implements AutoCloseable {
     /** How many counters a snapshot writes before it releases the lock. */
     private static final int SNAPSHOT_CHUNK = 100;
-    /** Small segments, so that the short log of this example can be trimmed. */
-    private static final LogOptions OPTIONS = LogOptions.defaults().withSegmentBytes(4096);
 
     private final LogWriter writer;
     /** The result of all changes, including those that are not confirmed yet. Guarded by its monitor. */
@@ -33,7 +30,7 @@ public final class ReplicatedService implements AutoCloseable {
 
     /** Waits until this instance is the leader, and replays the log. */
     static ReplicatedService elect(Log log, String address) {
-        LogWriter writer = log.campaign(address.getBytes(UTF_8)).withOptions(OPTIONS).run();
+        LogWriter writer = log.campaign(address.getBytes(UTF_8)).run();
         try {
             return new ReplicatedService(writer, replay(log));
         } catch (RuntimeException error) {
@@ -84,7 +81,8 @@ public final class ReplicatedService implements AutoCloseable {
 
     /** Appends all counters again without blocking updates for long, and trims the earlier records. */
     void snapshot() {
-        long begin = writer.flush();
+        // A trim deletes only whole segments, so the snapshot starts a new one.
+        long begin = writer.log().roll();
         List<String> names;
         synchronized (counters) {
             names = List.copyOf(counters.keySet());
@@ -95,7 +93,7 @@ public final class ReplicatedService implements AutoCloseable {
                 writer.appendCommands(chunk.stream().map(name -> change(name, counters.get(name))).toList());
             }
         }
-        writer.flush();
+        writer.ensureLinearizable();
         writer.log().trim(begin);
     }
 

@@ -25,8 +25,7 @@ class Leader:
     @classmethod
     async def elect(cls, log: aio.Log, address: bytes) -> Leader:
         """Waits until this instance is the leader, and replays the log."""
-        # Small segments, so that this short log can be trimmed, too.
-        writer = await log.campaign(address, lease=30, options=inkfast.LogOptions(segment_bytes=4096))
+        writer = await log.campaign(address, lease=30)
         return cls(log, writer, await replay(log, writer.start))
 
     async def add(self, name: str, amount: int) -> int:
@@ -47,13 +46,14 @@ class Leader:
 
     async def snapshot(self) -> None:
         """Appends all counters again without blocking updates for long, and trims the earlier records."""
-        begin = await self.writer.flush()
+        # A trim deletes only whole segments, so the snapshot starts a new one.
+        begin = await self.log.roll()
         names = list(self.counters)
         for index in range(0, len(names), SNAPSHOT_CHUNK):
             async with self.lock:
                 chunk = names[index : index + SNAPSHOT_CHUNK]
                 await self.writer.submit_commands(change(name, self.counters[name]) for name in chunk)
-        await self.writer.flush()
+        await self.writer.ensure_linearizable()
         await self.log.trim(begin)
 
 

@@ -124,6 +124,26 @@ class AioTest(TestCase):
             errors = await asyncio.gather(*tasks, return_exceptions=True)
         self.assertEqual([(type(it), it.position) for it in errors], [(inkfast.UnknownOutcome, n) for n in range(3)])
 
+    @in_event_loop
+    async def test_timeouts_keep_the_order_and_close_waits_for_callbacks(self, log):
+        reports, large = [], bytes(100_000)
+        async with await log.take_over() as writer:
+            with paused():
+                first = await writer.submit(large)
+                first.add_done_callback(lambda it: reports.append((it.done(), it.exception())))
+                with contextlib.suppress(inkfast.BudgetFull):
+                    while True:
+                        await writer.submit(large, wait=False)
+                end = writer.status().end
+                timeouts = [None, 0.01, None]
+                tasks = [asyncio.create_task(writer.append(large + b"%d" % n, timeout=timeouts[n])) for n in range(3)]
+                for waiting in tasks[1], first.result(timeout=0.01), log.info(timeout=0.01):
+                    with self.assertRaises(TimeoutError):
+                        await waiting
+            self.assertEqual([await tasks[0], await tasks[2]], [end, end + 1])
+            (await writer.submit(b"last")).add_done_callback(lambda it: reports.append(it.position))
+        self.assertEqual(reports, [(True, None), end + 2])
+
     def test_both_apis_have_the_same_names(self):
         def public(value):
             return {name for name in dir(value) if not name.startswith("_")}

@@ -5,11 +5,14 @@ import logging.handlers
 import pickle
 import queue
 import re
+import threading
+from datetime import timedelta
 
 import inkfast
 from inkfast import _batch, _errors
+from inkfast.testing import Cluster
 
-from support import TIMEOUT, TestCase, cluster, paused
+from support import PATIENT, TIMEOUT, TestCase, cluster, paused
 
 
 class ApiTest(TestCase):
@@ -62,6 +65,53 @@ class ApiTest(TestCase):
         self.assertEqual(record.epoch, writer.epoch)
         self.assertAlmostEqual(record.time, self.log.info().segment_created_at, delta=3 * TIMEOUT)
         self.assertEqual((self.log.position_at(record.time), self.log.position_at(record.time + 1)), (0, 1))
+
+    def test_datetime_and_timedelta(self):
+        options = inkfast.LogOptions(segment_age=timedelta(minutes=2))
+        self.log.take_over(options=options, announce=b"here", lease=timedelta(minutes=1)).append(b"x")
+        self.assertEqual(self.log.options(), inkfast.LogOptions(segment_age=120))
+        [record] = self.log.read()
+        self.assertEqual([self.log.position_at(record.datetime + timedelta(milliseconds=it)) for it in (0, 1)], [0, 1])
+
+    def test_repr_names_the_object(self):
+        writer, name = self.log.take_over(), self.log.name
+        objects = self.log, writer, writer.submit(b"x"), self.log.read(), self.log.consumer("c"), self.log.cursor("c")
+        for it in objects:
+            self.assertRegex(repr(it), f"^<inkfast.{type(it).__name__} .*'{name}'")
+        self.assertIn(str(cluster().config), repr(self.client))
+
+    def test_close_waits_for_callbacks_which_may_use_the_writer(self):
+        writer, reports = self.log.take_over(), []
+        with paused():
+            appends = [writer.submit(b"x") for _ in range(2000)]
+            self.assertFalse(appends[0].done())
+            appends[0].add_done_callback(lambda _: (writer.append(b"from a callback"), writer.flush()))
+            for append in appends:
+                append.add_done_callback(lambda it: reports.append((it.done(), it.result())))
+        writer.flush()
+        self.assertEqual((reports, writer.close()), ([(True, it) for it in range(2000)], 2001))
+
+    def test_the_wait_for_a_blocked_callback_has_a_deadline(self):
+        writer = self.connect(close_deadline=0.05).log(self.log.name).take_over()
+        release = threading.Event()
+        self.addCleanup(release.set)
+        writer.submit(b"x").add_done_callback(lambda _: release.wait())
+        self.assertRaisesRegex(inkfast.TimedOut, "no callback", writer.flush)
+
+    def test_a_cluster_can_cause_an_unknown_outcome(self):
+        with Cluster() as own, inkfast.connect(own.config, **PATIENT | {"quorum_deadline": 1}) as client:
+            log = client.log("orders")
+            writer = log.take_over()
+            own.stop_bookie(0)
+            own.pause_bookie(1)
+            with self.assertRaises(inkfast.UnknownOutcome) as raised:
+                writer.append(b"x")
+            own.resume_bookie(1)
+            own.start_bookie(0)
+            with inkfast.connect(own.config, **PATIENT) as next_client:
+                next_client.log("orders").campaign(b"next").close()
+            self.assertNotEqual(log.outcome(raised.exception.epoch, 0), inkfast.Outcome.UNDECIDED)
+            self.assertRaisesRegex(RuntimeError, "from 0 to 2", own.kill_bookie, 3)
 
     def test_tail_new_skips_earlier_records(self):
         writer = self.log.take_over()

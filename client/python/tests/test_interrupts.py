@@ -1,12 +1,15 @@
 """Ctrl-C and timeouts end each blocking wait, and lose nothing."""
 
+import inspect
 import os
 import signal
 import threading
+from datetime import timedelta
 from unittest import mock
 
 import inkfast
-from inkfast import _calls
+import inkfast.aio
+from inkfast import _waits
 
 from support import PATIENT, TIMEOUT, TestCase, cluster, paused
 
@@ -17,8 +20,8 @@ class InterruptTest(TestCase):
         self.addCleanup(signal.signal, signal.SIGINT, signal.signal(signal.SIGINT, signal.default_int_handler))
 
     def interrupt(self, function, *arguments):
-        """Sends SIGINT once a function waits in the native library."""
-        is_waiting, wait, main = threading.Event(), _calls.wait_unlocked, threading.current_thread()
+        """Sends SIGINT once a function waits for the native library."""
+        is_waiting, wait, main = threading.Event(), _waits._select, threading.current_thread()
 
         def announce_wait(*wait_arguments):
             if threading.current_thread() is main:
@@ -31,7 +34,7 @@ class InterruptTest(TestCase):
 
         sender = threading.Thread(target=send)
         sender.start()
-        with mock.patch.object(_calls, "wait_unlocked", announce_wait), self.assertRaises(KeyboardInterrupt):
+        with mock.patch.object(_waits, "_select", announce_wait), self.assertRaises(KeyboardInterrupt):
             function(*arguments)
         sender.join(TIMEOUT)
 
@@ -69,6 +72,19 @@ class InterruptTest(TestCase):
         writer.append(b"last")
         writer.close()
         self.assertEqual(self.contents(), [b"first", *[large] * len(appends), b"last"])
+
+    def test_every_call_that_waits_has_a_timeout(self):
+        writer, log = self.log.take_over(announce=b"leader", lease=TIMEOUT), self.log
+        consumer, cursor, properties = log.consumer("c"), log.cursor("d"), log.properties()
+        with paused():
+            calls = [(log.campaign, b"standby"), (writer.append, b"x"), (writer.flush,), (writer.closed,)]
+            calls += [(writer.close,), (consumer.commit_at, 1), (cursor.get,), (log.set_properties, properties)]
+            for function, *arguments in [*calls, (self.new_log().created,), (inkfast.connect, cluster().config)]:
+                self.assertRaises(TimeoutError, function, *arguments, timeout=timedelta(milliseconds=5))
+        for name in inkfast.aio.__all__:
+            for method, function in inspect.getmembers(getattr(inkfast.aio, name), inspect.iscoroutinefunction):
+                for it in [function, getattr(getattr(inkfast, name), method)] if method[0] != "_" else []:
+                    self.assertIn("timeout", inspect.signature(it).parameters, (name, method))
 
     def test_timeout_of_a_reader_loses_nothing(self):
         writer, tail = self.log.take_over(), self.log.tail(0)

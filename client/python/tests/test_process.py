@@ -1,6 +1,13 @@
 """The binding never harms its process: at exit, after fork, or by leaking."""
 
-from support import TestCase, times
+import os
+import select
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+from support import TIMEOUT, TestCase, cluster, times
 
 
 class ProcessTest(TestCase):
@@ -19,3 +26,33 @@ class ProcessTest(TestCase):
 
     def test_connects_leave_no_thread_or_descriptor(self):
         self.python("tests/programs/connects.py", self.log.name, times(12, 1000))
+
+    def test_fork_while_other_threads_connect(self):
+        self.python("tests/programs/forks_while_connecting.py", times(20, 500))
+
+    def test_green_threads_cooperate(self):
+        self.python("tests/programs/green.py", self.log.name)
+
+    def test_a_successful_exit_closes_the_writer(self):
+        self.assertEqual(self.python("tests/programs/ends.py", self.log.name, "exit_in_block", 0), "")
+        self.assertEqual((self.log.end(), self.log.info().is_open), (5000, False))
+
+    def test_unconfirmed_records_are_reported(self):
+        process = cluster()._process
+        for how in "abort", "drop", "exit":
+            name = self.new_log().name
+            try:
+                output = self.python("tests/programs/ends.py", name, how, process.pid)
+            finally:
+                process.send_signal(signal.SIGCONT)
+            self.assertRegex(output, f'^WARNING:inkfast:.* log="{name}" .*records=5000\n$')
+
+    def test_a_cluster_ends_with_a_killed_process(self):
+        program = "import inkfast.testing as t; c = t.Cluster(); print(c._process.pid, c.config, flush=True); input()"
+        with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as owner:
+            pid, config = owner.stdout.readline().decode().split()
+            ended = os.pidfd_open(int(pid))
+            self.addCleanup(os.close, ended)
+            owner.kill()
+        self.assertTrue(select.select([ended], [], [], TIMEOUT)[0])
+        self.assertFalse(Path(config).parent.exists())

@@ -16,8 +16,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use inkfast_protocol::messages::{Added, LOOKUP_NOTICE, OpenSession, SessionRefused, kind};
 use inkfast_protocol::prefetch::{Footprint, LOOKAHEAD};
 use inkfast_protocol::{BookieId, EntryId, Refusal};
+use inkfast_wire::sync::Mutex;
 use inkfast_wire::{Frame, FrameReceiver, FrameSender, Stream};
-use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Duration, Instant, sleep_until};
 

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use inkfast_wire::sync::Mutex;
 use tokio::sync::Notify;
 
 /// A queue of sessions that have entries to send. One task takes sessions from it.

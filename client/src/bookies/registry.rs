@@ -10,7 +10,7 @@ use std::time::Duration;
 use inkfast_catalog::subscription::Update;
 use inkfast_catalog::{Catalog, Registration};
 use inkfast_protocol::{BookieId, LedgerMetadata};
-use parking_lot::Mutex;
+use inkfast_wire::sync::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -79,6 +79,11 @@ impl Registry {
     /// Returns the registration of a bookie; none if it is not known to run.
     pub fn registration(&self, bookie: BookieId) -> Option<Registration> {
         self.0.state.lock().running.get(&bookie).cloned()
+    }
+
+    /// Returns a bookie's first address for a log message; none if it is not known to run.
+    pub(crate) fn address(&self, bookie: BookieId) -> Option<String> {
+        self.0.state.lock().running.get(&bookie)?.addresses.first().cloned()
     }
 
     /// Returns those of some bookies that are known to be down or unresponsive.

@@ -9,8 +9,8 @@ use inkfast_protocol::messages::{encode_number, kind};
 use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::writer::ByPlace;
 use inkfast_protocol::{Entry, EntryId, Places, Run, RunBuilder, SmallQueue};
+use inkfast_wire::sync::Mutex;
 use inkfast_wire::{FRAME_HEADER_BYTES, FrameBatch};
-use parking_lot::Mutex;
 
 use super::backlog::Backlog;
 use super::ready_list::ReadyFlag;

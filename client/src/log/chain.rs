@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use inkfast_protocol::log::{VersionedLedger, VersionedLog};
 use inkfast_protocol::{EntryId, LedgerId};
-use parking_lot::Mutex;
+use inkfast_wire::sync::Mutex;
 
 use super::Log;
 use crate::{Error, LedgerReader};

@@ -144,7 +144,12 @@ impl Consumer {
 
     /// Returns the number of positions between the consumer and the [end](Log::end) of the log.
     pub fn lag(&self) -> impl Future<Output = Result<u64, Error>> + Send + use<> {
-        let (log, id, position) = (self.log.clone(), self.id, self.position);
+        self.lag_at(self.position)
+    }
+
+    /// Like [`lag`](Self::lag), from the position after the last record that you have processed.
+    pub fn lag_at(&self, position: u64) -> impl Future<Output = Result<u64, Error>> + Send + use<> {
+        let (log, id) = (self.log.clone(), self.id);
         async move {
             log.client.runtime().run(log.metadata_of(id)).await?;
             Ok(log.end().await?.saturating_sub(position))

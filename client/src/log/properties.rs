@@ -39,6 +39,21 @@ pub struct Properties {
     version: Option<Version>,
 }
 
+impl Properties {
+    /// Returns the id of the log and the version, which is 0 if the properties were never set.
+    #[doc(hidden)]
+    pub fn revision(&self) -> (u64, u64) {
+        (self.log.get(), self.version.map_or(0, Version::get))
+    }
+
+    /// Returns properties as if they were read at a [revision](Self::revision).
+    #[doc(hidden)]
+    pub fn at_revision(values: BTreeMap<String, Bytes>, log: u64, version: u64) -> Option<Self> {
+        let version = (version > 0).then_some(Version::new(version));
+        Some(Self { values, log: LedgerId::new(log)?, version })
+    }
+}
+
 impl Log {
     /// Returns the log's properties. A new log has none.
     pub async fn properties(&self) -> Result<Properties, Error> {

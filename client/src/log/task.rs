@@ -11,7 +11,7 @@ use inkfast_protocol::log::{Fate, Fates, Roll, Settlement, VersionedLog};
 use inkfast_protocol::writer::Writer;
 use inkfast_protocol::{BookieId, LedgerMetadata, LedgerState, MetadataVersion};
 use inkfast_wire::Backoff;
-use parking_lot::Mutex;
+use inkfast_wire::sync::Mutex;
 use tokio::sync::{Notify, RwLock};
 use tokio::time::{Duration, Instant, sleep_until};
 

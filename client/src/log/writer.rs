@@ -20,6 +20,7 @@ use super::announcer::Announcer;
 use super::chain::Chain;
 use super::operations::run;
 use super::records::{self, Records};
+use super::shared_requests::SharedRequests;
 use super::task::{LogTask, failed, watch_fence};
 use crate::write::{Confirmations, NewLedger, PendingAppend, WriterStatus};
 use crate::{Error, LedgerWriter};
@@ -37,7 +38,7 @@ type Drain = Box<dyn Fn() -> BoxFuture<'static, Result<u64, Error>> + Send + Syn
 ///
 /// Dropping a writer without calling [`close`](Self::close) is like a crash: the next writer has to recover the
 /// last ledger, which takes a few more milliseconds. Appends that are still unconfirmed fail with
-/// [`Error::Unknown`].
+/// [`Error::Unknown`], and a warning with their number is logged.
 pub struct LogWriter {
     chain: Chain,
     epoch: LedgerId,
@@ -49,6 +50,8 @@ pub struct LogWriter {
     fence_watch: OnceLock<AbortHandle>,
     /// Ends the announcement when it is dropped, and is closed when the announcement has ended.
     announced: Option<watch::Sender<()>>,
+    /// The reads of the ledger's state with which the writer verifies that it is the current one.
+    checks: SharedRequests<Result<LedgerState, Error>>,
     pub(super) before_close: OnceLock<Drain>,
 }
 
@@ -106,6 +109,7 @@ impl LogWriter {
             task,
             fence_watch,
             announced: None,
+            checks: SharedRequests::default(),
             before_close,
         };
         if let Some(announcer) = announcer {
@@ -255,8 +259,8 @@ impl LogWriter {
     /// Returns the position of the next record.
     ///
     /// To serve a linearizable read, a replicated service computes the response, calls this method, and then
-    /// sends the response. One call covers all responses computed before it. It costs one round trip to the
-    /// metastore. Its error says nothing about the records: ask [`flush`](Self::flush).
+    /// sends the response. One call covers all responses computed before it. It costs a round trip to the
+    /// metastore, which concurrent calls share. Its error says nothing about the records: ask [`flush`](Self::flush).
     pub async fn ensure_linearizable(&self) -> Result<u64, Error> {
         self.unless_failed(self.flush()).await?;
         self.log().client.runtime().run(self.check_current()).await
@@ -284,9 +288,13 @@ impl LogWriter {
     async fn check_current(&self) -> Result<u64, Error> {
         // While the log is rolled, it has no open ledger.
         let turn = self.rolling.read().await;
-        let read = self.log().client.catalog().ledger(self.writer.id()).await;
-        match read.map_err(Error::from) {
-            Ok(ledger) if ledger.value.state == LedgerState::Open => {}
+        // All calls that share a read hold a turn, so they have the same ledger.
+        let read = self.checks.join(|| {
+            let (catalog, ledger) = (self.log().client.catalog().clone(), self.writer.id());
+            async move { Ok(catalog.ledger(ledger).await?.value.state) }
+        });
+        match read.await {
+            Ok(LedgerState::Open) => {}
             Ok(_) | Err(Error::LedgerNotFound(_) | Error::LedgerDeleted(_)) => {
                 // It may take a roll to learn that the log was taken over.
                 drop(turn);
@@ -314,6 +322,12 @@ impl LogWriter {
     pub fn is_closed(&self) -> bool {
         self.watch_fence(None);
         self.writer.is_closed()
+    }
+
+    /// Logs the warning of a writer that is dropped now, for a caller whose drop comes later.
+    #[doc(hidden)]
+    pub fn warn_of_unconfirmed(&self) {
+        self.writer.driver().lock().warn_of_unconfirmed();
     }
 
     /// The former name of [`closed`](Self::closed).

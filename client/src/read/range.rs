@@ -93,7 +93,7 @@ pub(super) async fn read(
         if is_late || !error.is_temporary() {
             return Err(error);
         }
-        tracing::warn!(ledger = %reader.id(), %error, "read failed, retrying");
+        tracing::warn!(log = reader.log_name(), ledger = %reader.id(), %error, "read failed, retrying");
         backoff.wait().await;
     }
 }
@@ -131,7 +131,7 @@ async fn try_read(
         let preferences = Preferences { unresponsive: avoided, near, window_bytes, place };
         let state = Reader::with(metadata.clone(), *next..=until, preferences);
         let mut driver = RangeDriver::new(&reader.connections, ledger, patience);
-        driver.asked_last = asked_last;
+        (driver.asked_last, driver.log) = (asked_last, metadata.log.as_deref());
         let ended = driver.run(state, delivery).await;
         if let (Ok(()), Some(hole)) = (&ended, hole) {
             *next = hole.start;
@@ -152,7 +152,7 @@ async fn try_read(
         if !(is_newer && has_changed) {
             return ended;
         }
-        tracing::info!(%ledger, %lost, "entry unreadable on this ensemble, retrying on the new one");
+        tracing::info!(log = metadata.log, %ledger, %lost, "entry unreadable on this ensemble, retrying on the new one");
     }
 }
 
@@ -174,6 +174,8 @@ async fn check_readable(reader: &LedgerReader, entry: EntryId) -> Result<(), Err
 struct RangeDriver<'a> {
     connections: &'a Connections,
     ledger: LedgerId,
+    /// The name of the ledger's log, for log messages.
+    log: Option<&'a str>,
     /// How long a bookie may leave requests without any response.
     patience: Duration,
     /// A bookie that is known to be missing entries.
@@ -195,6 +197,7 @@ impl<'a> RangeDriver<'a> {
         Self {
             connections,
             ledger,
+            log: None,
             patience,
             asked_last: None,
             streams: BTreeMap::new(),
@@ -236,8 +239,8 @@ impl<'a> RangeDriver<'a> {
                 // Each request gets an answer by its deadline, so this wait ends.
                 self.responses.recv_many(&mut self.received, RESPONSES_MAX).await;
             }
+            self.received.iter().for_each(|responses| self.log_refusals(responses));
             for responses in self.received.drain(..) {
-                log_refusals(&responses, self.patience, self.asked_last);
                 let late = responses.iter().find(|response| response.is_unresponsive);
                 if let Some(ReadResponse { bookie, copy: Err(refusal), .. }) = late {
                     self.connections.on_late_read(*bookie, refusal);
@@ -308,21 +311,22 @@ impl<'a> RangeDriver<'a> {
         (self.response, self.responses) = mpsc::channel(RESPONSES_MAX);
         self.has_cancelled = true;
     }
-}
 
-/// Logs the first refusal among answers that came together: the others mostly have the same cause.
-fn log_refusals(responses: &[ReadResponse], patience: Duration, asked_last: Option<BookieId>) {
-    let mut refusals = responses.iter().filter(|response| response.copy.is_err());
-    if let Some(ReadResponse { bookie, entry, copy: Err(refusal), is_unresponsive }) =
-        refusals.next()
-    {
-        let more = refusals.count();
-        // At first, bookies have so little time that a busy one is late now and then.
-        let is_usual = *is_unresponsive && patience <= HEDGING_DELAY;
-        if is_usual || asked_last == Some(*bookie) {
-            tracing::debug!(%bookie, %entry, more, %refusal, "replica unreadable, trying another bookie");
-        } else {
-            tracing::warn!(%bookie, %entry, more, %refusal, "replica unreadable, trying another bookie");
+    /// Logs the first refusal among answers that came together: the others mostly have the same cause.
+    fn log_refusals(&self, responses: &[ReadResponse]) {
+        let mut refusals = responses.iter().filter(|response| response.copy.is_err());
+        if let Some(ReadResponse { bookie, entry, copy: Err(refusal), is_unresponsive }) =
+            refusals.next()
+        {
+            let (log, more) = (self.log, refusals.count());
+            let address = self.connections.registry().address(*bookie);
+            // At first, bookies have so little time that a busy one is late now and then.
+            let is_usual = *is_unresponsive && self.patience <= HEDGING_DELAY;
+            if is_usual || self.asked_last == Some(*bookie) {
+                tracing::debug!(log, %bookie, address, %entry, more, %refusal, "replica unreadable, trying another bookie");
+            } else {
+                tracing::warn!(log, %bookie, address, %entry, more, %refusal, "replica unreadable, trying another bookie");
+            }
         }
     }
 }

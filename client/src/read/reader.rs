@@ -8,7 +8,7 @@ use inkfast_catalog::Catalog;
 use inkfast_catalog::access::{Right, Subject};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, LedgerState, Places, Refusal};
-use parking_lot::Mutex;
+use inkfast_wire::sync::Mutex;
 use tokio::time::{Duration, sleep};
 
 use crate::Error;
@@ -149,6 +149,11 @@ impl LedgerReader {
         self.known(|known| known.metadata.clone())
     }
 
+    /// Returns the name of the log, if the ledger is a segment.
+    pub(super) fn log_name(&self) -> Option<String> {
+        self.known(|known| known.metadata.value.log.clone())
+    }
+
     /// Notes metadata that was read, unless newer metadata is known.
     pub(crate) fn note_metadata(&self, metadata: VersionedLedger) {
         self.known(|known| {
@@ -189,7 +194,7 @@ impl LedgerReader {
                 Ok(metadata) => self.note_metadata(metadata),
                 // The last known metadata names the bookies.
                 Err(error) if error.is_metastore_unavailable() => {
-                    tracing::warn!(%ledger, %error, "failed to read metadata, using the cached version");
+                    tracing::warn!(log = self.log_name(), %ledger, %error, "failed to read metadata, using the cached version");
                 }
                 Err(error) => return Err(error.into()),
             }

@@ -301,7 +301,10 @@ impl TailDriver {
                 }
                 PushEvent::Confirmed(confirmed) => self.tail.on_confirmed(confirmed),
                 PushEvent::Missing(entry, refusal) => {
-                    tracing::warn!(%ledger, %bookie, %entry, %refusal, "replica unreadable");
+                    let (log, registry) =
+                        (self.reader.log_name(), self.reader.connections.registry());
+                    let address = registry.address(bookie);
+                    tracing::warn!(log, %ledger, %bookie, address, %entry, %refusal, "replica unreadable");
                     self.tail.on_missing(stream, entry, refusal);
                 }
                 PushEvent::Ended(refusal) => {

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 
 use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, SmallQueue};
-use parking_lot::Mutex;
+use inkfast_wire::sync::Mutex;
 use tracing::Span;
 
 use super::spans::AppendSpans;

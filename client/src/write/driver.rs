@@ -14,7 +14,7 @@ use inkfast_protocol::writer::{ByPlace, WriteError, Writer, WriterAction};
 use inkfast_protocol::{
     BookieId, EntryId, LedgerId, LedgerMetadata, MetadataVersion, Places, Tenure,
 };
-use parking_lot::Mutex;
+use inkfast_wire::sync::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
@@ -54,6 +54,8 @@ pub(crate) struct WriterDriver {
     /// How the close ended.
     closed: Option<Result<Option<EntryId>, Error>>,
     log: RollState,
+    /// Whether the warning that the writer is abandoned with unconfirmed records was logged.
+    has_warned: bool,
     /// The era of the metastore when it created the ledger.
     era: u64,
     /// Is notified when an entry is confirmed, and when the writer fails or is closed.
@@ -141,6 +143,7 @@ impl WriterDriver {
                 must_choose: false,
                 failure: None,
                 closed: None,
+                has_warned: false,
                 log: RollState { link, ..RollState::default() },
                 era: bookies.latest_era(),
                 changed: Arc::default(),
@@ -431,6 +434,7 @@ impl WriterDriver {
 
 impl Drop for WriterDriver {
     fn drop(&mut self) {
+        self.warn_of_unconfirmed();
         self.writer.flush();
         while let Some(WriterAction::Send { run, places }) = self.writer.next_action() {
             self.send_queue.push(&run, places);

@@ -7,7 +7,7 @@ use inkfast_catalog::{Catalog, CatalogError, METASTORE_BACKOFF};
 use inkfast_protocol::log::OpenSegment;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::writer::{CasOutcome, Writer};
-use parking_lot::Mutex;
+use inkfast_wire::sync::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
@@ -125,7 +125,7 @@ async fn run_metadata_requests(
                     notify(&Writer::on_deleted);
                 }
                 Err(error) if error.is_metastore_unavailable() => {
-                    tracing::warn!(%ledger, %error, "failed to read metadata, retrying");
+                    tracing::warn!(log = known.value.log, %ledger, %error, "failed to read metadata, retrying");
                     backoff.wait().await;
                     notify(&Writer::on_metadata_unavailable);
                 }

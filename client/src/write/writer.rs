@@ -14,7 +14,7 @@ use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::writer::WriteError;
 use inkfast_protocol::{EntryId, LedgerId, PAYLOAD_BYTES_MAX};
-use parking_lot::Mutex;
+use inkfast_wire::sync::Mutex;
 use tokio::sync::Notify;
 use tokio::task::coop::{consume_budget, has_budget_remaining};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use inkfast_wire::Window;
-use parking_lot::Mutex;
+use inkfast_wire::sync::Mutex;
 use tokio::sync::oneshot;
 
 use super::leader::Leader;

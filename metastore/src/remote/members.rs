@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use inkfast_wire::sync::{Mutex, MutexGuard};
 use inkfast_wire::{Connection, Endpoint, Error as WireError, Frame, Remote, Role, Target};
-use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use inkfast_wire::Backoff;
-use parking_lot::Mutex;
+use inkfast_wire::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 const BACKOFF: Backoff = Backoff::from_millis(100, 2000);

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
-use parking_lot::Mutex;
+use inkfast_wire::sync::Mutex;
 use tokio::sync::watch;
 
 use super::watch::{RemoteWatch, WatchContext};

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use inkfast_wire::sync::Mutex;
 use tokio::sync::Notify;
 use tokio::task::yield_now;
 

@@ -6,9 +6,9 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::sync::Mutex;
 use crate::{PeerName, Role, frame_budget::FrameBudget};
 
 /// The default limit on concurrent client connections to a server.

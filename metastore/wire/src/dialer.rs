@@ -6,7 +6,6 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use tokio::{
     sync::watch,
     task::JoinSet,
@@ -14,6 +13,7 @@ use tokio::{
 };
 use uuid::Uuid;
 
+use crate::sync::Mutex;
 use crate::{Backoff, Connection, Endpoint, Error, Role, handshake::HANDSHAKE_DEADLINE};
 
 /// The backoff between the starts of handshakes. Each one costs an overloaded server time. QUIC's retransmissions,

@@ -11,10 +11,10 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::RwLock;
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
+use crate::sync::RwLock;
 use crate::{
     Backoff, Connection, Error, Identity, Net, PROTOCOL_VERSIONS, PeerName, Role,
     cluster::{KnownCluster, Origin, OwnGeneration},

@@ -173,6 +173,7 @@ mod serve;
 mod silence;
 mod stored_certificate;
 mod stream;
+pub mod sync;
 mod validity;
 mod window;
 

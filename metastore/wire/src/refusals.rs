@@ -6,10 +6,10 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::Mutex;
 use quinn::ConnectionError;
 use tokio::time::Instant;
 
+use crate::sync::Mutex;
 use crate::{
     AUDIT, PeerName, denial,
     error::{

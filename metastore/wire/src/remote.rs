@@ -8,13 +8,13 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::Mutex;
 use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until, timeout},
 };
 use uuid::Uuid;
 
+use crate::sync::Mutex;
 use crate::{
     Backoff, Connection, Endpoint, Error, Frame, Role, connect::connect, dialer::Dialer,
     silence::SilenceDetector,

@@ -7,8 +7,7 @@ use std::{
     time::SystemTime,
 };
 
-use parking_lot::{Mutex, MutexGuard};
-
+use crate::sync::{Mutex, MutexGuard};
 use crate::{
     CertificateState, IdentityError, PeerName, Role,
     credentials::{Credentials, Part, VerifiedChain, read},

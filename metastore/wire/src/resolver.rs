@@ -3,20 +3,14 @@
 //! Every use of a name starts a lookup, unless one is in flight, so a changed address is picked up
 //! at once. A lookup outlives its caller. If it is slow or fails, the name's last addresses are used.
 
-use std::{
-    collections::BTreeMap,
-    io,
-    net::SocketAddr,
-    sync::{Arc, LazyLock},
-    time::Duration,
-};
+use std::{collections::BTreeMap, io, mem, net::SocketAddr, process, sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use tokio::{
     sync::watch,
     time::{Instant, timeout_at},
 };
 
+use crate::sync::Mutex;
 use crate::{Error, Net};
 
 /// How long a lookup may take before the last addresses are used instead.
@@ -30,8 +24,8 @@ const HOSTS_MAX: usize = 1024;
 
 type Hosts = Mutex<BTreeMap<String, watch::Sender<Host>>>;
 
-/// Shared by all endpoints, so that a process waits for a slow name only once.
-static OS_HOSTS: LazyLock<Arc<Hosts>> = LazyLock::new(Arc::default);
+/// The table that all endpoints share, so that a process waits for a slow name only once, and the id of that process.
+static OS_HOSTS: Mutex<Option<(u32, Arc<Hosts>)>> = Mutex::new(None);
 
 /// Resolves names with the lookups of a [`Net`].
 pub(crate) struct Resolver {
@@ -55,7 +49,7 @@ struct Host {
 impl Resolver {
     pub(crate) fn new(net: &Net) -> Self {
         let hosts = match net {
-            Net::Os => OS_HOSTS.clone(),
+            Net::Os => os_hosts(),
             // Simulated processes share no state.
             Net::Given(..) => Arc::default(),
         };
@@ -137,6 +131,13 @@ impl Resolver {
         }
         Ok((host.subscribe(), completed))
     }
+}
+
+fn os_hosts() -> Arc<Hosts> {
+    let (mut shared, process) = (OS_HOSTS.lock(), process::id());
+    // After `fork`, the parent's table may be locked, and its lookups never complete.
+    mem::forget(shared.take_if(|(owner, _)| *owner != process));
+    Arc::clone(&shared.get_or_insert_with(|| (process, Arc::default())).1)
 }
 
 impl Host {

@@ -18,9 +18,6 @@ const TICK_INTERVAL: Duration = Duration::from_millis(100);
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// How often recorded latencies are sorted into their buckets, which frees memory.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
-/// The buckets of latencies, in seconds.
-const BUCKETS: [f64; 14] =
-    [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
 /// The recorder. Clones are the same recorder.
 #[derive(Clone)]
@@ -34,7 +31,10 @@ impl Metrics {
     /// Installs the recorder of the process. Fails if it already has one.
     pub(super) fn install() -> Result<Self, String> {
         let totals = PrometheusBuilder::new()
-            .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), &BUCKETS)
+            .set_buckets_for_metric(
+                Matcher::Suffix("_seconds".to_owned()),
+                &inkfast::LATENCY_BUCKETS,
+            )
             .map_err(|error| error.to_string())?;
         let metrics = Self { totals: Arc::new(totals.build_recorder()), gauges: Arc::default() };
         set_global_recorder(metrics.clone()).map_err(|error| error.to_string())?;

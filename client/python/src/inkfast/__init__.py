@@ -16,6 +16,7 @@ from ._errors import (
     LogDeleted,
     Lost,
     NotFound,
+    PropertiesChanged,
     Sealed,
     TimedOut,
     TooLarge,
@@ -25,7 +26,7 @@ from ._errors import (
     WriterEnded,
 )
 from ._native import VERSION as _VERSION
-from ._values import Leader, LogInfo, LogOptions, Outcome, Record, Retention, WriterStatus
+from ._values import Leader, LogInfo, LogOptions, Outcome, Properties, Record, Retention, WriterStatus
 
 __version__ = _VERSION
 
@@ -54,6 +55,8 @@ __all__ = [
     "Lost",
     "NotFound",
     "Outcome",
+    "Properties",
+    "PropertiesChanged",
     "Reader",
     "Record",
     "Retention",

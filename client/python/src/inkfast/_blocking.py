@@ -2,92 +2,150 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import math
+from collections.abc import Callable, Iterable
 from typing import TypeVar
 
 from . import _batch, _convert
-from ._calls import blocking, deadline_after, run
+from ._callbacks import Callbacks
+from ._calls import Operation, Result, Timeout, blocking, deadline_after, run
 from ._client import BaseClient
 from ._convert import Buffer
+from ._errors import Error
 from ._log import BaseCursor, BaseLog
 from ._native import lib
 from ._reader import BaseConsumer, BaseReader, parse_leaders, parse_records
 from ._values import Leader, Record
-from ._writer import BaseWriter
+from ._writer import BaseAppend, BaseWriter
 
 T = TypeVar("T")
 R = TypeVar("R")
 
 
-class Append:
+class Append(BaseAppend):
     """A record that was sent. Its `position` does not confirm it yet."""
 
-    __slots__ = ("_writer", "position")
+    __slots__ = ()
+    _writer: LogWriter
 
-    def __init__(self, writer: LogWriter, position: int) -> None:
-        self._writer = writer
-        self.position = position
-
-    def result(self, timeout: float | None = None) -> int:
+    def result(self, timeout: Timeout = None) -> int:
         """Waits until the record is confirmed, and returns its position.
 
         After `timeout` seconds it raises `TimeoutError`, and the append continues. `UnknownOutcome` means that the
         record may be in the log, and any other error of the writer that it is not.
         """
-        deadline = deadline_after(timeout)
-        if self.position >= self._writer._confirmed_end:
-            run(self._writer._confirm(self.position), deadline)
+        self._wait(math.inf if timeout is None else deadline_after(timeout))
         return self.position
+
+    def exception(self, timeout: Timeout = None) -> Error | None:
+        """Waits like `result`, and returns the error that it would raise, or None."""
+        try:
+            self.result(timeout)
+        except Error as error:
+            return error
+        return None
+
+    def add_done_callback(self, callback: Callable[[Append], object]) -> None:
+        """Has a background thread call a function with this append once it is `done`.
+
+        The callbacks of a writer run one at a time, in the order in which they were added, and its `flush` and `close`
+        wait for them. An exception is logged. The call waits while 32,768 callbacks are queued.
+        """
+        if not callable(callback):
+            raise _convert.wrong_type("callback", "a function", callback)
+        self._writer._callbacks.add(self.exception, lambda: callback(self))
+
+    def _wait(self, deadline: float) -> None:
+        if self.position >= self._writer._confirmed_end:
+            run(self._writer._confirm(self.position, deadline))
 
 
 class LogWriter(BaseWriter):
     """The only writer of a log. Threads can share it.
 
-    A `with` block closes the writer, and raises if that fails. After an exception, it aborts the writer.
+    A `with` block closes the writer, and raises if that fails. After an exception other than `sys.exit(0)`, it aborts
+    the writer.
     """
 
-    def append(self, record: Buffer) -> int:
-        """Appends a record, and returns its position once it is confirmed."""
-        return self.submit(record).result()
+    def __init__(self, result: Result, log: str) -> None:
+        super().__init__(result, log)
+        self._callbacks = Callbacks(self._close_deadline)
 
-    def submit(self, record: Buffer, *, wait: bool = True) -> Append:
-        """Sends a record without waiting for its confirmation.
+    def append(self, record: Buffer, *, timeout: Timeout = None) -> int:
+        """Appends a record, and returns its position once it is confirmed. After a timeout, it may be in the log."""
+        deadline = deadline_after(timeout)
+        append = self._submit(record, True, deadline)
+        append._wait(deadline)
+        return append.position
+
+    def submit(self, record: Buffer, *, wait: bool = True, timeout: Timeout = None) -> Append:
+        """Sends a record without waiting for its confirmation. If it raises, nothing was appended.
 
         It waits while the client's budget is full, or raises `BudgetFull` if `wait` is false.
         """
-        data = _convert.data("a record", record)
+        return self._submit(record, wait, math.inf if timeout is None else deadline_after(timeout))
+
+    def _submit(self, record: Buffer, wait: bool, deadline: float) -> Append:
+        data = record if type(record) is bytes else _convert.data("a record", record)
         position = lib.inkfast_append(self._handle.value, 0, data, len(data))
         if position < 0:
-            position = run(self._resend(data, -position, wait))
+            position = run(self._resend(data, -position, wait, deadline))
         return Append(self, position)
 
-    def append_commands(self, commands: Iterable[Buffer]) -> int:
+    def append_commands(self, commands: Iterable[Buffer], *, timeout: Timeout = None) -> int:
         """Like `append`, for one record with several commands. `Record.commands` unpacks it."""
-        return self.append(_batch.encode(commands))
+        return self.append(_batch.encode(commands), timeout=timeout)
 
-    def submit_commands(self, commands: Iterable[Buffer], *, wait: bool = True) -> Append:
+    def submit_commands(self, commands: Iterable[Buffer], *, wait: bool = True, timeout: Timeout = None) -> Append:
         """Like `submit`, for one record with several commands."""
-        return self.submit(_batch.encode(commands), wait=wait)
+        return self.submit(_batch.encode(commands), wait=wait, timeout=timeout)
 
-    flush = blocking(BaseWriter._flush)
+    def read(self, start: int | None = None, end: int | None = None) -> Reader[Record]:
+        """Like `Log.read`, up to the last record that is confirmed to this writer now."""
+        return Reader(self._open_range(start, end), parse_records, self._log)
+
+    def flush(self, *, timeout: Timeout = None) -> int:
+        """Waits for all appends so far, and fails like the first one that fails. Returns the next position."""
+        deadline = deadline_after(timeout)
+        return self._with_callbacks(self._flush(deadline), deadline)
+
+    def close(self, *, timeout: Timeout = None) -> int:
+        """Flushes and closes the writer, and withdraws its announcement. Returns the end of the log."""
+        deadline = deadline_after(timeout)
+        return self._with_callbacks(self._finish(False, deadline), deadline)
+
+    def seal(self, *, timeout: Timeout = None) -> int:
+        """Closes the writer and ends the log permanently. Returns the end of the log."""
+        deadline = deadline_after(timeout)
+        return self._with_callbacks(self._finish(True, deadline), deadline)
+
     ensure_linearizable = blocking(BaseWriter._ensure_linearizable)
     closed = blocking(BaseWriter._closed)
-    close = blocking(BaseWriter._close)
-    seal = blocking(BaseWriter._seal)
+
+    def _with_callbacks(self, operation: Operation[T], deadline: float) -> T:
+        """Runs an operation, and waits for the callbacks that were added before it."""
+        count = self._callbacks.added
+        try:
+            value = run(operation)
+        except Error:
+            self._callbacks.wait(count, deadline)
+            raise
+        self._callbacks.wait(count, deadline)
+        return value
 
     def __enter__(self) -> LogWriter:
         return self
 
-    def __exit__(self, error_type: object, *_: object) -> None:
-        run(self._exit(has_failed=error_type is not None))
+    def __exit__(self, error_type: object, error: object = None, *_: object) -> None:
+        self._with_callbacks(self._exit(error or error_type), math.inf)
 
 
 class Reader(BaseReader[T]):
     """An iterator over records or leaders. After a retryable error, it continues at the same item."""
 
-    def next(self, timeout: float | None = None) -> T | None:
+    def next(self, timeout: Timeout = None) -> T | None:
         """Returns the next item, or None at the end. After `timeout` seconds it raises `TimeoutError`."""
-        return run(self._next(), deadline_after(timeout))
+        return run(self._next(deadline_after(timeout)))
 
     def __iter__(self: R) -> R:
         return self
@@ -109,6 +167,7 @@ class Consumer(BaseConsumer, Reader[Record]):
     """A reader that follows a log from a cursor on, and continues through outages. Only `commit` moves the cursor."""
 
     commit = blocking(BaseConsumer._commit)
+    commit_at = blocking(BaseConsumer._commit_at)
     seek = blocking(BaseConsumer._seek)
     lag = blocking(BaseConsumer._lag)
 
@@ -132,19 +191,19 @@ class Log(_Log):
 
     def read(self, start: int | None = None, end: int | None = None) -> Reader[Record]:
         """Reads the confirmed records from `start` up to but excluding `end`; by default, all that remain."""
-        return Reader(self._open_range(start, end), parse_records)
+        return Reader(self._open_range(start, end), parse_records, self.name)
 
     def tail(self, start: int) -> Reader[Record]:
         """Reads from a position on, and waits for new records until the log is sealed."""
-        return Reader(self._open_tail(start), parse_records)
+        return Reader(self._open_tail(start), parse_records, self.name)
 
     def tail_new(self) -> Reader[Record]:
         """Like `tail`, from where the log ends when the first record is requested."""
-        return Reader(self._open_tail_new(), parse_records)
+        return Reader(self._open_tail_new(), parse_records, self.name)
 
     def leaders(self) -> Reader[Leader]:
         """Returns the current writer, and then each change."""
-        return Reader(self._open_leaders(), parse_leaders)
+        return Reader(self._open_leaders(), parse_leaders, self.name)
 
     def cursor(self, name: str) -> Cursor:
         """Names a cursor. It sends no request."""
@@ -159,12 +218,16 @@ class Log(_Log):
     position_at = blocking(_Log._position_at)
     outcome = blocking(_Log._outcome)
     trim = blocking(_Log._trim)
+    trim_older = blocking(_Log._trim_older)
+    roll = blocking(_Log._roll)
     seal = blocking(_Log._seal)
     delete = blocking(_Log._delete)
     options = blocking(_Log._options)
     set_options = blocking(_Log._set_options)
     retention = blocking(_Log._retention)
     set_retention = blocking(_Log._set_retention)
+    properties = blocking(_Log._properties)
+    set_properties = blocking(_Log._set_properties)
     cursors = blocking(_Log._cursors)
 
 

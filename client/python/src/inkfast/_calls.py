@@ -1,8 +1,8 @@
 """Operations: the logic that the blocking API and the asyncio API share.
 
-An operation is a generator. It yields the handle of each native call that it has to wait for, and is resumed once that
-call has finished. Closing the generator cancels the call. `run` drives an operation in the current thread, and
-`_loop.run` drives it in an event loop.
+An operation is a generator. It yields the handle and the deadline of each native call that it has to wait for, and is
+resumed once that call has finished. Closing the generator cancels the call. `run` drives an operation in the current
+thread, and `_loop.run` drives it in an event loop.
 """
 
 import ctypes
@@ -12,18 +12,17 @@ import time
 from collections.abc import Callable, Generator
 from typing import Any, ParamSpec, TypeAlias, TypeVar
 
-from . import _convert, _errors
+from . import _convert, _errors, _waits
 from ._errors import Code
-from ._native import lib, wait_unlocked
+from ._native import lib
 
 P = ParamSpec("P")
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 
-Operation: TypeAlias = Generator[int, None, T]
+Operation: TypeAlias = Generator[tuple[int, float], None, T]
+Timeout: TypeAlias = _convert.Duration | None
 
-# Python runs signal handlers only between two waits.
-_STEP_MS = 100
 # The fields of a failed call, each with the attribute of the exception.
 _ERROR_FIELDS = {"epoch": "epoch", "position": "position", "first": "first", "from": "start", "to": "end"}
 
@@ -91,11 +90,12 @@ def call(
     function: Callable[..., int],
     *arguments: int | bytes,
     options: _convert.Options | None = None,
+    deadline: float = math.inf,
 ) -> Operation[T]:
     """Makes a native call, and returns its decoded result or raises its error. The options are the last argument."""
     handle = function(*arguments) if options is None else _start(function, arguments, options)
     try:
-        yield handle
+        yield handle, deadline
         if code := lib.inkfast_wait(handle, 0):
             raise Result(handle).error(code)
         return decode(Result(handle))
@@ -118,28 +118,20 @@ def _start(function: Callable[..., int], arguments: tuple[int | bytes, ...], opt
         lib.inkfast_free(handle)
 
 
-def deadline_after(timeout: float | None) -> float:
+def deadline_after(timeout: Timeout) -> float:
     return math.inf if timeout is None else time.monotonic() + _convert.milliseconds("timeout", timeout) / 1000
 
 
-def run(operation: Operation[T], deadline: float = math.inf) -> T:
+def run(operation: Operation[T]) -> T:
     """Blocks until an operation has finished. An exception, such as KeyboardInterrupt, cancels it."""
     try:
         while True:
-            handle = next(operation)
-            while wait_unlocked(handle, _step_ms(deadline)) == Code.PENDING:
-                if time.monotonic() >= deadline:
-                    raise TimeoutError("the timeout has expired")
+            _waits.wait(*next(operation))
     except StopIteration as stop:
         value: T = stop.value
         return value
     finally:
         operation.close()
-
-
-def _step_ms(deadline: float) -> int:
-    # A call needs a moment even if its result is known, so polling with a timeout of 0 would never succeed.
-    return int(max(1, min(_STEP_MS, (deadline - time.monotonic()) * 1000)))
 
 
 def publish(wrapper: F, operation: Callable[..., Any]) -> F:

@@ -1,12 +1,13 @@
 """The operations of a client."""
 
 import contextlib
+import os
 from collections.abc import Sequence
 from typing import TypeVar
 
 from . import _convert, _events
-from ._calls import Operation, Result, call, nothing
-from ._convert import Buffer, FilePath
+from ._calls import Operation, Result, Timeout, call, deadline_after, nothing
+from ._convert import Buffer, Duration, FilePath
 from ._errors import Closed, Forked
 from ._native import Handle, lib
 
@@ -14,8 +15,9 @@ C = TypeVar("C", bound="BaseClient")
 
 
 class BaseClient:
-    def __init__(self, result: Result) -> None:
+    def __init__(self, result: Result, where: str) -> None:
         self._handle = Handle(result.number("client"))
+        self._where = where
 
     @classmethod
     def _connect(
@@ -28,28 +30,31 @@ class BaseClient:
         authority: Buffer | None = None,
         certificate: Buffer | None = None,
         key: Buffer | None = None,
-        add_deadline: float | None = None,
-        read_deadline: float | None = None,
-        metastore_deadline: float | None = None,
-        quorum_deadline: float | None = None,
-        close_deadline: float | None = None,
-        recovery_deadline: float | None = None,
+        add_deadline: Duration | None = None,
+        read_deadline: Duration | None = None,
+        metastore_deadline: Duration | None = None,
+        quorum_deadline: Duration | None = None,
+        close_deadline: Duration | None = None,
+        recovery_deadline: Duration | None = None,
         unconfirmed_bytes: int | None = None,
         backlog_bytes: int | None = None,
         threads: int | None = None,
         metrics: bool = False,
+        rack: str | None = None,
+        timeout: Timeout = None,
     ) -> Operation[C]:
         """Connects to a cluster.
 
         `config` is the path of a client.toml; by default, the environment variable INKFAST_CONFIG names it. Instead,
         `metastore` lists addresses. It needs either the directory `certs`, with an optional `identity`, or the PEM
         texts `authority`, `certificate` and `key`. Deadlines are in seconds. `threads` is the number of native threads,
-        1 by default. `metrics` enables `Client.metrics`.
+        1 by default. `metrics` enables `Client.metrics`. Reads prefer the bookies in `rack`; by default, INKFAST_RACK
+        names it.
         """
         options = {
             **_convert.options(_convert.path, config=config, certs=certs),
             **_convert.options(_addresses, metastore=metastore),
-            **_convert.options(_convert.text, identity=identity),
+            **_convert.options(_convert.text, identity=identity, rack=rack),
             **_convert.options(_convert.data, authority=authority, certificate=certificate, key=key),
             **_convert.options(
                 _convert.milliseconds,
@@ -66,20 +71,27 @@ class BaseClient:
             "metrics": _convert.flag("metrics", metrics),
         }
         _events.start()
-        return call(cls, lib.inkfast_connect, options=options)
+        where = ",".join(metastore) if metastore else os.fspath(config or os.environ.get("INKFAST_CONFIG", ""))
+        return call(lambda it: cls(it, where), lib.inkfast_connect, options=options, deadline=deadline_after(timeout))
 
-    def _list_logs(self) -> Operation[list[str]]:
+    def __repr__(self) -> str:
+        return f"<inkfast.Client {self._where!r}{' closed' if self._handle.is_freed else ''}>"
+
+    def _list_logs(self, *, timeout: Timeout = None) -> Operation[list[str]]:
         """Returns the names of all logs."""
-        return call(lambda result: result.texts("names"), lib.inkfast_list_logs, self._handle.value)
+        deadline = deadline_after(timeout)
+        return call(lambda it: it.texts("names"), lib.inkfast_list_logs, self._handle.value, deadline=deadline)
 
-    def _metrics(self) -> Operation[str]:
+    def _metrics(self, *, timeout: Timeout = None) -> Operation[str]:
         """Returns the metrics of all clients that were connected with `metrics=True`, in the format of Prometheus."""
-        return call(lambda result: result.text("text"), lib.inkfast_metrics, self._handle.value)
+        return call(
+            lambda it: it.text("text"), lib.inkfast_metrics, self._handle.value, deadline=deadline_after(timeout)
+        )
 
-    def _close(self) -> Operation[None]:
+    def _close(self, *, timeout: Timeout = None) -> Operation[None]:
         """Closes all connections. Open writers end as if they were aborted, and readers and waits raise `Closed`."""
         with contextlib.suppress(Closed, Forked):
-            yield from call(nothing, lib.inkfast_disconnect, self._handle.value)
+            yield from call(nothing, lib.inkfast_disconnect, self._handle.value, deadline=deadline_after(timeout))
         self._handle.free()
 
 

@@ -5,7 +5,7 @@ import heapq
 import itertools
 
 from ._calls import Result
-from ._loop import queue_of
+from ._loop import queue_of, until
 from ._native import Handle, lib
 
 
@@ -20,7 +20,7 @@ class Confirmations:
         # The call that is under way, or 0, and its position.
         self._call = self._position = 0
 
-    async def wait(self, position: int) -> int:
+    async def wait(self, position: int, deadline: float) -> int:
         """Returns the end of the confirmed records once it is beyond a position.
 
         It returns -1 if the caller needs a call of its own: a record has failed, or this is another event loop.
@@ -31,7 +31,7 @@ class Confirmations:
         heapq.heappush(self._waiters, (position, next(self._counter), future))
         if not self._call or position < self._position:
             self._watch()
-        return await future
+        return await until(future, deadline)
 
     def _watch(self) -> None:
         self._cancel()

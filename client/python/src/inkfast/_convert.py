@@ -3,12 +3,15 @@
 import operator
 import os
 from collections.abc import Callable
+from datetime import datetime, timedelta
 from typing import TypeAlias, TypeVar
 
 T = TypeVar("T")
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
 FilePath: TypeAlias = str | os.PathLike[str]
+Duration: TypeAlias = float | timedelta
+Time: TypeAlias = float | datetime
 Options: TypeAlias = dict[str, int | bytes]
 
 _LIMIT = 1 << 63
@@ -27,12 +30,22 @@ def number(name: str, value: int) -> int:
     return value
 
 
-def milliseconds(name: str, seconds: float) -> int:
+def milliseconds(name: str, duration: Duration) -> int:
+    seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
     if isinstance(seconds, bool) or not isinstance(seconds, int | float):
-        raise wrong_type(name, "a number of seconds", seconds)
+        raise wrong_type(name, "a number of seconds or a timedelta", seconds)
     if not 0 <= seconds * 1000 < _LIMIT:
         raise ValueError(f"{name} must be at least 0 and less than 2**63 milliseconds")
     return round(seconds * 1000)
+
+
+def unix_microseconds(name: str, time: Time) -> int:
+    seconds = time.timestamp() if isinstance(time, datetime) else time
+    if isinstance(seconds, bool) or not isinstance(seconds, int | float):
+        raise wrong_type(name, "a Unix time in seconds or a datetime", seconds)
+    if not 0 <= seconds * 1000 < _LIMIT:
+        raise ValueError(f"{name} must be at least 0 and less than 2**63 milliseconds")
+    return min(round(seconds * 1_000_000), _LIMIT - 1)
 
 
 def flag(name: str, value: bool) -> int:

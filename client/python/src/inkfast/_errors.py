@@ -7,11 +7,14 @@ class Code(IntEnum):
     """The codes of inkfast.h that the binding tells apart."""
 
     OK = 0
+    FENCED = 1
     UNKNOWN = 2
     TRIMMED = 3
     LOST = 4
+    LOG_NOT_FOUND = 5
     LOG_DELETED = 6
     CURSOR_MOVED = 8
+    NOT_ENOUGH_BOOKIES = 9
     TOO_LARGE = 13
     WRITER_ENDED = 18
     CLOSED = 19
@@ -20,6 +23,7 @@ class Code(IntEnum):
     BUDGET_FULL = 26
     DENIED = 27
     SEALED = 28
+    PROPERTIES_CHANGED = 29
     PENDING = 100
     BAD_HANDLE = 101
     FORKED = 102
@@ -83,6 +87,10 @@ class CursorMoved(Fenced):
     """Another client has moved the cursor."""
 
 
+class PropertiesChanged(Fenced):
+    """The properties have changed since they were read."""
+
+
 class UnknownOutcome(Error):
     """The record may be in the log. Take over, and ask `Log.outcome(epoch, position)`."""
 
@@ -141,9 +149,17 @@ _CLASSES: dict[int, type[Error]] = {
     Code.BUDGET_FULL: BudgetFull,
     Code.DENIED: Denied,
     Code.SEALED: Sealed,
+    Code.PROPERTIES_CHANGED: PropertiesChanged,
     Code.FORKED: Forked,
     Code.INTERNAL: Internal,
 }
+
+# An exception that a test constructs has the usual code of its class.
+Unavailable.code, Ended.code, Fenced.code = int(Code.NOT_ENOUGH_BOOKIES), int(Code.CLOSED), int(Code.FENCED)
+NotFound.code, Invalid.code = int(Code.LOG_NOT_FOUND), int(Code.INVALID)
+Unavailable.retryable = TimedOut.may_have_happened = UnknownOutcome.may_have_happened = True
+for _code, _class in _CLASSES.items():
+    _class.code = int(_code)
 
 
 def create(code: int, message: str, kind: int = 0, **fields: int) -> Error:

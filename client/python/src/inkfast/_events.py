@@ -6,48 +6,62 @@ import logging
 import os
 import threading
 
-from ._calls import call, field, run
+from ._calls import call, run
 from ._errors import Error
 from ._native import Handle, lib
 from ._reader import BaseReader, parse_records
-from ._values import Record
+from ._writer import WRITERS
 
 _LEVELS = {1: logging.ERROR, 2: logging.WARNING, 3: logging.INFO}
 _EXIT_TIMEOUT = 1.0
 
 _logger = logging.getLogger("inkfast")
 _logger.addHandler(logging.NullHandler())
-# It is acquired once and never released. A child process has its own.
-_started = threading.Lock()
+
+
+class _Forwarder:
+    def start(self) -> None:
+        fields = "reader", "subscription"
+        reader, self._subscription = run(
+            call(lambda result: [Handle(result.number(it)) for it in fields], lib.inkfast_events, max(_LEVELS))
+        )
+        self._reader = BaseReader(reader, parse_records, "")
+        self._thread = threading.Thread(target=self._forward, name="inkfast-events", daemon=True)
+        # The interpreter refuses new threads while it shuts down.
+        with contextlib.suppress(RuntimeError):
+            self._thread.start()
+
+    def stop(self) -> None:
+        """Forwards the last messages. The interpreter aborts if a daemon thread holds the lock of standard error."""
+        with contextlib.suppress(AttributeError, RuntimeError):
+            self._subscription.free()
+            self._thread.join(_EXIT_TIMEOUT)
+            self._reader.close()
+
+    def _forward(self) -> None:
+        with contextlib.suppress(Error, OSError):
+            while event := run(self._reader._next()):
+                _logger.log(_LEVELS[event.position], "%s", event.data.decode(errors="replace"))
+
+
+# A forked child has its own.
+_forwarders: dict[int, _Forwarder] = {}
 
 
 def start() -> None:
     """Starts the thread unless this process has done so."""
-    if not _started.acquire(blocking=False):
-        return
-    reader = BaseReader(Handle(run(call(field("reader"), lib.inkfast_events, max(_LEVELS)))), parse_records)
-    thread = threading.Thread(target=_forward, args=(reader,), name="inkfast-events", daemon=True)
-    # The interpreter refuses new threads while it shuts down.
-    with contextlib.suppress(RuntimeError):
-        thread.start()
-        atexit.register(_stop, reader, thread)
+    new = _Forwarder()
+    if _forwarders.setdefault(os.getpid(), new) is new:
+        new.start()
 
 
-def _forward(reader: BaseReader[Record]) -> None:
-    with contextlib.suppress(Error):
-        while event := run(reader._next()):
-            _logger.log(_LEVELS[event.position], "%s", event.data.decode(errors="replace"))
-
-
-def _stop(reader: BaseReader[Record], thread: threading.Thread) -> None:
-    """The interpreter aborts at exit if a daemon thread holds the lock of standard error."""
-    reader.close()
-    thread.join(_EXIT_TIMEOUT)
-
-
-def _reset() -> None:
-    global _started
-    _started = threading.Lock()
-
-
-os.register_at_fork(after_in_child=_reset)
+# It runs after the handlers that the program registers later, which may close writers.
+@atexit.register
+def _on_exit() -> None:
+    if forwarder := _forwarders.get(os.getpid()):
+        forwarder.stop()
+    for reference in WRITERS.valuerefs():
+        with contextlib.suppress(Error):
+            if (writer := reference()) and (status := writer.status()).unconfirmed_records and not status.is_closed:
+                message = "exiting with unconfirmed records, which may be lost: close the writer first"
+                _logger.warning('%s log="%s" records=%d', message, writer._log, status.unconfirmed_records)

@@ -5,11 +5,11 @@ from types import EllipsisType
 from typing import Generic, TypeVar
 
 from . import _convert
-from ._calls import Operation, Result, call, field, nothing, run
-from ._convert import Buffer, Options
+from ._calls import Operation, Result, Timeout, call, deadline_after, field, nothing, run
+from ._convert import Buffer, Duration, Options, Time
 from ._native import Handle, lib
-from ._reader import BaseConsumer
-from ._values import LogInfo, LogOptions, Outcome, Retention
+from ._reader import BaseConsumer, range_options
+from ._values import LogInfo, LogOptions, Outcome, Properties, Retention
 from ._writer import BaseWriter
 
 T = TypeVar("T")
@@ -30,22 +30,28 @@ class BaseLog(Generic[W, C]):
         """The name of the log."""
         return self._name.decode()
 
+    def __repr__(self) -> str:
+        return f"<inkfast.Log {self.name!r}>"
+
     def _call(
         self,
         decode: Callable[[Result], T],
         function: Callable[..., int],
         *arguments: int | bytes,
         options: Options | None = None,
+        timeout: Timeout = None,
     ) -> Operation[T]:
-        return call(decode, function, self._client.value, self._name, len(self._name), *arguments, options=options)
+        log = self._client.value, self._name, len(self._name)
+        return call(decode, function, *log, *arguments, options=options, deadline=deadline_after(timeout))
 
     def _take_over(
         self,
         *,
         after: int | EllipsisType | None = ...,
         announce: Buffer | None = None,
-        lease: float | None = None,
+        lease: Duration | None = None,
         options: LogOptions | None = None,
+        timeout: Timeout = None,
     ) -> Operation[W]:
         """Becomes the log's only writer: creates the log if necessary, and fences the previous writer.
 
@@ -58,18 +64,26 @@ class BaseLog(Generic[W, C]):
             native["only_new"] = 1
         elif not isinstance(after, EllipsisType):
             native["after"] = _convert.number("after", after)
-        return self._call(self._writer_type, lib.inkfast_take_over, options=native)
+        return self._call(
+            lambda it: self._writer_type(it, self.name), lib.inkfast_take_over, options=native, timeout=timeout
+        )
 
     def _campaign(
-        self, announce: Buffer, *, lease: float | None = None, options: LogOptions | None = None
+        self,
+        announce: Buffer,
+        *,
+        lease: Duration | None = None,
+        options: LogOptions | None = None,
+        timeout: Timeout = None,
     ) -> Operation[W]:
         """Waits until no writer has an announcement, and then takes over. Retries while servers are unavailable."""
         native = _writer_options(lease, options) | {"announce": _convert.data("announce", announce)}
-        return self._call(self._writer_type, lib.inkfast_campaign, options=native)
+        return self._call(
+            lambda it: self._writer_type(it, self.name), lib.inkfast_campaign, options=native, timeout=timeout
+        )
 
     def _open_range(self, start: int | None, end: int | None) -> Handle:
-        bounds = {"from": ("start", start), "to": ("end", end)}
-        return self._open({key: _convert.number(name, at) for key, (name, at) in bounds.items() if at is not None})
+        return self._open(range_options(start, end))
 
     def _open_tail(self, start: int) -> Handle:
         return self._open({"follow": 1, "from": _convert.number("start", start)})
@@ -83,96 +97,127 @@ class BaseLog(Generic[W, C]):
     def _open_leaders(self) -> Handle:
         return run(self._call(_reader, lib.inkfast_leaders))
 
-    def _consumer(self, cursor: str, *, at_end: bool = False) -> Operation[C]:
+    def _consumer(self, cursor: str, *, at_end: bool = False, timeout: Timeout = None) -> Operation[C]:
         """Follows the log from a cursor on. A new cursor starts at the first remaining record, or `at_end`."""
         name = _convert.text("the name of a cursor", cursor)
         return self._call(
-            lambda result: self._consumer_type(_reader(result), result.number("position"), self._end),
+            lambda result: self._consumer_type(_reader(result), self.name, cursor, result.number("position")),
             lib.inkfast_consumer,
             name,
             len(name),
             options={"at_end": _convert.flag("at_end", at_end)},
+            timeout=timeout,
         )
 
-    def _info(self) -> Operation[LogInfo]:
+    def _info(self, *, timeout: Timeout = None) -> Operation[LogInfo]:
         """Returns the state of the log."""
-        return self._call(_decode_info, lib.inkfast_info)
+        return self._call(_decode_info, lib.inkfast_info, timeout=timeout)
 
-    def _end(self) -> Operation[int]:
+    def _end(self, *, timeout: Timeout = None) -> Operation[int]:
         """Returns the position of the next record."""
-        return self._call(field("end"), lib.inkfast_end)
+        return self._call(field("end"), lib.inkfast_end, timeout=timeout)
 
-    def _created(self) -> Operation[None]:
+    def _created(self, *, timeout: Timeout = None) -> Operation[None]:
         """Waits until the log exists."""
-        return self._call(nothing, lib.inkfast_created)
+        return self._call(nothing, lib.inkfast_created, timeout=timeout)
 
-    def _position_at(self, time: float) -> Operation[int]:
-        """Returns the position of the first record written at or after a Unix time, in seconds."""
-        return self._call(field("position"), lib.inkfast_position_at, _convert.milliseconds("time", time))
+    def _position_at(self, time: Time, *, timeout: Timeout = None) -> Operation[int]:
+        """Returns the position of the first record written at or after a `datetime`, or a Unix time in seconds."""
+        time_us = _convert.unix_microseconds("time", time)
+        return self._call(field("position"), lib.inkfast_position_at_us, time_us, timeout=timeout)
 
-    def _outcome(self, epoch: int, position: int) -> Operation[Outcome]:
+    def _outcome(self, epoch: int, position: int, *, timeout: Timeout = None) -> Operation[Outcome]:
         """Looks up the record that the writer with an epoch has appended at a position."""
         arguments = _convert.number("epoch", epoch), _convert.number("position", position)
-        return self._call(lambda result: Outcome(result.number("outcome")), lib.inkfast_outcome, *arguments)
+        return self._call(
+            lambda result: Outcome(result.number("outcome")), lib.inkfast_outcome, *arguments, timeout=timeout
+        )
 
-    def _trim(self, before: int) -> Operation[int]:
+    def _trim(self, before: int, *, timeout: Timeout = None) -> Operation[int]:
         """Deletes the whole segments before a position. Returns the first remaining position."""
-        return self._call(field("first"), lib.inkfast_trim, _convert.number("before", before))
+        return self._call(field("first"), lib.inkfast_trim, _convert.number("before", before), timeout=timeout)
 
-    def _seal(self) -> Operation[int]:
+    def _trim_older(self, time: Time, *, timeout: Timeout = None) -> Operation[int]:
+        """Deletes the segments whose records are all older than a time. Returns the first remaining position."""
+        time_us = _convert.unix_microseconds("time", time)
+        return self._call(field("first"), lib.inkfast_trim_older_us, time_us, timeout=timeout)
+
+    def _roll(self, *, timeout: Timeout = None) -> Operation[int]:
+        """Ends the current segment, so that it can be trimmed. Returns the start of the next. The writer continues."""
+        return self._call(field("position"), lib.inkfast_roll, timeout=timeout)
+
+    def _seal(self, *, timeout: Timeout = None) -> Operation[int]:
         """Ends the log permanently, and fences its writer. Returns the end."""
-        return self._call(field("end"), lib.inkfast_seal)
+        return self._call(field("end"), lib.inkfast_seal, timeout=timeout)
 
-    def _delete(self) -> Operation[None]:
+    def _delete(self, *, timeout: Timeout = None) -> Operation[None]:
         """Deletes the log with its records and cursors, and fences its writer."""
-        return self._call(nothing, lib.inkfast_delete)
+        return self._call(nothing, lib.inkfast_delete, timeout=timeout)
 
-    def _options(self) -> Operation[LogOptions]:
+    def _options(self, *, timeout: Timeout = None) -> Operation[LogOptions]:
         """Returns the stored options."""
-        return self._call(_decode_options, lib.inkfast_get_options)
+        return self._call(_decode_options, lib.inkfast_get_options, timeout=timeout)
 
-    def _set_options(self, options: LogOptions) -> Operation[None]:
+    def _set_options(self, options: LogOptions, *, timeout: Timeout = None) -> Operation[None]:
         """Replaces the stored options, from the next takeover on."""
-        return self._call(nothing, lib.inkfast_set_options, options=_encode_options(options))
+        return self._call(nothing, lib.inkfast_set_options, options=_encode_options(options), timeout=timeout)
 
-    def _retention(self) -> Operation[Retention]:
+    def _retention(self, *, timeout: Timeout = None) -> Operation[Retention]:
         """Returns the retention policy."""
-        return self._call(_decode_retention, lib.inkfast_retention)
+        return self._call(_decode_retention, lib.inkfast_retention, timeout=timeout)
 
-    def _set_retention(self, retention: Retention) -> Operation[None]:
+    def _set_retention(self, retention: Retention, *, timeout: Timeout = None) -> Operation[None]:
         """Replaces the retention policy."""
-        return self._call(nothing, lib.inkfast_set_retention, options=_encode_retention(retention))
+        return self._call(nothing, lib.inkfast_set_retention, options=_encode_retention(retention), timeout=timeout)
 
-    def _cursors(self) -> Operation[dict[str, int]]:
+    def _properties(self, *, timeout: Timeout = None) -> Operation[Properties]:
+        """Returns the values that applications have stored with the log."""
+        return self._call(_decode_properties, lib.inkfast_properties, timeout=timeout)
+
+    def _set_properties(self, properties: Properties, *, timeout: Timeout = None) -> Operation[None]:
+        """Replaces the properties. Raises `PropertiesChanged` if they have changed since the object was read or set."""
+        values, (log_id, version) = _encode_properties(properties), properties._revision
+        arguments = field("version"), lib.inkfast_set_properties, log_id, version
+        properties._revision = log_id, (yield from self._call(*arguments, options=values, timeout=timeout))
+
+    def _cursors(self, *, timeout: Timeout = None) -> Operation[dict[str, int]]:
         """Returns the position of each cursor, by name."""
-        return self._call(_decode_cursors, lib.inkfast_cursors)
+        return self._call(_decode_cursors, lib.inkfast_cursors, timeout=timeout)
 
 
 class BaseCursor:
     def __init__(self, log: BaseLog[W, C], name: str) -> None:
         self._call = log._call
         encoded = _convert.text("the name of a cursor", name)
-        self._name = encoded, len(encoded)
+        self._name, self._log = (encoded, len(encoded)), log.name
 
-    def _get(self) -> Operation[tuple[int, int]]:
+    def __repr__(self) -> str:
+        return f"<inkfast.Cursor {self._name[0].decode()!r} log={self._log!r}>"
+
+    def _get(self, *, timeout: Timeout = None) -> Operation[tuple[int, int]]:
         """Returns the position and the version. Both are 0 if the cursor does not exist."""
-        return self._call(lambda it: (it.number("position"), it.number("version")), lib.inkfast_cursor_get, *self._name)
+        return self._call(
+            lambda it: (it.number("position"), it.number("version")),
+            lib.inkfast_cursor_get,
+            *self._name,
+            timeout=timeout,
+        )
 
-    def _set(self, position: int, version: int) -> Operation[int]:
+    def _set(self, position: int, version: int, *, timeout: Timeout = None) -> Operation[int]:
         """Moves the cursor if it still has a version, and returns the new version. Otherwise raises `CursorMoved`."""
         arguments = _convert.number("position", position), _convert.number("version", version)
-        return self._call(field("version"), lib.inkfast_cursor_set, *self._name, *arguments)
+        return self._call(field("version"), lib.inkfast_cursor_set, *self._name, *arguments, timeout=timeout)
 
-    def _delete(self) -> Operation[None]:
+    def _delete(self, *, timeout: Timeout = None) -> Operation[None]:
         """Deletes the cursor."""
-        return self._call(nothing, lib.inkfast_cursor_delete, *self._name)
+        return self._call(nothing, lib.inkfast_cursor_delete, *self._name, timeout=timeout)
 
 
 def _reader(result: Result) -> Handle:
     return Handle(result.number("reader"))
 
 
-def _writer_options(lease: float | None, options: LogOptions | None) -> Options:
+def _writer_options(lease: Duration | None, options: LogOptions | None) -> Options:
     return _convert.options(_convert.milliseconds, lease=lease) | ({} if options is None else _encode_options(options))
 
 
@@ -218,6 +263,19 @@ def _decode_retention(result: Result) -> Retention:
     return Retention(
         age=result.seconds("age"), bytes=result.optional("bytes"), ignores_cursors=result.flag("ignores_cursors")
     )
+
+
+def _encode_properties(properties: Properties) -> Options:
+    if not isinstance(properties, Properties):
+        raise _convert.wrong_type("properties", "the result of `properties`", properties)
+    if any(b"\0" in _convert.text("the name of a property", name) for name in properties.values):
+        raise ValueError("the name of a property must not contain a NUL")
+    return {name: _convert.data(f"the property {name}", value) for name, value in properties.values.items()}
+
+
+def _decode_properties(result: Result) -> Properties:
+    values = {name: result.data("values", index) or b"" for index, name in enumerate(result.texts("names"))}
+    return Properties(values, (result.number("log_id"), result.number("version")))
 
 
 def _decode_info(result: Result) -> LogInfo:

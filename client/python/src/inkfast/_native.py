@@ -42,25 +42,32 @@ SIGNATURES: dict[str, tuple[Any, ...]] = {
     "inkfast_close": (_HANDLE, _HANDLE, _HANDLE),
     "inkfast_status": (_HANDLE, _HANDLE),
     "inkfast_read": (_HANDLE, *_LOG, _HANDLE),
+    "inkfast_writer_read": (_HANDLE, _HANDLE, _HANDLE),
     "inkfast_leaders": (_HANDLE, *_LOG),
     "inkfast_events": (_HANDLE, c_int32),
     "inkfast_consumer": (_HANDLE, *_LOG, *_BYTES, _HANDLE),
     "inkfast_ready": (_HANDLE, _HANDLE),
     "inkfast_take": (c_int64, _HANDLE, *_BUFFER),
     "inkfast_commit": (_HANDLE, _HANDLE, _NUMBER),
+    "inkfast_lag": (_HANDLE, _HANDLE, _NUMBER),
     "inkfast_seek": (_HANDLE, _HANDLE, _NUMBER),
     "inkfast_info": (_HANDLE, *_LOG),
     "inkfast_end": (_HANDLE, *_LOG),
     "inkfast_created": (_HANDLE, *_LOG),
     "inkfast_position_at": (_HANDLE, *_LOG, _NUMBER),
+    "inkfast_position_at_us": (_HANDLE, *_LOG, _NUMBER),
     "inkfast_outcome": (_HANDLE, *_LOG, _NUMBER, _NUMBER),
     "inkfast_trim": (_HANDLE, *_LOG, _NUMBER),
+    "inkfast_trim_older_us": (_HANDLE, *_LOG, _NUMBER),
+    "inkfast_roll": (_HANDLE, *_LOG),
     "inkfast_seal": (_HANDLE, *_LOG),
     "inkfast_delete": (_HANDLE, *_LOG),
     "inkfast_get_options": (_HANDLE, *_LOG),
     "inkfast_set_options": (_HANDLE, *_LOG, _HANDLE),
     "inkfast_retention": (_HANDLE, *_LOG),
     "inkfast_set_retention": (_HANDLE, *_LOG, _HANDLE),
+    "inkfast_properties": (_HANDLE, *_LOG),
+    "inkfast_set_properties": (_HANDLE, *_LOG, _NUMBER, _NUMBER, _HANDLE),
     "inkfast_cursors": (_HANDLE, *_LOG),
     "inkfast_cursor_get": (_HANDLE, *_LOG, *_BYTES),
     "inkfast_cursor_set": (_HANDLE, *_LOG, *_BYTES, _NUMBER, _NUMBER),
@@ -75,7 +82,7 @@ def _declare(library: ctypes.CDLL, name: str) -> Any:
 
 
 def load(path: str, version: str) -> ctypes.PyDLL:
-    """Loads a library that must have a version. Its functions keep the interpreter lock."""
+    """Loads a library that must have a version. Its functions keep the interpreter lock, so none may wait."""
     try:
         library = ctypes.PyDLL(path)
         buffer = ctypes.create_string_buffer(64)
@@ -92,7 +99,6 @@ def load(path: str, version: str) -> ctypes.PyDLL:
 
 PATH = os.environ.get("INKFAST_LIBRARY") or str(Path(__file__).with_name("libinkfast_c.so"))
 lib = load(PATH, VERSION)
-wait_unlocked = _declare(ctypes.CDLL(PATH), "inkfast_wait")
 
 
 class Handle:

@@ -1,6 +1,7 @@
 """The operations of readers and consumers."""
 
 import ctypes
+import math
 import struct
 from collections import deque
 from collections.abc import Callable
@@ -8,7 +9,7 @@ from itertools import starmap
 from typing import Generic, TypeAlias, TypeVar
 
 from . import _convert
-from ._calls import Operation, call, field, nothing
+from ._calls import Operation, Timeout, call, deadline_after, field, nothing
 from ._native import Handle, lib
 from ._values import Leader, Record
 
@@ -18,6 +19,11 @@ Parser: TypeAlias = Callable[[bytes, int], list[T]]
 
 # Position, epoch, time and length. All bits are set in an absent one, which reads as -1.
 _HEADER = struct.Struct("<qqqi")
+
+
+def range_options(start: int | None, end: int | None) -> _convert.Options:
+    bounds = {"from": ("start", start), "to": ("end", end)}
+    return {key: _convert.number(name, at) for key, (name, at) in bounds.items() if at is not None}
 
 
 def parse_records(buffer: bytes, size: int) -> list[Record]:
@@ -42,11 +48,15 @@ def parse_leaders(buffer: bytes, size: int) -> list[Leader]:
 
 
 class BaseReader(Generic[T]):
-    def __init__(self, handle: Handle, parse: Parser[T]) -> None:
+    def __init__(self, handle: Handle, parse: Parser[T], log: str) -> None:
         self._handle = handle
+        self._log = log
         self._parse = parse
         self._items: deque[T] = deque()
         self._opening: Handle | None = None
+
+    def __repr__(self) -> str:
+        return f"<inkfast.Reader log={self._log!r}{' closed' if self._handle.is_freed else ''}>"
 
     def close(self) -> None:
         """Closes the reader without waiting. A thread or task that waits for an item gets `Closed`."""
@@ -60,11 +70,11 @@ class BaseReader(Generic[T]):
         except IndexError:
             return None
 
-    def _next(self) -> Operation[T | None]:
+    def _next(self, deadline: float = math.inf) -> Operation[T | None]:
         # This call outlives a timeout, so that `tail_new` finds its start even if each wait is short.
         self._opening = self._opening or Handle(lib.inkfast_ready(self._handle.value))
         while (item := self._pop()) is None:
-            size = yield from call(field("size"), lib.inkfast_ready, self._handle.value)
+            size = yield from call(field("size"), lib.inkfast_ready, self._handle.value, deadline=deadline)
             if size == 0:
                 return self._pop()
             self._take(size)
@@ -84,11 +94,15 @@ class BaseReader(Generic[T]):
 
 
 class BaseConsumer(BaseReader[Record]):
-    def __init__(self, handle: Handle, position: int, log_end: Callable[[], Operation[int]]) -> None:
-        super().__init__(handle, parse_records)
+    def __init__(self, handle: Handle, log: str, cursor: str, position: int) -> None:
+        super().__init__(handle, parse_records, log)
         self._position = position
-        self._log_end = log_end
+        self._cursor = cursor
         self._is_seeking = False
+
+    def __repr__(self) -> str:
+        closed = " closed" if self._handle.is_freed else ""
+        return f"<inkfast.Consumer {self._cursor!r} log={self._log!r} position={self._position}{closed}>"
 
     @property
     def position(self) -> int:
@@ -101,23 +115,32 @@ class BaseConsumer(BaseReader[Record]):
             self._position = record.position + 1
         return record
 
-    def _next(self) -> Operation[Record | None]:
+    def _next(self, deadline: float = math.inf) -> Operation[Record | None]:
         if self._is_seeking:
             # A cancelled seek may not have reached the library.
-            yield from self._seek(self._position)
-        return (yield from super()._next())
+            yield from self._send_seek(deadline)
+        return (yield from super()._next(deadline))
 
-    def _commit(self) -> Operation[None]:
+    def _commit(self, *, timeout: Timeout = None) -> Operation[None]:
         """Stores `position` in the cursor. Raises `CursorMoved` if another client has moved the cursor."""
-        return call(nothing, lib.inkfast_commit, self._handle.value, self._position)
+        return self._commit_at(self._position, timeout=timeout)
 
-    def _seek(self, position: int) -> Operation[None]:
+    def _commit_at(self, position: int, *, timeout: Timeout = None) -> Operation[None]:
+        """Like `commit`, but stores the position after the last record that you have processed."""
+        position = _convert.number("position", position)
+        return call(nothing, lib.inkfast_commit, self._handle.value, position, deadline=deadline_after(timeout))
+
+    def _seek(self, position: int, *, timeout: Timeout = None) -> Operation[None]:
         """Continues at a position, for example after `Trimmed` or `Lost`. It does not commit."""
+        deadline = deadline_after(timeout)
         self._position, self._is_seeking, self._items = _convert.number("position", position), True, deque()
-        yield from call(nothing, lib.inkfast_seek, self._handle.value, self._position)
+        yield from self._send_seek(deadline)
+
+    def _send_seek(self, deadline: float) -> Operation[None]:
+        yield from call(nothing, lib.inkfast_seek, self._handle.value, self._position, deadline=deadline)
         self._is_seeking = False
 
-    def _lag(self) -> Operation[int]:
+    def _lag(self, *, timeout: Timeout = None) -> Operation[int]:
         """Returns the number of records between `position` and the end of the log."""
-        end = yield from self._log_end()
-        return max(end - self._position, 0)
+        deadline = deadline_after(timeout)
+        return call(field("lag"), lib.inkfast_lag, self._handle.value, self._position, deadline=deadline)

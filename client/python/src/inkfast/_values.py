@@ -1,8 +1,10 @@
 """Plain values. Durations are in seconds, and points in time are Unix time in seconds, like `time.time()`."""
 
 import builtins
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta, timezone
 from enum import Enum
+from typing import TYPE_CHECKING
 
 from . import _batch, _errors
 
@@ -17,6 +19,11 @@ class Record:
     """The epoch of the writer that appended it."""
     time: float
     data: bytes
+
+    @property
+    def datetime(self) -> datetime:
+        """The `time` in UTC."""
+        return datetime.fromtimestamp(self.time, timezone.utc)
 
     def commands(self) -> list[bytes]:
         """Returns the commands of a batch. Raises `InvalidArgument` if the record is not exactly a batch."""
@@ -56,7 +63,7 @@ class LogInfo:
 
 @dataclass(frozen=True, kw_only=True)
 class LogOptions:
-    """How a log is replicated, and when its writer starts a new segment."""
+    """How a log is replicated, and when its writer starts a new segment. A `timedelta` is converted to seconds."""
 
     ensemble: int = 3
     write_quorum: int = 3
@@ -67,14 +74,55 @@ class LogOptions:
     segment_bytes: int = 1 << 30
     segment_age: float = 3600.0
 
+    def __post_init__(self) -> None:
+        _store_seconds(self, "segment_age")
+
+    if TYPE_CHECKING:
+
+        def __init__(
+            self,
+            *,
+            ensemble: int = ...,
+            write_quorum: int = ...,
+            ack_quorum: int = ...,
+            strict_racks: bool = ...,
+            survive_rack_loss: bool = ...,
+            group: str | None = ...,
+            segment_bytes: int = ...,
+            segment_age: float | timedelta = ...,
+        ) -> None: ...
+
 
 @dataclass(frozen=True, kw_only=True)
 class Retention:
-    """When records are deleted. None is no limit."""
+    """When records are deleted. None is no limit. A `timedelta` is converted to seconds."""
 
     age: float | None = None
     bytes: int | None = None
     ignores_cursors: bool = False
+
+    def __post_init__(self) -> None:
+        _store_seconds(self, "age")
+
+    if TYPE_CHECKING:
+
+        def __init__(
+            self, *, age: float | timedelta | None = ..., bytes: int | None = ..., ignores_cursors: bool = ...
+        ) -> None: ...
+
+
+def _store_seconds(frozen: object, name: str) -> None:
+    if isinstance(value := getattr(frozen, name), timedelta):
+        object.__setattr__(frozen, name, value.total_seconds())
+
+
+@dataclass
+class Properties:
+    """The properties of a log as they were read. Change `values`, and pass the object to `Log.set_properties`."""
+
+    values: dict[str, bytes]
+    """At most 16 KiB, including the names. ACLs do not keep them secret."""
+    _revision: tuple[int, int] = field(default=(0, 0), repr=False, compare=False)
 
 
 @dataclass(frozen=True, kw_only=True)

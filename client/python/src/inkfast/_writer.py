@@ -1,21 +1,56 @@
 """The operations of a writer."""
 
+import contextlib
+import math
+import weakref
+
 from . import _convert, _errors
-from ._calls import Operation, Result, call, field, nothing, run
+from ._calls import Operation, Result, Timeout, call, deadline_after, field, nothing, run
 from ._errors import Code
 from ._native import Handle, lib
+from ._reader import range_options
 from ._values import WriterStatus
 
 _END = field("end")
 
+WRITERS: "weakref.WeakValueDictionary[int, BaseWriter]" = weakref.WeakValueDictionary()
+"""All writers of the process, by handle."""
+
+
+class BaseAppend:
+    __slots__ = ("_writer", "position")
+
+    def __init__(self, writer: "BaseWriter", position: int) -> None:
+        self._writer = writer
+        self.position = position
+
+    def __repr__(self) -> str:
+        return f"<inkfast.Append log={self._writer._log!r} position={self.position}>"
+
+    def done(self) -> bool:
+        """Returns whether the append has its outcome, so that `result` does not wait."""
+        if self.position < self._writer._confirmed_end:
+            return True
+        confirmed = Handle(lib.inkfast_confirmed(self._writer._handle.value, self.position))
+        return bool(lib.inkfast_wait(confirmed.value, 0) != Code.PENDING)
+
 
 class BaseWriter:
-    def __init__(self, result: Result) -> None:
+    def __init__(self, result: Result, log: str) -> None:
         self._handle = Handle(result.number("writer"))
+        self._log = log
+        self._close_deadline = result.number("close_deadline") / 1000
         self._epoch = result.number("epoch")
         self._start = result.number("next")
         # Records are confirmed in order, so no call is needed for those before this position.
         self._confirmed_end = self._start
+        WRITERS[self._handle.value] = self
+
+    def __repr__(self) -> str:
+        state = ""
+        with contextlib.suppress(_errors.Forked):
+            state = " closed" if self.is_closed else ""
+        return f"<inkfast.LogWriter log={self._log!r} epoch={self._epoch}{state}>"
 
     @property
     def epoch(self) -> int:
@@ -43,7 +78,11 @@ class BaseWriter:
         """Ends the writer at once, like a crash. Appends whose confirmation was not seen raise `UnknownOutcome`."""
         self._handle.free()
 
-    def _resend(self, data: bytes, code: int, wait: bool) -> Operation[int]:
+    def _open_range(self, start: int | None, end: int | None) -> Handle:
+        options = range_options(start, end)
+        return Handle(run(call(field("reader"), lib.inkfast_writer_read, self._handle.value, options=options)))
+
+    def _resend(self, data: bytes, code: int, wait: bool, deadline: float) -> Operation[int]:
         """Continues an append that the library has refused with a code, and returns its position."""
         writer = self._handle.value
         # A reservation for a record that is too large fails with the library's message.
@@ -53,12 +92,12 @@ class BaseWriter:
                 position: int = lib.inkfast_append(writer, reservation.call, data, len(data))
                 return position
 
-            position = yield from call(append, lib.inkfast_reserve, writer, len(data))
+            position = yield from call(append, lib.inkfast_reserve, writer, len(data), deadline=deadline)
             if position >= 0:
                 return position
             code = -position
         if code == Code.WRITER_ENDED:
-            yield from call(nothing, lib.inkfast_closed, writer)
+            yield from call(nothing, lib.inkfast_closed, writer, deadline=deadline)
         raise _errors.of_code(code)
 
     def _note_confirmed(self, result: Result) -> int:
@@ -66,9 +105,11 @@ class BaseWriter:
         self._confirmed_end = max(self._confirmed_end, end)
         return end
 
-    def _confirm(self, position: int) -> Operation[None]:
+    def _confirm(self, position: int, deadline: float = math.inf) -> Operation[None]:
         try:
-            yield from call(self._note_confirmed, lib.inkfast_confirmed, self._handle.value, position)
+            yield from call(
+                self._note_confirmed, lib.inkfast_confirmed, self._handle.value, position, deadline=deadline
+            )
         except _errors.Closed:
             if not self._handle.is_freed:
                 raise
@@ -76,46 +117,43 @@ class BaseWriter:
             fields = {"epoch": self._epoch, "position": position, "may_have_happened": True}
             raise _errors.create(Code.UNKNOWN, message, **fields) from None
 
-    def _flush(self) -> Operation[int]:
-        """Waits for all appends so far, and fails like the first one that fails. Returns the next position."""
-        return call(self._note_confirmed, lib.inkfast_flush, self._handle.value)
+    def _flush(self, deadline: float) -> Operation[int]:
+        return call(self._note_confirmed, lib.inkfast_flush, self._handle.value, deadline=deadline)
 
-    def _ensure_linearizable(self) -> Operation[int]:
+    def _ensure_linearizable(self, *, timeout: Timeout = None) -> Operation[int]:
         """Like `flush`, and verifies that no other client has taken over. Call it before responding to a read."""
-        return call(_END, lib.inkfast_ensure_linearizable, self._handle.value)
+        return call(_END, lib.inkfast_ensure_linearizable, self._handle.value, deadline=deadline_after(timeout))
 
-    def _closed(self) -> Operation[_errors.Error]:
+    def _closed(self, *, timeout: Timeout = None) -> Operation[_errors.Error]:
         """Waits until the writer has terminated, and returns the reason."""
         try:
-            yield from call(nothing, lib.inkfast_closed, self._handle.value)
+            yield from call(nothing, lib.inkfast_closed, self._handle.value, deadline=deadline_after(timeout))
         except _errors.Forked:
             raise
         except _errors.Error as reason:
             return reason.with_traceback(None)
         raise _errors.of_code(Code.INTERNAL)
 
-    def _close(self) -> Operation[int]:
-        """Flushes and closes the writer, and withdraws its announcement. Returns the end of the log."""
-        return self._finish({})
-
-    def _seal(self) -> Operation[int]:
-        """Closes the writer and ends the log permanently. Returns the end of the log."""
-        return self._finish({"seal": 1})
-
-    def _finish(self, options: _convert.Options) -> Operation[int]:
+    def _finish(self, seals: bool, deadline: float) -> Operation[int]:
         # The handle stays, so that each append can still report its outcome.
-        return call(self._note_confirmed, lib.inkfast_close, self._handle.value, options=options)
+        options: _convert.Options = {"seal": int(seals)}
+        return call(self._note_confirmed, lib.inkfast_close, self._handle.value, options=options, deadline=deadline)
 
-    def _exit(self, has_failed: bool) -> Operation[None]:
-        """Leaves a `with` block."""
-        if has_failed or self._handle.is_freed:
+    def _exit(self, error: object) -> Operation[None]:
+        """Leaves a `with` block, after an exception or None."""
+        is_success = error is None or (isinstance(error, SystemExit) and error.code in (None, 0))
+        if not is_success or self._handle.is_freed:
             self.abort()
             return
         try:
-            yield from self._close()
+            yield from self._finish(False, math.inf)
         except (GeneratorExit, _errors.TimedOut):
             self.abort()
             raise
+        except _errors.Forked:
+            # A child that exits inside its parent's block has nothing to close.
+            if error is None:
+                raise
 
 
 def _status(result: Result) -> WriterStatus:

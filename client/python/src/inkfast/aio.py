@@ -7,21 +7,24 @@ cancelled call may have taken effect.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Generator, Iterable
+import contextlib
+import math
+from collections.abc import Callable, Generator, Iterable
 from typing import Any, TypeVar
 
 from . import _batch, _convert
-from ._calls import Result
+from ._calls import Operation, Result, Timeout, deadline_after
+from ._calls import run as run_now
 from ._client import BaseClient
 from ._confirmations import Confirmations
 from ._convert import Buffer
-from ._errors import Code
+from ._errors import Code, Error
 from ._log import BaseCursor, BaseLog
-from ._loop import awaitable, run
+from ._loop import awaitable, run, until
 from ._native import lib
 from ._reader import BaseConsumer, BaseReader, parse_leaders, parse_records
 from ._values import Leader, Record
-from ._writer import BaseWriter
+from ._writer import BaseAppend, BaseWriter
 
 __all__ = ["Append", "Client", "Consumer", "Cursor", "Log", "LogWriter", "Reader", "connect"]
 
@@ -29,100 +32,174 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 
-class Append:
+class Append(BaseAppend):
     """A record that was sent. Its `position` does not confirm it yet: await the object, or its `result`."""
 
-    __slots__ = ("_writer", "position")
+    __slots__ = ()
+    _writer: LogWriter
 
-    def __init__(self, writer: LogWriter, position: int) -> None:
-        self._writer = writer
-        self.position = position
-
-    async def result(self) -> int:
+    async def result(self, timeout: Timeout = None) -> int:
         """Waits until the record is confirmed, and returns its position.
 
-        If the task is cancelled, the append continues. `UnknownOutcome` means that the record may be in the log, and
-        any other error of the writer that it is not.
+        After a timeout, or if the task is cancelled, the append continues. `UnknownOutcome` means that the record may
+        be in the log, and any other error of the writer that it is not.
         """
+        return await self._result(deadline_after(timeout))
+
+    def exception(self) -> Error | None:
+        """Returns the error of an append that is `done`, or None if it is confirmed."""
+        if not self.done():
+            raise asyncio.InvalidStateError("the append has no outcome yet")
+        try:
+            if self.position >= self._writer._confirmed_end:
+                run_now(self._writer._confirm(self.position))
+        except Error as error:
+            return error
+        return None
+
+    def add_done_callback(self, callback: Callable[[Append], object]) -> None:
+        """Has the event loop call a function with this append once it is `done`. `flush` and `close` wait for that."""
+        if not callable(callback):
+            raise _convert.wrong_type("callback", "a function", callback)
+
+        async def report() -> None:
+            with contextlib.suppress(Error):
+                await self
+            callback(self)
+
+        task = asyncio.create_task(report())
+        self._writer._callbacks.add(task)
+        task.add_done_callback(self._writer._callbacks.discard)
+
+    async def _result(self, deadline: float) -> int:
         writer = self._writer
         if self.position >= writer._confirmed_end:
-            end = await writer._confirmations.wait(self.position)
+            end = await writer._confirmations.wait(self.position, deadline)
             writer._confirmed_end = max(writer._confirmed_end, end)
             if self.position >= writer._confirmed_end:
                 # A record has failed, and the outcomes of the later ones can differ.
-                await run(writer._confirm(self.position))
+                await run(writer._confirm(self.position, deadline))
         return self.position
 
     def __await__(self) -> Generator[Any, None, int]:
-        return self.result().__await__()
+        return self._result(math.inf).__await__()
 
 
 class LogWriter(BaseWriter):
     """The only writer of a log. Tasks can share it.
 
-    An `async with` block closes the writer, and raises if that fails. After an exception, it aborts the writer.
+    An `async with` block closes the writer, and raises if that fails. After an exception other than `sys.exit(0)`, it
+    aborts the writer.
     """
 
-    def __init__(self, result: Result) -> None:
-        super().__init__(result)
+    def __init__(self, result: Result, log: str) -> None:
+        super().__init__(result, log)
         self._confirmations = Confirmations(self._handle)
-        self._turn = asyncio.Lock()
+        self._callbacks: set[asyncio.Task[None]] = set()
+        # It is done when all tasks that wait for the budget have had their turn.
+        self._last_turn: asyncio.Future[None] | None = None
         self._queued = 0
 
-    async def append(self, record: Buffer) -> int:
-        """Appends a record, and returns its position once it is confirmed."""
-        return await (await self.submit(record)).result()
+    async def append(self, record: Buffer, *, timeout: Timeout = None) -> int:
+        """Appends a record, and returns its position once it is confirmed. After a timeout, it may be in the log."""
+        deadline = deadline_after(timeout)
+        return await (await self._submit(record, True, deadline))._result(deadline)
 
-    async def submit(self, record: Buffer, *, wait: bool = True) -> Append:
-        """Sends a record without waiting for its confirmation. If it is cancelled, nothing was appended.
+    async def submit(self, record: Buffer, *, wait: bool = True, timeout: Timeout = None) -> Append:
+        """Sends a record without waiting for its confirmation. If it raises or is cancelled, nothing was appended.
 
         It waits while the client's budget is full, or raises `BudgetFull` if `wait` is false.
         """
+        return await self._submit(record, wait, deadline_after(timeout))
+
+    async def _submit(self, record: Buffer, wait: bool, deadline: float) -> Append:
         data = _convert.data("a record", record)
         position = -Code.BUDGET_FULL if self._queued else lib.inkfast_append(self._handle.value, 0, data, len(data))
         if position == -Code.BUDGET_FULL and wait:
-            position = await self._submit_in_turn(data)
+            position = await self._submit_in_turn(data, deadline)
         elif position < 0:
-            position = await run(self._resend(data, -position, wait))
+            position = await run(self._resend(data, -position, wait, deadline))
         return Append(self, position)
 
-    async def _submit_in_turn(self, data: bytes) -> int:
+    async def _submit_in_turn(self, data: bytes, deadline: float) -> int:
         """Waits for the budget behind earlier tasks, so that records keep the order of their calls."""
+        before, turn = self._last_turn, asyncio.get_running_loop().create_future()
+        self._last_turn = turn
         self._queued += 1
         try:
-            async with self._turn:
-                position: int = lib.inkfast_append(self._handle.value, 0, data, len(data))
-                return position if position >= 0 else await run(self._resend(data, -position, True))
+            if before and not before.done():
+                await until(asyncio.shield(before), deadline)
+            position: int = lib.inkfast_append(self._handle.value, 0, data, len(data))
+            return position if position >= 0 else await run(self._resend(data, -position, True, deadline))
         finally:
             self._queued -= 1
+            if before and not before.done():
+                before.add_done_callback(lambda _: turn.set_result(None))
+            else:
+                turn.set_result(None)
 
-    async def append_commands(self, commands: Iterable[Buffer]) -> int:
+    async def append_commands(self, commands: Iterable[Buffer], *, timeout: Timeout = None) -> int:
         """Like `append`, for one record with several commands. `Record.commands` unpacks it."""
-        return await self.append(_batch.encode(commands))
+        return await self.append(_batch.encode(commands), timeout=timeout)
 
-    async def submit_commands(self, commands: Iterable[Buffer], *, wait: bool = True) -> Append:
+    async def submit_commands(
+        self, commands: Iterable[Buffer], *, wait: bool = True, timeout: Timeout = None
+    ) -> Append:
         """Like `submit`, for one record with several commands."""
-        return await self.submit(_batch.encode(commands), wait=wait)
+        return await self.submit(_batch.encode(commands), wait=wait, timeout=timeout)
 
-    flush = awaitable(BaseWriter._flush)
+    def read(self, start: int | None = None, end: int | None = None) -> Reader[Record]:
+        """Like `Log.read`, up to the last record that is confirmed to this writer now."""
+        return Reader(self._open_range(start, end), parse_records, self._log)
+
+    async def flush(self, *, timeout: Timeout = None) -> int:
+        """Waits for all appends so far, and fails like the first one that fails. Returns the next position."""
+        deadline = deadline_after(timeout)
+        return await self._with_callbacks(self._flush(deadline), deadline)
+
+    async def close(self, *, timeout: Timeout = None) -> int:
+        """Flushes and closes the writer, and withdraws its announcement. Returns the end of the log."""
+        deadline = deadline_after(timeout)
+        return await self._with_callbacks(self._finish(False, deadline), deadline)
+
+    async def seal(self, *, timeout: Timeout = None) -> int:
+        """Closes the writer and ends the log permanently. Returns the end of the log."""
+        deadline = deadline_after(timeout)
+        return await self._with_callbacks(self._finish(True, deadline), deadline)
+
     ensure_linearizable = awaitable(BaseWriter._ensure_linearizable)
     closed = awaitable(BaseWriter._closed)
-    close = awaitable(BaseWriter._close)
-    seal = awaitable(BaseWriter._seal)
+
+    async def _with_callbacks(self, operation: Operation[T], deadline: float) -> T:
+        """Runs an operation, and waits for the callbacks that were added before it."""
+        callbacks = list(self._callbacks)
+
+        async def wait() -> None:
+            if callbacks:
+                await until(asyncio.ensure_future(asyncio.wait(callbacks)), deadline)
+
+        try:
+            value = await run(operation)
+        except Error:
+            await wait()
+            raise
+        await wait()
+        return value
 
     async def __aenter__(self) -> LogWriter:
         return self
 
-    async def __aexit__(self, error_type: object, *_: object) -> None:
-        await run(self._exit(has_failed=error_type is not None))
+    async def __aexit__(self, error_type: object, error: object = None, *_: object) -> None:
+        await self._with_callbacks(self._exit(error or error_type), math.inf)
 
 
 class Reader(BaseReader[T]):
     """An asynchronous iterator over records or leaders. After a retryable error, it continues at the same item."""
 
-    async def next(self) -> T | None:
-        """Returns the next item, or None at the end."""
-        return self._pop() or await run(self._next())
+    async def next(self, timeout: Timeout = None) -> T | None:
+        """Returns the next item, or None at the end. After `timeout` seconds it raises `TimeoutError`."""
+        deadline = deadline_after(timeout)
+        return self._pop() or await run(self._next(deadline))
 
     def __aiter__(self: R) -> R:
         return self
@@ -144,6 +221,7 @@ class Consumer(BaseConsumer, Reader[Record]):
     """A reader that follows a log from a cursor on, and continues through outages. Only `commit` moves the cursor."""
 
     commit = awaitable(BaseConsumer._commit)
+    commit_at = awaitable(BaseConsumer._commit_at)
     seek = awaitable(BaseConsumer._seek)
     lag = awaitable(BaseConsumer._lag)
 
@@ -167,19 +245,19 @@ class Log(_Log):
 
     def read(self, start: int | None = None, end: int | None = None) -> Reader[Record]:
         """Reads the confirmed records from `start` up to but excluding `end`; by default, all that remain."""
-        return Reader(self._open_range(start, end), parse_records)
+        return Reader(self._open_range(start, end), parse_records, self.name)
 
     def tail(self, start: int) -> Reader[Record]:
         """Reads from a position on, and waits for new records until the log is sealed."""
-        return Reader(self._open_tail(start), parse_records)
+        return Reader(self._open_tail(start), parse_records, self.name)
 
     def tail_new(self) -> Reader[Record]:
         """Like `tail`, from where the log ends when the first record is requested."""
-        return Reader(self._open_tail_new(), parse_records)
+        return Reader(self._open_tail_new(), parse_records, self.name)
 
     def leaders(self) -> Reader[Leader]:
         """Returns the current writer, and then each change."""
-        return Reader(self._open_leaders(), parse_leaders)
+        return Reader(self._open_leaders(), parse_leaders, self.name)
 
     def cursor(self, name: str) -> Cursor:
         """Names a cursor. It sends no request."""
@@ -194,12 +272,16 @@ class Log(_Log):
     position_at = awaitable(_Log._position_at)
     outcome = awaitable(_Log._outcome)
     trim = awaitable(_Log._trim)
+    trim_older = awaitable(_Log._trim_older)
+    roll = awaitable(_Log._roll)
     seal = awaitable(_Log._seal)
     delete = awaitable(_Log._delete)
     options = awaitable(_Log._options)
     set_options = awaitable(_Log._set_options)
     retention = awaitable(_Log._retention)
     set_retention = awaitable(_Log._set_retention)
+    properties = awaitable(_Log._properties)
+    set_properties = awaitable(_Log._set_properties)
     cursors = awaitable(_Log._cursors)
 
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import selectors
 import shutil
 import subprocess
 import tempfile
+import threading
 import time
 import weakref
 from pathlib import Path
@@ -15,14 +17,15 @@ from . import _convert
 
 __all__ = ["Cluster"]
 
-_START_TIMEOUT = 120.0
+_TIMEOUT = 120.0
+_PROCESSES: weakref.WeakSet[subprocess.Popen[bytes]] = weakref.WeakSet()
 
 
 class Cluster:
     """Runs `inkfast start cluster` in a temporary directory, on loopback ports that the system picks.
 
     The environment variable INKFAST_COMMAND names the command; by default, it is `inkfast` on the PATH. The constructor
-    returns when the cluster is ready. A `with` block stops it, and so does the exit of the interpreter.
+    returns when the cluster is ready. A `with` block stops it, and so does any end of this process.
     """
 
     config: Path
@@ -34,28 +37,57 @@ class Cluster:
         command = shutil.which(name)
         if command is None:
             raise FileNotFoundError(f"cannot find the command {name}; install Inkfast, or set INKFAST_COMMAND")
-        directory = Path(tempfile.mkdtemp(prefix="inkfast-"))
-        self.config = directory / "cluster" / "client.toml"
-        messages = directory / "stderr"
-        with messages.open("wb") as stderr:
+        self._lock = threading.Lock()
+        self._output = b""
+        # The commands without a response so far. A caller may have been interrupted.
+        self._unanswered = 0
+        # It has the cluster's directory once that is known.
+        directories: list[Path] = []
+        with tempfile.TemporaryFile() as messages:
             self._process = subprocess.Popen(
-                [command, "start", "cluster", "--dir", self.config.parent, "--bookies", str(count)],
-                stdin=subprocess.DEVNULL,
+                [command, "start", "cluster", "--controlled", "--bookies", str(count)],
+                bufsize=0,
+                stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
-                stderr=stderr,
+                stderr=messages,
                 env={key: value for key, value in os.environ.items() if key != "INKFAST_CONFIG"},
             )
-        self._stop = weakref.finalize(self, _stop, self._process, directory, os.getpid())
-        try:
-            if not self._becomes_ready():
-                raise RuntimeError(f"the cluster did not start: {messages.read_text(errors='replace').strip()}")
-        except BaseException:
-            self.stop()
-            raise
+            _PROCESSES.add(self._process)
+            self._stop = weakref.finalize(self, _stop, self._process, directories, os.getpid())
+            try:
+                self.config = Path(self._ask("config"))
+                directories.append(self.config.parent)
+            except BaseException as error:
+                self.stop()
+                if not isinstance(error, RuntimeError):
+                    raise
+                messages.seek(0)
+                why = messages.read().decode(errors="replace").strip() or error
+                raise RuntimeError(f"the cluster did not start: {why}") from None
 
     def stop(self) -> None:
         """Stops the cluster, and deletes its data."""
         self._stop()
+
+    def stop_bookie(self, index: int) -> None:
+        """Gracefully stops the bookie with an index, counted from 0."""
+        self._ask(f"stop {_convert.number('index', index)}")
+
+    def kill_bookie(self, index: int) -> None:
+        """Kills a bookie, like SIGKILL."""
+        self._ask(f"kill {_convert.number('index', index)}")
+
+    def start_bookie(self, index: int) -> None:
+        """Restarts a bookie that was stopped or killed, with its data and address."""
+        self._ask(f"start {_convert.number('index', index)}")
+
+    def pause_bookie(self, index: int) -> None:
+        """Pauses a bookie, like SIGSTOP."""
+        self._ask(f"pause {_convert.number('index', index)}")
+
+    def resume_bookie(self, index: int) -> None:
+        """Resumes a paused bookie."""
+        self._ask(f"resume {_convert.number('index', index)}")
 
     def __enter__(self) -> Cluster:
         return self
@@ -63,21 +95,55 @@ class Cluster:
     def __exit__(self, *_: object) -> None:
         self.stop()
 
-    def _becomes_ready(self) -> bool:
+    def _ask(self, command: str) -> str:
+        assert self._process.stdin is not None
+        with self._lock:
+            try:
+                self._process.stdin.write(f"{command}\n".encode())
+            except (OSError, ValueError):
+                raise RuntimeError("the cluster has stopped, or belongs to the parent process") from None
+            self._unanswered += 1
+            deadline = time.monotonic() + _TIMEOUT
+            while self._unanswered:
+                status, _, text = self._read_line(deadline).partition(" ")
+                self._unanswered -= status in ("ok", "error")
+        if status == "error":
+            raise RuntimeError(text)
+        return text
+
+    def _read_line(self, deadline: float) -> str:
         assert self._process.stdout is not None
-        stdout, output, deadline = self._process.stdout.fileno(), b"\n", time.monotonic() + _START_TIMEOUT
         with selectors.DefaultSelector() as selector:
-            selector.register(stdout, selectors.EVENT_READ)
-            while b"\nready " not in output:
-                if not selector.select(deadline - time.monotonic()) or not (chunk := os.read(stdout, 4096)):
-                    return False
-                output += chunk
-        return True
+            selector.register(self._process.stdout, selectors.EVENT_READ)
+            while b"\n" not in self._output:
+                if not selector.select(deadline - time.monotonic()):
+                    raise RuntimeError(f"the cluster has not responded for {_TIMEOUT:g} s")
+                if not (chunk := os.read(self._process.stdout.fileno(), 4096)):
+                    raise RuntimeError("the cluster has stopped")
+                self._output += chunk
+        line, _, self._output = self._output.partition(b"\n")
+        return os.fsdecode(line)
 
 
-def _stop(process: subprocess.Popen[bytes], directory: Path, owner: int) -> None:
+def _stop(process: subprocess.Popen[bytes], directories: list[Path], owner: int) -> None:
     # The exit of a forked child must not stop its parent's cluster.
     if os.getpid() == owner:
         with process:
+            if not directories:
+                # Only the cluster knows its directory, which it deletes unless it is killed.
+                process.terminate()
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    process.wait(_TIMEOUT)
             process.kill()
-        shutil.rmtree(directory, ignore_errors=True)
+        for directory in directories:
+            shutil.rmtree(directory, ignore_errors=True)
+
+
+def _release_in_child() -> None:
+    """A cluster ends when its input is closed, so a child must not keep that open."""
+    for process in _PROCESSES:
+        if process.stdin:
+            process.stdin.close()
+
+
+os.register_at_fork(after_in_child=_release_in_child)

@@ -3,6 +3,7 @@
 import asyncio
 import os
 import sys
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -36,14 +37,29 @@ def connect(number):
     [closing, dropping, lambda name: asyncio.run(closing_with_asyncio(name))][number % 3](f"{prefix}-{number}")
 
 
-# What the first connect starts for the whole process.
-inkfast._events.start()
+def use_all_queues():
+    """Starts what is kept for the whole process, which takes more waiting threads than there are queues."""
+    with inkfast.connect() as client, ThreadPoolExecutor(20) as pool:
+        for _ in range(20):
+            pool.submit(client.log(prefix).created)
+        wait_until(lambda: any(thread.name == "inkfast-dispatcher" for thread in threading.enumerate()))
+        client.log(prefix).take_over().close()
+
+
+def wait_until(condition):
+    # A client's threads exit in the background, and no event reports that.
+    deadline = time.monotonic() + 50
+    while not condition():
+        if time.monotonic() > deadline:
+            sys.exit(f"threads and descriptors: {resources()}")
+        time.sleep(0.01)
+
+
+threads, _ = resources()
+use_all_queues()
+# Two threads forward log messages, and one dispatches.
+wait_until(lambda: resources()[0] == threads + 3)
 before = resources()
 with ThreadPoolExecutor(8) as pool:
     list(pool.map(connect, range(count)))
-# A client's threads exit in the background, and no event reports that.
-deadline = time.monotonic() + 50
-while resources() != before:
-    if time.monotonic() > deadline:
-        sys.exit(f"threads and descriptors: {before} before, {resources()} after")
-    time.sleep(0.01)
+wait_until(lambda: all(now <= then for now, then in zip(resources(), before, strict=True)))

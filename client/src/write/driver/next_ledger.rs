@@ -158,10 +158,25 @@ impl WriterDriver {
 
     /// Fails the writer, because the runtime of its tasks has ended. Records may be in the log all the same.
     pub(in crate::write) fn end_with_runtime(&mut self) {
+        self.warn_of_unconfirmed();
         self.writer.detach();
         self.abandon(Error::RuntimeEnded { begun: false });
         self.confirmations.end_as_dropped();
         self.changed.notify_waiters();
+    }
+
+    /// Warns, once, that the writer is abandoned while some of its records have no outcome.
+    pub(crate) fn warn_of_unconfirmed(&mut self) {
+        let unconfirmed = self.confirmed()..self.next;
+        if self.outcome(unconfirmed.clone()).is_none() && !mem::replace(&mut self.has_warned, true)
+        {
+            let (log, ledger) = (&self.writer.metadata().log, self.ledger());
+            let records = unconfirmed.end - unconfirmed.start;
+            tracing::warn!(
+                log, %ledger, records,
+                "writer abandoned with unconfirmed records, which may be lost: close it first"
+            );
+        }
     }
 
     /// Returns whether the appends wait for another ledger.

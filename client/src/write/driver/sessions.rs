@@ -5,7 +5,7 @@ use std::sync::Arc;
 use inkfast_protocol::log::Link;
 use inkfast_protocol::messages::{FragmentDescriptor, LedgerLabel, OpenSession};
 use inkfast_protocol::prefetch::Footprint;
-use inkfast_protocol::{BookieId, EntryId, LedgerMetadata, Tenure};
+use inkfast_protocol::{BookieId, EntryId, LedgerMetadata, Refusal, Tenure};
 
 use super::WriterDriver;
 use crate::bookies::{AddEvent, AddSession, denial, unconfirmed};
@@ -91,8 +91,7 @@ impl WriterDriver {
                         driver.on_add_event(place, tenure, bookie, AddEvent::Ended(refusal));
                     });
                 }
-                let ledger = self.ledger();
-                tracing::info!(%ledger, place, %bookie, %refusal, "bookie stopped accepting writes");
+                self.log_refusal(bookie, &refusal);
                 self.counts.bookie_failures += 1;
                 if !refusal.is_temporary() {
                     let found = self.bookies.connections().registry().registration(bookie);
@@ -102,6 +101,19 @@ impl WriterDriver {
                 // A place that could wait for a resting bookie may need it now.
                 self.choose_soon();
                 self.run_actions();
+            }
+        }
+    }
+
+    fn log_refusal(&self, bookie: BookieId, refusal: &Refusal) {
+        let LedgerMetadata { log, ledger, .. } = self.writer.metadata();
+        let address = self.bookies.connections().registry().address(bookie);
+        match refusal {
+            Refusal::Fenced | Refusal::Deleted => {
+                tracing::info!(log, %ledger, %bookie, address, %refusal, "writer is fenced");
+            }
+            _ => {
+                tracing::warn!(log, %ledger, %bookie, address, %refusal, "bookie stopped accepting writes");
             }
         }
     }

@@ -8,8 +8,8 @@ use std::{
     time::Duration,
 };
 
+use inkfast_wire::sync::Mutex;
 use inkfast_wire::{Endpoint, Error, Net, Role, SocketFactory, loopback_warning};
-use parking_lot::Mutex;
 use quinn::{Runtime, TokioRuntime};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -27,7 +27,7 @@ struct NameServer {
 
 impl NameServer {
     fn with(hosts: &[(&str, &str)], delay: Duration) -> (Arc<Self>, Net) {
-        let dns = Arc::new(Self { delay: delay.into(), ..Self::default() });
+        let dns = Arc::new(Self { delay: Mutex::new(delay), ..Self::default() });
         hosts.iter().for_each(|(name, ip)| dns.set(name, ip));
         (dns.clone(), Net::Given(dns, Arc::new(TokioRuntime)))
     }

@@ -17,7 +17,7 @@ use inkfast_protocol::log::{
 };
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, LedgerState};
-use parking_lot::Mutex;
+use inkfast_wire::sync::Mutex;
 use prost::Message;
 use uuid::Uuid;
 

@@ -1,10 +1,14 @@
 //! `inkfast start cluster`: all servers in one process.
 
+use std::io::stdin;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::thread;
 
+use futures::future::OptionFuture;
 use inkfast_control::health::Readiness;
 use inkfast_testing::{Cluster, Options};
+use tokio::sync::mpsc::{Receiver, channel};
 
 use super::{StopSignals, print_ready};
 use crate::error::CommandError;
@@ -31,11 +35,16 @@ pub(crate) struct ClusterArgs {
     /// A further host name under which the console and /status are served. Repeat it for each name
     #[arg(long, value_name = "NAME")]
     http_host: Vec<String>,
+    /// For tests: reads commands from standard input, and stops at its end. `config` prints the path
+    /// of client.toml. `stop`, `kill`, `pause`, `resume` and `start` take the index of a bookie, from
+    /// 0. Each response is one line that begins with `ok` or `error`
+    #[arg(long)]
+    controlled: bool,
 }
 
 impl ClusterArgs {
     pub(super) async fn run(self) -> Result<(), CommandError> {
-        let Self { dir, bookies, metastores, http, http_host } = self;
+        let Self { dir, bookies, metastores, http, http_host, controlled } = self;
         let hosts = Hosts::new(&http_host)?;
         let is_temporary = dir.is_none();
         let mut signals = StopSignals::new()?;
@@ -49,15 +58,57 @@ impl ClusterArgs {
         let readiness = Readiness::of_member(metastore.first().cloned().unwrap_or_default());
         http.on_ready(metastore, &identity, readiness, Sampling::Continuous)?;
         print_usage(&cluster, is_temporary, http.address())?;
-        tokio::select! {
-            error = cluster.failed() => return Err(error.into()),
-            () = signals.received() => {}
+        let mut commands = controlled.then(read_lines);
+        loop {
+            let command = tokio::select! {
+                error = cluster.failed() => return Err(error.into()),
+                () = signals.received() => None,
+                Some(command) = OptionFuture::from(commands.as_mut().map(Receiver::recv)) => command,
+            };
+            let Some(command) = command else { break };
+            let printed = match execute(&mut cluster, command.trim()).await {
+                Ok(result) => print_line(format_args!("ok{result}")),
+                Err(why) => print_line(format_args!("error {why}")),
+            };
+            if printed.is_err() {
+                break;
+            }
         }
         // Readiness probes fail from now on.
         drop(http);
         cluster.stop().await;
         Ok(())
     }
+}
+
+/// Reads standard input in a thread of its own, which does not delay the exit.
+fn read_lines() -> Receiver<String> {
+    let (sender, lines) = channel(1);
+    thread::spawn(move || {
+        stdin().lines().map_while(Result::ok).try_for_each(|line| sender.blocking_send(line))
+    });
+    lines
+}
+
+/// Executes a command of `--controlled`, and returns what follows `ok` in the response.
+async fn execute(cluster: &mut Cluster, command: &str) -> Result<String, String> {
+    let (verb, index) = command.split_once(' ').unwrap_or((command, ""));
+    let count = cluster.bookies().count();
+    let index = index.parse().ok().filter(|index| *index < count).ok_or_else(|| {
+        format!("there is no bookie '{index}': use an index from 0 to {}", count - 1)
+    });
+    match verb {
+        "config" => return Ok(format!(" {}", cluster.client_file().display())),
+        "stop" => cluster.stop_bookie(index?).await,
+        "kill" => cluster.kill_bookie(index?).await,
+        "pause" => cluster.pause_bookie(index?).await,
+        "resume" => cluster.resume_bookie(index?),
+        "start" => {
+            cluster.start_bookie(index?).await.map_err(|it| it.to_string().replace('\n', " "))?
+        }
+        _ => return Err(format!("unknown command '{verb}': see `inkfast start cluster --help`")),
+    }
+    Ok(String::new())
 }
 
 /// Prints commands to try, and the line `ready metastore A1,A2 bookies B1 B2`.

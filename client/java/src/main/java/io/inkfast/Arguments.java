@@ -1,6 +1,7 @@
 package io.inkfast;
 
 import java.time.Duration;
+import java.time.Instant;
 import java.util.Objects;
 import java.util.concurrent.TimeUnit;
 
@@ -25,6 +26,11 @@ final class Arguments {
     /** Converts a duration, and saturates instead of overflowing. */
     static long millis(Duration duration, String name) {
         return TimeUnit.MILLISECONDS.convert(natural(duration, name));
+    }
+
+    /** Converts a point in time to microseconds of Unix time, and saturates instead of overflowing. */
+    static long unixMicros(Instant time) {
+        return TimeUnit.MICROSECONDS.convert(natural(Duration.between(Instant.EPOCH, time), "the Unix time"));
     }
 
     /** Converts a duration, and saturates instead of overflowing. */

@@ -9,13 +9,31 @@ import java.util.Optional;
 import java.util.OptionalLong;
 
 /** A native operation, and then its result. Closing it frees the handle, which cancels the operation. */
-record Call(long id) implements AutoCloseable {
+final class Call implements AutoCloseable {
+    private final long id;
+    /** Why the binding has given up on the call, or null. */
+    private volatile InkfastException failure;
+
+    Call(long id) {
+        this.id = id;
+    }
+
+    long id() {
+        return id;
+    }
+
+    /** Cancels the operation, and replaces its result by an internal error. */
+    void fail(InkfastException.Internal error) {
+        failure = error;
+        close();
+    }
+
     boolean isPending() {
         return code() == Native.PENDING;
     }
 
     int code() {
-        return Native.inkfast_wait(id, 0);
+        return failure == null ? Native.inkfast_wait(id, 0) : Native.INTERNAL;
     }
 
     /** Returns the error of a finished call, or null if it has succeeded. */
@@ -23,6 +41,9 @@ record Call(long id) implements AutoCloseable {
         int code = code();
         if (code == Native.OK) {
             return null;
+        }
+        if (failure != null) {
+            return failure.withCurrentStack();
         }
         // Another thread may have cancelled the call, which then has no fields.
         String message = bytes("message").map(bytes -> new String(bytes, UTF_8)).orElse("the call was cancelled");
@@ -75,7 +96,7 @@ record Call(long id) implements AutoCloseable {
         return List.copyOf(texts);
     }
 
-    private Optional<byte[]> bytes(String name, int index) {
+    Optional<byte[]> bytes(String name, int index) {
         long length = Native.inkfast_result_bytes(id, name, index, null, 0);
         if (length < 0) {
             return Optional.empty();

@@ -24,13 +24,14 @@ public final class Client implements AutoCloseable {
     public static Client connect(Config config) {
         Objects.requireNonNull(config, "config");
         Native.load();
-        Events.start();
+        var background = Background.acquire();
         var dispatcher = new Dispatcher();
         try {
-            long call = config.options.pass(Native::inkfast_connect);
-            return dispatcher.await(call, result -> new Client(new Handle(result.number("client"), dispatcher)));
+            long client = dispatcher.await(config.options.pass(Native::inkfast_connect), it -> it.number("client"));
+            return new Client(new Handle(client, dispatcher, config.callbacks, background));
         } catch (RuntimeException error) {
             dispatcher.close();
+            background.release();
             throw error;
         }
     }
@@ -52,13 +53,15 @@ public final class Client implements AutoCloseable {
 
     /**
      * Closes all connections. Close the writers first, or they are {@linkplain LogWriter#abort aborted}. Readers and
-     * other calls fail with {@link InkfastException.Closed}. An interrupt ends the wait, but not the closing.
+     * other calls fail with {@link InkfastException.Closed}. An interrupt ends the wait, but not the closing. The
+     * threads of the binding end with the last client.
      */
     @Override
     public void close() {
         var closed = handle.submit(Native::inkfast_disconnect, Call::code).thenRun(handle::free);
         if (!Thread.currentThread().isInterrupted()) {
             Threads.await(closed, Threads.FOREVER);
+            handle.background.awaitDrained();
         }
     }
 }

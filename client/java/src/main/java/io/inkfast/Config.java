@@ -4,6 +4,8 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.util.List;
 import java.util.Locale;
+import java.util.Objects;
+import java.util.concurrent.Executor;
 
 /** How to connect to a cluster. Immutable. Files are read by {@link Client#connect}. */
 public final class Config {
@@ -24,9 +26,15 @@ public final class Config {
     }
 
     final Options options;
+    final Callbacks callbacks;
 
     private Config(Options options) {
+        this(options, Callbacks.DEFAULT);
+    }
+
+    private Config(Options options, Callbacks callbacks) {
         this.options = options;
+        this.callbacks = callbacks;
     }
 
     /** Uses the {@code client.toml} that the environment variable INKFAST_CONFIG names. */
@@ -61,26 +69,41 @@ public final class Config {
 
     /** Overrides a timeout. */
     public Config withDeadline(Deadline deadline, Duration timeout) {
-        return new Config(options.with(deadline.name().toLowerCase(Locale.ROOT) + "_deadline", timeout));
+        return new Config(options.with(deadline.name().toLowerCase(Locale.ROOT) + "_deadline", timeout), callbacks);
     }
 
     /** Limits the memory for unconfirmed appends. Default: 32 MiB, of which one log can use half. */
     public Config withUnconfirmedBytes(long bytes) {
-        return new Config(options.with("unconfirmed_bytes", bytes));
+        return new Config(options.with("unconfirmed_bytes", bytes), callbacks);
     }
 
     /** Limits the memory for confirmed records that a lagging bookie still needs. Default: 64 MiB. */
     public Config withBacklogBytes(long bytes) {
-        return new Config(options.with("backlog_bytes", bytes));
+        return new Config(options.with("backlog_bytes", bytes), callbacks);
     }
 
     /** Sets the number of the client's native threads. Default: 1. */
     public Config withThreads(int threads) {
-        return new Config(options.with("threads", threads));
+        return new Config(options.with("threads", threads), callbacks);
+    }
+
+    /** Has reads prefer the bookies in a rack. Default: the environment variable INKFAST_RACK. */
+    public Config withRack(String rack) {
+        return new Config(options.with("rack", rack), callbacks);
+    }
+
+    /**
+     * Sets where the client's futures are completed, and so where their callbacks run. Default: a pool that grows as
+     * needed, and that also takes the tasks that the executor rejects. The futures of one writer keep their order.
+     *
+     * <p>A blocking {@code flush} or {@code close} waits for the executor. In its threads, use the asynchronous forms.
+     */
+    public Config withExecutor(Executor executor) {
+        return new Config(options, new Callbacks(Objects.requireNonNull(executor, "executor")));
     }
 
     /** Enables {@link Client#metrics}. */
     public Config withMetrics(boolean isEnabled) {
-        return new Config(options.with("metrics", isEnabled));
+        return new Config(options.with("metrics", isEnabled), callbacks);
     }
 }

@@ -4,38 +4,48 @@ import java.util.ArrayDeque;
 import java.util.Queue;
 
 /**
- * A writer's appends until their futures are completed. Records are confirmed in order, so one native call for the
+ * A writer's appends until they have their outcomes. Records are confirmed in order, so one native call for the
  * oldest append serves all. That call keeps the writer reachable.
  */
 final class Confirmations {
+    /** A record takes at least this many bytes of the budget, as in the native library. */
+    private static final int COST_MIN = 1024;
+
     private final Handle writer;
     private final long epoch;
     /** The appends without an outcome, in the order of their positions. */
     private final Queue<Append> pending = new ArrayDeque<>();
-    /** The appends with an outcome whose futures are not completed, in the same order. */
-    private Queue<Append> settled = new ArrayDeque<>();
+    private final Deliveries deliveries;
     private boolean isAsking;
-    private boolean isDelivering;
+    /** The position after the last append. */
+    private long end;
 
-    Confirmations(Handle writer, long epoch) {
+    Confirmations(Handle writer, long epoch, long start, Deliveries deliveries) {
         this.writer = writer;
         this.epoch = epoch;
+        this.deliveries = deliveries;
+        end = start;
     }
 
     /** Adds an append. The caller must have held this object's monitor since before it got the position. */
-    synchronized Append add(long position) {
-        var append = new Append(position);
+    synchronized Append add(long position, int length) {
+        var append = new Append(position, Math.max(length, COST_MIN));
         pending.add(append);
+        end = position + 1;
         if (!isAsking) {
             askForOldest();
         }
         return append;
     }
 
-    /** Confirms the appends before a position, and returns it. */
-    synchronized long confirmBefore(long end) {
-        settleBefore(end, null);
+    synchronized long end() {
         return end;
+    }
+
+    /** Confirms the appends before a position, and returns it. */
+    synchronized long confirmBefore(long limit) {
+        settleBefore(limit, null);
+        return limit;
     }
 
     private void askForOldest() {
@@ -49,44 +59,26 @@ final class Confirmations {
 
     private void onFinished(Call call, long position) {
         InkfastException error;
-        long end;
+        long limit;
         try (call) {
-            error = call.code() == Native.BAD_HANDLE ? InkfastException.unknown(epoch, position) : call.error();
+            boolean hasNoOutcome = call.code() == Native.BAD_HANDLE || call.code() == Native.INTERNAL;
+            error = hasNoOutcome ? new InkfastException.UnknownOutcome(epoch, position) : call.error();
             // An error applies to one position only: the outcomes of the later ones can differ.
-            end = error == null ? call.number("end") : position + 1;
+            limit = error == null ? call.number("end") : position + 1;
         }
         synchronized (this) {
-            settleBefore(end, error);
+            settleBefore(limit, error);
             askForOldest();
         }
     }
 
-    private void settleBefore(long end, InkfastException error) {
-        while (!pending.isEmpty() && pending.element().position() < end) {
+    private void settleBefore(long limit, InkfastException error) {
+        Queue<Append> settled = new ArrayDeque<>();
+        while (!pending.isEmpty() && pending.element().position() < limit) {
             Append append = pending.remove();
             append.settle(error);
             settled.add(append);
         }
-        if (!isDelivering && !settled.isEmpty()) {
-            Threads.CALLBACKS.execute(this::deliver);
-            isDelivering = true;
-        }
-    }
-
-    private void deliver() {
-        for (Queue<Append> batch; (batch = takeSettled()) != null; ) {
-            batch.forEach(Append::deliver);
-        }
-    }
-
-    /** Returns null if there is nothing more to deliver. */
-    private synchronized Queue<Append> takeSettled() {
-        isDelivering = !settled.isEmpty();
-        if (!isDelivering) {
-            return null;
-        }
-        Queue<Append> batch = settled;
-        settled = new ArrayDeque<>();
-        return batch;
+        deliveries.add(settled);
     }
 }

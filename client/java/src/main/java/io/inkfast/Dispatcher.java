@@ -11,7 +11,9 @@ import java.util.function.Function;
  * <p>Once the dispatcher is closed, the thread and the queue exist only while a call is watched.
  */
 final class Dispatcher {
-    private final Map<Long, Runnable> watched = new HashMap<>();
+    private record Watch(Call call, Runnable action) {}
+
+    private Map<Long, Watch> watched = new HashMap<>();
     /** 0 while there is no thread. */
     private long queue;
     private boolean isClosed;
@@ -40,12 +42,17 @@ final class Dispatcher {
     <T> CompletableFuture<T> submit(long id, Function<Call, T> convert) {
         Call call = new Call(id);
         var result = new CompletableFuture<T>();
-        result.whenComplete((value, cancellation) -> {
-            forget(id);
+        watch(call, result, () -> result.complete(convert.apply(call)));
+        return result;
+    }
+
+    /** Like {@link #watch(Call, Runnable)}, and frees the call when a future is done, which may cancel it. */
+    void watch(Call call, CompletableFuture<?> owner, Runnable action) {
+        watch(call, action);
+        owner.whenComplete((value, error) -> {
+            forget(call.id());
             call.close();
         });
-        watch(call, () -> result.complete(convert.apply(call)));
-        return result;
     }
 
     /** Runs an action on the dispatcher's thread when a call has finished. The action must not block. */
@@ -53,12 +60,12 @@ final class Dispatcher {
         if (queue == 0) {
             long created = Native.inkfast_queue_new();
             if (created == 0) {
-                throw InkfastException.invalid("the process has no file descriptors left; raise its limit");
+                throw new InkfastException.Invalid("the process has no file descriptors left; raise its limit");
             }
             Threads.daemon("inkfast-dispatcher", () -> run(created)).start();
             queue = created;
         }
-        watched.put(call.id(), action);
+        watched.put(call.id(), new Watch(call, action));
         Native.inkfast_notify(call.id(), queue);
     }
 
@@ -67,27 +74,55 @@ final class Dispatcher {
         stopIfIdle();
     }
 
+    synchronized void forget(long id) {
+        watched.remove(id);
+        stopIfIdle();
+    }
+
     private void run(long ownQueue) {
-        // The wait ends when the queue is freed.
-        for (long id; (id = Native.inkfast_queue_next(ownQueue, -1)) > 0; ) {
-            dispatch(id);
+        // It is allocated in advance, because the usual cause of a failure is a lack of memory.
+        var failure = new InkfastException.Internal(
+                "the client's dispatcher has failed; the call may have taken effect");
+        try {
+            // The wait ends when the queue is freed.
+            for (long id; (id = Native.inkfast_queue_next(ownQueue, -1)) > 0; ) {
+                dispatch(id);
+            }
+        } catch (RuntimeException | Error cause) {
+            failure.initCause(cause);
+            failAll(failure);
         }
     }
 
     private void dispatch(long id) {
-        Runnable action;
+        Watch watch;
         synchronized (this) {
-            action = watched.get(id);
+            watch = watched.get(id);
         }
-        if (action != null) {
-            action.run();
+        if (watch != null) {
+            watch.action().run();
             forget(id);
         }
     }
 
-    private synchronized void forget(long id) {
-        watched.remove(id);
-        stopIfIdle();
+    /** Fails the watched calls. The next call starts another thread. */
+    private void failAll(InkfastException.Internal failure) {
+        Map<Long, Watch> orphans;
+        synchronized (this) {
+            Native.inkfast_free(queue);
+            queue = 0;
+            orphans = watched;
+            watched = new HashMap<>();
+        }
+        for (Watch watch : orphans.values()) {
+            watch.call().fail(failure);
+            try {
+                watch.action().run();
+            } catch (RuntimeException | Error again) {
+                // The other calls must still fail.
+            }
+        }
+        Events.LOGGER.log(System.Logger.Level.ERROR, "the dispatcher has failed its pending calls", failure.getCause());
     }
 
     private void stopIfIdle() {

@@ -6,35 +6,41 @@ import java.lang.System.Logger;
 import java.lang.System.Logger.Level;
 import java.nio.ByteBuffer;
 
-/** Forwards the native library's log messages to the logger "io.inkfast", on one daemon thread for the process. */
-final class Events {
-    private static boolean isStarted;
+/** Forwards the native library's log messages to the logger "io.inkfast". */
+final class Events implements Runnable {
+    static final Logger LOGGER = System.getLogger("io.inkfast");
 
-    private Events() {}
+    private final long reader;
+    private final long subscription;
 
-    static synchronized void start() {
-        if (isStarted) {
-            return;
-        }
+    Events() {
         try (Call opened = new Call(Native.inkfast_events(Native.LEVEL_INFO))) {
             opened.check();
-            long reader = opened.number("reader");
-            Threads.daemon("inkfast-events", () -> forward(reader)).start();
-            isStarted = true;
+            reader = opened.number("reader");
+            subscription = opened.number("subscription");
         }
     }
 
-    private static void forward(long reader) {
-        Logger logger = System.getLogger("io.inkfast");
-        for (long size; (size = awaitItems(reader)) > 0; ) {
-            for (ByteBuffer items = Item.take(reader, size); items.hasRemaining(); ) {
-                Item event = Item.next(items);
-                logger.log(level(event.position()), new String(event.bytes(), UTF_8));
+    @Override
+    public void run() {
+        try {
+            for (long size; (size = awaitItems()) > 0; ) {
+                for (ByteBuffer items = Item.take(reader, size); items.hasRemaining(); ) {
+                    Item event = Item.next(items);
+                    LOGGER.log(level(event.position()), new String(event.bytes(), UTF_8));
+                }
             }
+        } finally {
+            Native.inkfast_free(reader);
         }
     }
 
-    private static long awaitItems(long reader) {
+    /** Lets {@link #run} return after the messages so far. */
+    void stop() {
+        Native.inkfast_free(subscription);
+    }
+
+    private long awaitItems() {
         try (Call ready = new Call(Native.inkfast_ready(reader))) {
             Native.inkfast_wait(ready.id(), -1);
             ready.check();

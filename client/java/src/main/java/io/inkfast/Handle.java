@@ -1,6 +1,5 @@
 package io.inkfast;
 
-import java.lang.ref.Cleaner;
 import java.lang.ref.Reference;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
@@ -8,30 +7,34 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Function;
 import java.util.function.LongUnaryOperator;
 
-/** Owns the native handle of a client, writer or reader. It is freed explicitly, with its client, or by a Cleaner. */
+/** Owns the native handle of a client, writer or reader. It is freed on demand, with its client, or as garbage. */
 final class Handle {
-    private static final Cleaner CLEANER = Cleaner.create(task -> Threads.daemon("inkfast-cleaner", task));
-
     /** Whoever passes it to a native function must keep this object reachable. */
     final long id;
     final Dispatcher dispatcher;
+    final Callbacks callbacks;
+    final Background background;
     /** The client's handle, which may be this one. */
     private final Handle client;
-    /** The handles of a client's writers and readers that are not freed. */
+    /** The handles of a client and of its writers and readers that are not freed. */
     private final Set<Long> owned;
-    private final Cleaner.Cleanable cleanable;
+    private final Background.Cleanup cleanup;
 
-    /** Owns a client. */
-    Handle(long id, Dispatcher dispatcher) {
+    /** Owns a client, and its share of the background threads. */
+    Handle(long id, Dispatcher dispatcher, Callbacks callbacks, Background background) {
         Set<Long> owned = ConcurrentHashMap.newKeySet();
         this.id = id;
         this.dispatcher = dispatcher;
+        this.callbacks = callbacks;
+        this.background = background;
         this.client = this;
         this.owned = owned;
-        cleanable = CLEANER.register(this, () -> {
-            Native.inkfast_free(id);
+        owned.add(id);
+        cleanup = background.register(this, () -> {
+            release(owned, id);
             owned.forEach(child -> release(owned, child));
             dispatcher.close();
+            background.release();
         });
     }
 
@@ -40,10 +43,15 @@ final class Handle {
         Set<Long> siblings = client.owned;
         this.id = id;
         this.dispatcher = client.dispatcher;
+        this.callbacks = client.callbacks;
+        this.background = client.background;
         this.client = client;
         this.owned = Set.of();
         siblings.add(id);
-        cleanable = CLEANER.register(this, () -> release(siblings, id));
+        cleanup = background.register(this, () -> release(siblings, id));
+        if (client.isFreed()) {
+            free();
+        }
     }
 
     private static void release(Set<Long> owned, long id) {
@@ -70,17 +78,42 @@ final class Handle {
         call(start, result -> null);
     }
 
+    /** Like {@link #call}, but returns a future for the user. Cancelling that cancels the call. */
+    <T> CompletableFuture<T> callAsync(LongUnaryOperator start, Function<Call, T> convert) {
+        return callAsync(start, finished -> CompletableFuture.completedFuture(null), convert);
+    }
+
+    /** The same with a barrier, which the dispatcher gets for the finished call, and which delays the future. */
+    <T> CompletableFuture<T> callAsync(
+            LongUnaryOperator start, Function<Call, CompletableFuture<?>> barrier, Function<Call, T> convert) {
+        var call = new Call(start.applyAsLong(id));
+        var promise = new Promise<T>();
+        Runnable deliver = () -> {
+            if (promise.claim()) {
+                promise.deliver(() -> {
+                    try (call) {
+                        call.check();
+                        return convert.apply(call);
+                    }
+                });
+            }
+        };
+        // The action refers to this handle, and so keeps it reachable.
+        dispatcher.watch(call, promise, () -> barrier.apply(call).thenRunAsync(deliver, this.callbacks));
+        return promise;
+    }
+
     /** Starts a call with this handle, as {@link Dispatcher#submit} does. The call does not keep it reachable. */
     <T> CompletableFuture<T> submit(LongUnaryOperator start, Function<Call, T> convert) {
         return dispatcher.submit(start.applyAsLong(id), convert);
     }
 
-    /** Returns whether the writer or reader was freed. */
+    /** Returns whether the handle was freed. */
     boolean isFreed() {
         return !client.owned.contains(id);
     }
 
     void free() {
-        cleanable.clean();
+        cleanup.run();
     }
 }

@@ -6,8 +6,10 @@ import java.util.function.ToLongFunction;
 /**
  * An error of the Inkfast library. Each is an instance of one of six kinds, which tell the caller what to do:
  * {@link Unavailable}, {@link Ended}, {@link Fenced}, {@link UnknownOutcome}, {@link NotFound} and {@link Invalid}.
+ *
+ * <p>The public constructors are for tests. They set the usual code and flags of each class.
  */
-public abstract class InkfastException extends RuntimeException {
+public abstract class InkfastException extends RuntimeException implements Cloneable {
     private static final long serialVersionUID = 1;
     private final int code;
     private final boolean isRetryable;
@@ -37,6 +39,15 @@ public abstract class InkfastException extends RuntimeException {
         return mayHaveHappened;
     }
 
+    /** Returns a copy for a thread that did not create the exception, with that thread's stack trace. */
+    final InkfastException withCurrentStack() {
+        try {
+            return (InkfastException) ((InkfastException) clone()).fillInStackTrace();
+        } catch (CloneNotSupportedException impossible) {
+            throw new AssertionError(impossible);
+        }
+    }
+
     /** Converts an error with the numeric fields of a failed call. */
     static InkfastException of(int code, String message, ToLongFunction<String> fields) {
         var details = new Details(
@@ -49,6 +60,8 @@ public abstract class InkfastException extends RuntimeException {
             case Native.CLOSED -> new Closed(details);
             case Native.WRITER_ENDED -> new WriterEnded(details);
             case Native.CURSOR_MOVED -> new CursorMoved(details);
+            case Native.PROPERTIES_CHANGED -> new PropertiesChanged(details);
+            case Native.SEALED -> new Sealed(details);
             case Native.LOG_DELETED -> new LogDeleted(details);
             case Native.DENIED -> new Denied(details);
             case Native.TOO_LARGE -> new TooLarge(details);
@@ -69,30 +82,23 @@ public abstract class InkfastException extends RuntimeException {
     /** Converts the error of a function that returns only a code. */
     static InkfastException ofCode(int code) {
         return switch (code) {
-            case Native.BAD_HANDLE ->
-                    new Closed(new Details(Native.CLOSED, "the client, writer or reader is closed", false, false));
-            case Native.BUDGET_FULL -> new BudgetFull(new Details(
-                    code, "the budget for unconfirmed appends is full; wait for a confirmation", true, false));
-            case Native.INTERNAL -> new Internal(new Details(
-                    code, "internal error in the Inkfast library; the call may have taken effect", false, true));
+            case Native.BAD_HANDLE -> new Closed("the client, writer or reader is closed");
+            case Native.BUDGET_FULL ->
+                    new BudgetFull("the budget for unconfirmed appends is full; wait for a confirmation");
+            case Native.INTERNAL ->
+                    new Internal("internal error in the Inkfast library; the call may have taken effect");
             default -> new Invalid(new Details(code, "the native library failed with code " + code, false, false));
         };
-    }
-
-    static Invalid invalid(String message) {
-        return new Invalid(new Details(Native.INVALID, message, false, false));
-    }
-
-    /** Returns the outcome of a record whose writer was freed before it could be asked. */
-    static UnknownOutcome unknown(long epoch, long position) {
-        String message = "the record may or may not be at position " + position + " of the log, with epoch " + epoch;
-        var details = new Details(Native.UNKNOWN, message, false, true);
-        return new UnknownOutcome(details, Map.of("epoch", epoch, "position", position)::get);
     }
 
     /** A server or resource is temporarily unreachable or busy. Retry the call. */
     public static class Unavailable extends InkfastException {
         private static final long serialVersionUID = 1;
+
+        /** Creates an exception with a message. */
+        public Unavailable(String message) {
+            this(new Details(Native.NOT_ENOUGH_BOOKIES, message, true, false));
+        }
 
         private Unavailable(Details details) {
             super(details);
@@ -103,6 +109,11 @@ public abstract class InkfastException extends RuntimeException {
     public static final class TimedOut extends Unavailable {
         private static final long serialVersionUID = 1;
 
+        /** Creates an exception with a message. */
+        public TimedOut(String message) {
+            this(new Details(Native.TIMED_OUT, message, true, true));
+        }
+
         private TimedOut(Details details) {
             super(details);
         }
@@ -111,6 +122,11 @@ public abstract class InkfastException extends RuntimeException {
     /** The budget for unconfirmed appends is full. Nothing was appended. */
     public static final class BudgetFull extends Unavailable {
         private static final long serialVersionUID = 1;
+
+        /** Creates an exception with a message. */
+        public BudgetFull(String message) {
+            this(new Details(Native.BUDGET_FULL, message, true, false));
+        }
 
         private BudgetFull(Details details) {
             super(details);
@@ -121,6 +137,11 @@ public abstract class InkfastException extends RuntimeException {
     public static class Ended extends InkfastException {
         private static final long serialVersionUID = 1;
 
+        /** Creates an exception with a message. */
+        public Ended(String message) {
+            this(new Details(Native.CLOSED, message, false, false));
+        }
+
         private Ended(Details details) {
             super(details);
         }
@@ -130,6 +151,11 @@ public abstract class InkfastException extends RuntimeException {
     public static final class Trimmed extends Ended {
         private static final long serialVersionUID = 1;
         private final long first;
+
+        /** Creates an exception with the first remaining position. */
+        public Trimmed(String message, long first) {
+            this(new Details(Native.TRIMMED, message, false, false), Map.of("first", first)::get);
+        }
 
         private Trimmed(Details details, ToLongFunction<String> fields) {
             super(details);
@@ -147,6 +173,11 @@ public abstract class InkfastException extends RuntimeException {
         private static final long serialVersionUID = 1;
         private final long from;
         private final long to;
+
+        /** Creates an exception for the positions up to an exclusive end. */
+        public Lost(String message, long from, long to) {
+            this(new Details(Native.LOST, message, false, false), Map.of("from", from, "to", to)::get);
+        }
 
         private Lost(Details details, ToLongFunction<String> fields) {
             super(details);
@@ -169,6 +200,11 @@ public abstract class InkfastException extends RuntimeException {
     public static final class Closed extends Ended {
         private static final long serialVersionUID = 1;
 
+        /** Creates an exception with a message. */
+        public Closed(String message) {
+            this(new Details(Native.CLOSED, message, false, false));
+        }
+
         private Closed(Details details) {
             super(details);
         }
@@ -177,6 +213,11 @@ public abstract class InkfastException extends RuntimeException {
     /** The writer has failed, because servers were unavailable for too long. Take the log over again. */
     public static final class WriterEnded extends Ended {
         private static final long serialVersionUID = 1;
+
+        /** Creates an exception with a message. */
+        public WriterEnded(String message) {
+            this(new Details(Native.WRITER_ENDED, message, false, false));
+        }
 
         private WriterEnded(Details details) {
             super(details);
@@ -187,6 +228,11 @@ public abstract class InkfastException extends RuntimeException {
     public static class Fenced extends InkfastException {
         private static final long serialVersionUID = 1;
 
+        /** Creates an exception with a message. */
+        public Fenced(String message) {
+            this(new Details(Native.FENCED, message, false, false));
+        }
+
         private Fenced(Details details) {
             super(details);
         }
@@ -196,7 +242,26 @@ public abstract class InkfastException extends RuntimeException {
     public static final class CursorMoved extends Fenced {
         private static final long serialVersionUID = 1;
 
+        /** Creates an exception with a message. */
+        public CursorMoved(String message) {
+            this(new Details(Native.CURSOR_MOVED, message, false, false));
+        }
+
         private CursorMoved(Details details) {
+            super(details);
+        }
+    }
+
+    /** The properties have changed since they were read. */
+    public static final class PropertiesChanged extends Fenced {
+        private static final long serialVersionUID = 1;
+
+        /** Creates an exception with a message. */
+        public PropertiesChanged(String message) {
+            this(new Details(Native.PROPERTIES_CHANGED, message, false, false));
+        }
+
+        private PropertiesChanged(Details details) {
             super(details);
         }
     }
@@ -206,6 +271,13 @@ public abstract class InkfastException extends RuntimeException {
         private static final long serialVersionUID = 1;
         private final long epoch;
         private final long position;
+
+        /** Creates an exception for the record that the writer with an epoch has appended at a position. */
+        public UnknownOutcome(long epoch, long position) {
+            this(new Details(Native.UNKNOWN, "the record may or may not be at position " + position
+                            + " of the log, with epoch " + epoch, false, true),
+                    Map.of("epoch", epoch, "position", position)::get);
+        }
 
         private UnknownOutcome(Details details, ToLongFunction<String> fields) {
             super(details);
@@ -228,6 +300,11 @@ public abstract class InkfastException extends RuntimeException {
     public static class NotFound extends InkfastException {
         private static final long serialVersionUID = 1;
 
+        /** Creates an exception with a message. */
+        public NotFound(String message) {
+            this(new Details(Native.LOG_NOT_FOUND, message, false, false));
+        }
+
         private NotFound(Details details) {
             super(details);
         }
@@ -236,6 +313,11 @@ public abstract class InkfastException extends RuntimeException {
     /** The log was deleted. */
     public static final class LogDeleted extends NotFound {
         private static final long serialVersionUID = 1;
+
+        /** Creates an exception with a message. */
+        public LogDeleted(String message) {
+            this(new Details(Native.LOG_DELETED, message, false, false));
+        }
 
         private LogDeleted(Details details) {
             super(details);
@@ -246,6 +328,11 @@ public abstract class InkfastException extends RuntimeException {
     public static class Invalid extends InkfastException {
         private static final long serialVersionUID = 1;
 
+        /** Creates an exception with a message. */
+        public Invalid(String message) {
+            this(new Details(Native.INVALID, message, false, false));
+        }
+
         private Invalid(Details details) {
             super(details);
         }
@@ -255,7 +342,26 @@ public abstract class InkfastException extends RuntimeException {
     public static final class Denied extends Invalid {
         private static final long serialVersionUID = 1;
 
+        /** Creates an exception with a message. */
+        public Denied(String message) {
+            this(new Details(Native.DENIED, message, false, false));
+        }
+
         private Denied(Details details) {
+            super(details);
+        }
+    }
+
+    /** The log is sealed, and accepts no writer. */
+    public static final class Sealed extends Invalid {
+        private static final long serialVersionUID = 1;
+
+        /** Creates an exception with a message. */
+        public Sealed(String message) {
+            this(new Details(Native.SEALED, message, false, false));
+        }
+
+        private Sealed(Details details) {
             super(details);
         }
     }
@@ -263,6 +369,11 @@ public abstract class InkfastException extends RuntimeException {
     /** The record exceeds 16 MiB and was not appended. The writer remains usable. */
     public static final class TooLarge extends Invalid {
         private static final long serialVersionUID = 1;
+
+        /** Creates an exception with a message. */
+        public TooLarge(String message) {
+            this(new Details(Native.TOO_LARGE, message, false, false));
+        }
 
         private TooLarge(Details details) {
             super(details);
@@ -272,6 +383,11 @@ public abstract class InkfastException extends RuntimeException {
     /** A bug in the native library. The call may have taken effect. */
     public static final class Internal extends Invalid {
         private static final long serialVersionUID = 1;
+
+        /** Creates an exception with a message. */
+        public Internal(String message) {
+            this(new Details(Native.INTERNAL, message, false, true));
+        }
 
         private Internal(Details details) {
             super(details);

@@ -2,7 +2,6 @@ package io.inkfast;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import java.time.Duration;
 import java.time.Instant;
 import java.util.Collections;
 import java.util.List;
@@ -108,7 +107,7 @@ public final class Log {
         Options options = Options.NONE.with("at_end", Objects.requireNonNull(start, "start") == Start.END);
         return client.call(
                 id -> options.pass(it -> Native.inkfast_consumer(id, log, log.length, key, key.length, it)),
-                it -> new LogConsumer(this, new Handle(it.number("reader"), client), it.number("position")));
+                it -> new LogConsumer(new Handle(it.number("reader"), client), it.number("position")));
     }
 
     /** Describes the log. */
@@ -128,8 +127,8 @@ public final class Log {
 
     /** Returns the position of the first record written at or after a time. */
     public long positionAt(Instant time) {
-        long millis = Arguments.millis(Duration.between(Instant.EPOCH, time), "the Unix time");
-        return client.number(id -> Native.inkfast_position_at(id, log, log.length, millis), "position");
+        long micros = Arguments.unixMicros(time);
+        return client.number(id -> Native.inkfast_position_at_us(id, log, log.length, micros), "position");
     }
 
     /** Looks up the record that the writer with an epoch has appended at a position. */
@@ -149,6 +148,17 @@ public final class Log {
     public long trim(long before) {
         Arguments.natural(before, "before");
         return client.number(id -> Native.inkfast_trim(id, log, log.length, before), "first");
+    }
+
+    /** Deletes the segments whose records are all older than a time. Returns the first remaining position. */
+    public long trimOlder(Instant time) {
+        long micros = Arguments.unixMicros(time);
+        return client.number(id -> Native.inkfast_trim_older_us(id, log, log.length, micros), "first");
+    }
+
+    /** Ends the current segment, so that it can be trimmed. Returns the start of the next. The writer continues. */
+    public long roll() {
+        return client.number(id -> Native.inkfast_roll(id, log, log.length), "position");
     }
 
     /** Ends the log permanently, and fences its writer. Returns its end. */
@@ -181,6 +191,23 @@ public final class Log {
     public void setRetention(Retention retention) {
         Options named = retention.toOptions();
         client.run(id -> named.pass(it -> Native.inkfast_set_retention(id, log, log.length, it)));
+    }
+
+    /** Returns the values that applications have stored with the log. */
+    public LogProperties properties() {
+        return client.call(id -> Native.inkfast_properties(id, log, log.length), LogProperties::of);
+    }
+
+    /**
+     * Replaces the properties, and returns them as they are stored now.
+     *
+     * @throws InkfastException.PropertiesChanged if they have changed since the argument was read
+     */
+    public LogProperties setProperties(LogProperties properties) {
+        Options values = properties.toOptions();
+        return properties.atVersion(client.number(id -> values.pass(it ->
+                Native.inkfast_set_properties(id, log, log.length, properties.logId, properties.version, it)),
+                "version"));
     }
 
     /** Returns the cursor with a name, which need not exist. Sends no request. */

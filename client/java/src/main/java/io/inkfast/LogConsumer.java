@@ -1,5 +1,7 @@
 package io.inkfast;
 
+import java.util.concurrent.CompletableFuture;
+
 /**
  * Follows a log from a {@link Cursor} on, across takeovers and outages, until the log is sealed.
  *
@@ -7,14 +9,11 @@ package io.inkfast;
  * Closing a consumer does not commit.
  */
 public final class LogConsumer extends LogIterator<LogRecord> {
-    private final Log log;
-
-    LogConsumer(Log log, Handle handle, long position) {
+    LogConsumer(Handle handle, long position) {
         super(handle, LogRecord::new, position);
-        this.log = log;
     }
 
-    /** Returns the position after the last record that {@link #next} or {@link #poll} has returned. */
+    /** Returns the position after the last record that the consumer has returned. */
     public long position() {
         return prefetch.position();
     }
@@ -34,6 +33,17 @@ public final class LogConsumer extends LogIterator<LogRecord> {
         handle.run(id -> Native.inkfast_commit(id, position));
     }
 
+    /** Like {@link #commit}, without blocking. */
+    public CompletableFuture<Void> commitAsync() {
+        return commitAtAsync(position());
+    }
+
+    /** Like {@link #commitAt}, without blocking. Of concurrent commits, the last one prevails. */
+    public CompletableFuture<Void> commitAtAsync(long position) {
+        Arguments.natural(position, "position");
+        return handle.callAsync(id -> Native.inkfast_commit(id, position), result -> null);
+    }
+
     /** Continues at another position. The cursor moves with the next commit. Never blocks. */
     public void seek(long position) {
         prefetch.seek(Arguments.natural(position, "position"));
@@ -41,6 +51,7 @@ public final class LogConsumer extends LogIterator<LogRecord> {
 
     /** Returns the number of positions between the {@link #position} and the end of the log. */
     public long lag() {
-        return Math.max(0, log.end() - position());
+        long position = position();
+        return handle.number(id -> Native.inkfast_lag(id, position), "lag");
     }
 }

@@ -2,8 +2,10 @@ package io.inkfast;
 
 import java.time.Duration;
 import java.util.Iterator;
+import java.util.List;
 import java.util.NoSuchElementException;
 import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
 import java.util.function.Function;
 
 /**
@@ -48,6 +50,14 @@ public sealed class LogIterator<T> implements Iterator<T>, Iterable<T>, AutoClos
     /** Waits for the next item. Returns none after the timeout, or at the end: {@link #hasEnded} tells which. */
     public final Optional<T> poll(Duration timeout) {
         return Optional.ofNullable(prefetch.next(Arguments.nanos(timeout, "timeout"))).map(convert);
+    }
+
+    /**
+     * Returns a future with the items that have arrived, without blocking: at least one, or none at the end. Cancelling
+     * this future, or its timeout, loses no item.
+     */
+    public final CompletableFuture<List<T>> nextBatchAsync() {
+        return prefetch.nextBatch(convert);
     }
 
     /** Returns whether an earlier call has reached the end. Never blocks. */

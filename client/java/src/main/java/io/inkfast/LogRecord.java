@@ -39,7 +39,7 @@ public final class LogRecord {
     public List<byte[]> commands() {
         List<byte[]> commands = Batch.decode(bytes());
         if (commands.isEmpty()) {
-            throw InkfastException.invalid("record " + position() + " is not a batch of commands");
+            throw new InkfastException.Invalid("record " + position() + " is not a batch of commands");
         }
         return commands;
     }

@@ -3,24 +3,30 @@ package io.inkfast;
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static java.nio.file.StandardOpenOption.WRITE;
 
+import com.sun.jna.Library;
 import com.sun.jna.NativeLibrary;
+import com.sun.jna.Platform;
 import java.io.File;
 import java.io.IOException;
 import java.io.InputStream;
 import java.io.OutputStream;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.Map;
 
 /** The functions and codes of {@code inkfast.h}. Only this class uses JNA. Call {@link #load} first. */
 final class Native {
     static final String VERSION = "0.1.3";
 
     static final int OK = 0;
+    static final int FENCED = 1;
     static final int UNKNOWN = 2;
     static final int TRIMMED = 3;
     static final int LOST = 4;
+    static final int LOG_NOT_FOUND = 5;
     static final int LOG_DELETED = 6;
     static final int CURSOR_MOVED = 8;
+    static final int NOT_ENOUGH_BOOKIES = 9;
     static final int TOO_LARGE = 13;
     static final int WRITER_ENDED = 18;
     static final int CLOSED = 19;
@@ -28,6 +34,8 @@ final class Native {
     static final int INVALID = 22;
     static final int BUDGET_FULL = 26;
     static final int DENIED = 27;
+    static final int SEALED = 28;
+    static final int PROPERTIES_CHANGED = 29;
     static final int PENDING = 100;
     static final int BAD_HANDLE = 101;
     static final int INTERNAL = 103;
@@ -46,6 +54,9 @@ final class Native {
     static final int LEVEL_WARN = 2;
     static final int LEVEL_INFO = 3;
 
+    /** RTLD_LAZY and RTLD_NODELETE. Threads run the library's destructors when they end, so it must stay mapped. */
+    private static final int OPEN_FLAGS = Platform.isMac() ? 0x81 : 0x1001;
+
     private static boolean isLoaded;
 
     private Native() {}
@@ -62,6 +73,8 @@ final class Native {
         long length = library.getFunction("inkfast_version").invokeLong(new Object[] {version, (long) version.length});
         checkVersion(new String(version, 0, (int) Math.min(length, version.length), UTF_8), library.getFile());
         com.sun.jna.Native.register(Native.class, library);
+        // The functions remain bound. For an open library, JNA would keep a thread that refers to this class loader.
+        library.close();
         isLoaded = true;
     }
 
@@ -73,7 +86,8 @@ final class Native {
     }
 
     private static NativeLibrary open(Path path) {
-        return NativeLibrary.getInstance(path.toAbsolutePath().toString());
+        return NativeLibrary.getInstance(
+                path.toAbsolutePath().toString(), Map.of(Library.OPTION_OPEN_FLAGS, OPEN_FLAGS));
     }
 
     private static NativeLibrary openPacked() {
@@ -102,8 +116,8 @@ final class Native {
 
     static native int inkfast_free(long handle);
     static native long inkfast_options_new();
-    static native int inkfast_options_number(long options, String name, long value);
-    static native int inkfast_options_bytes(long options, String name, byte[] bytes, long length);
+    static native int inkfast_options_number(long options, byte[] name, long value);
+    static native int inkfast_options_bytes(long options, byte[] name, byte[] bytes, long length);
     static native int inkfast_wait(long call, long timeout);
     static native long inkfast_result_number(long call, String name, long index);
     static native long inkfast_result_bytes(long call, String name, long index, byte[] buffer, long size);
@@ -128,6 +142,7 @@ final class Native {
     static native long inkfast_status(long writer);
 
     static native long inkfast_read(long client, byte[] log, long logLength, long options);
+    static native long inkfast_writer_read(long writer, long options);
     static native long inkfast_leaders(long client, byte[] log, long logLength);
     static native long inkfast_events(int level);
     static native long inkfast_consumer(
@@ -135,20 +150,26 @@ final class Native {
     static native long inkfast_ready(long reader);
     static native long inkfast_take(long reader, byte[] buffer, long size);
     static native long inkfast_commit(long consumer, long position);
+    static native long inkfast_lag(long consumer, long position);
     static native long inkfast_seek(long consumer, long position);
 
     static native long inkfast_info(long client, byte[] log, long logLength);
     static native long inkfast_end(long client, byte[] log, long logLength);
     static native long inkfast_created(long client, byte[] log, long logLength);
-    static native long inkfast_position_at(long client, byte[] log, long logLength, long time);
+    static native long inkfast_position_at_us(long client, byte[] log, long logLength, long time);
     static native long inkfast_outcome(long client, byte[] log, long logLength, long epoch, long position);
     static native long inkfast_trim(long client, byte[] log, long logLength, long before);
+    static native long inkfast_trim_older_us(long client, byte[] log, long logLength, long time);
+    static native long inkfast_roll(long client, byte[] log, long logLength);
     static native long inkfast_seal(long client, byte[] log, long logLength);
     static native long inkfast_delete(long client, byte[] log, long logLength);
     static native long inkfast_get_options(long client, byte[] log, long logLength);
     static native long inkfast_set_options(long client, byte[] log, long logLength, long options);
     static native long inkfast_retention(long client, byte[] log, long logLength);
     static native long inkfast_set_retention(long client, byte[] log, long logLength, long options);
+    static native long inkfast_properties(long client, byte[] log, long logLength);
+    static native long inkfast_set_properties(
+            long client, byte[] log, long logLength, long logId, long version, long values);
     static native long inkfast_cursors(long client, byte[] log, long logLength);
     static native long inkfast_cursor_get(long client, byte[] log, long logLength, byte[] cursor, long cursorLength);
     static native long inkfast_cursor_set(

@@ -19,6 +19,10 @@ final class Options {
         this.values = values;
     }
 
+    static Options of(Map<String, byte[]> values) {
+        return new Options(Map.copyOf(values));
+    }
+
     Options with(String name, long number) {
         return put(name, Arguments.natural(number, name));
     }
@@ -56,9 +60,11 @@ final class Options {
         long options = Native.inkfast_options_new();
         try {
             values.forEach((name, value) -> {
+                // JNA would encode a string in the charset of the platform.
+                byte[] key = (name + "\0").getBytes(UTF_8);
                 int code = value instanceof byte[] bytes
-                        ? Native.inkfast_options_bytes(options, name, bytes, bytes.length)
-                        : Native.inkfast_options_number(options, name, (Long) value);
+                        ? Native.inkfast_options_bytes(options, key, bytes, bytes.length)
+                        : Native.inkfast_options_number(options, key, (Long) value);
                 if (code != Native.OK) {
                     throw InkfastException.ofCode(code);
                 }

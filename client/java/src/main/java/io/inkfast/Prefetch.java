@@ -2,7 +2,12 @@ package io.inkfast;
 
 import java.lang.ref.Reference;
 import java.nio.ByteBuffer;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Function;
 
 /**
  * The items of a native reader that were not handed to the user yet. No thread waits while it holds the monitor, so
@@ -16,6 +21,8 @@ final class Prefetch {
     private static final ByteBuffer EMPTY = ByteBuffer.allocate(0);
 
     private final Handle reader;
+    /** What to run when the step is done. Only these keep the reader reachable meanwhile. */
+    private final Set<Runnable> waiters = ConcurrentHashMap.newKeySet();
     private ByteBuffer items = EMPTY;
     /** The native call in progress, or null. It outlives a timeout, so that even the shortest polls make progress. */
     private CompletableFuture<Step> step;
@@ -58,13 +65,56 @@ final class Prefetch {
             synchronized (this) {
                 // Another thread may have taken the item.
                 if (items.hasRemaining()) {
-                    Item item = Item.next(items);
-                    position = item.position() + 1;
-                    return item;
+                    return removeItem();
                 }
             }
         }
         return null;
+    }
+
+    /** Returns a future for the user, with all items that are ready once there is one; none at the end. */
+    <T> CompletableFuture<List<T>> nextBatch(Function<Item, T> convert) {
+        var promise = new Promise<List<T>>();
+        var waiter = new Runnable() {
+            @Override
+            public void run() {
+                reader.callbacks.execute(() -> tryBatch(promise, convert, this));
+            }
+        };
+        promise.whenComplete((batch, error) -> waiters.remove(waiter));
+        waiter.run();
+        return promise;
+    }
+
+    private <T> void tryBatch(Promise<List<T>> promise, Function<Item, T> convert, Runnable waiter) {
+        List<Item> batch = new ArrayList<>();
+        try {
+            synchronized (this) {
+                // It is added first, because the step can end at any time.
+                waiters.add(waiter);
+                boolean isWaiting = !promise.isDone() && advance() != null;
+                if (isWaiting) {
+                    return;
+                }
+                waiters.remove(waiter);
+                if (!promise.claim()) {
+                    return;
+                }
+                while (items.hasRemaining()) {
+                    batch.add(removeItem());
+                }
+            }
+        } catch (InkfastException error) {
+            promise.completeExceptionally(error);
+            return;
+        }
+        promise.deliver(() -> batch.stream().map(convert).toList());
+    }
+
+    private Item removeItem() {
+        Item item = Item.next(items);
+        position = item.position() + 1;
+        return item;
     }
 
     /** Returns the call to wait for, or null if there is an item or the reader has ended. */
@@ -82,7 +132,10 @@ final class Prefetch {
             Step done = step.join();
             step = null;
             if (done.error() != null) {
-                throw done.error();
+                if (isStepSeek) {
+                    seekTo = position;
+                }
+                throw done.error().withCurrentStack();
             }
             if (!isStepSeek) {
                 hasEnded = done.size() == 0;
@@ -99,6 +152,14 @@ final class Prefetch {
         step = reader.submit(
                 isStepSeek ? id -> Native.inkfast_seek(id, target) : Native::inkfast_ready,
                 call -> new Step(call.error(), call.number("size")));
+        Set<Runnable> waiting = waiters;
+        step.whenComplete((done, cancellation) -> {
+            for (Runnable waiter : waiting) {
+                if (waiting.remove(waiter)) {
+                    waiter.run();
+                }
+            }
+        });
     }
 
     /** Discards the items. The native reader seeks with the next wait, where an interrupt cannot lose the seek. */

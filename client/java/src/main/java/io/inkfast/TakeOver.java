@@ -2,6 +2,7 @@ package io.inkfast;
 
 import java.time.Duration;
 import java.util.OptionalLong;
+import java.util.concurrent.CompletableFuture;
 
 /** A takeover that {@link #run} performs. Immutable. Returned by {@link Log#takeOver} and {@link Log#campaign}. */
 public final class TakeOver {
@@ -46,11 +47,18 @@ public final class TakeOver {
 
     /** Takes the log over, and returns its only writer. */
     public LogWriter run() {
+        return log.client.call(this::start, result -> new LogWriter(log, result));
+    }
+
+    /** Like {@link #run}, without blocking. Cancelling the future ends the takeover, which may have taken effect. */
+    public CompletableFuture<LogWriter> runAsync() {
+        return log.client.callAsync(this::start, result -> new LogWriter(log, result));
+    }
+
+    private long start(long client) {
         byte[] name = log.log;
-        return log.client.call(
-                client -> options.pass(it -> isCampaign
-                        ? Native.inkfast_campaign(client, name, name.length, it)
-                        : Native.inkfast_take_over(client, name, name.length, it)),
-                result -> new LogWriter(log, new Handle(result.number("writer"), log.client), result.number("epoch")));
+        return options.pass(it -> isCampaign
+                ? Native.inkfast_campaign(client, name, name.length, it)
+                : Native.inkfast_take_over(client, name, name.length, it));
     }
 }

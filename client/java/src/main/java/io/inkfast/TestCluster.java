@@ -2,8 +2,10 @@ package io.inkfast;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import java.io.BufferedReader;
 import java.io.IOException;
 import java.io.UncheckedIOException;
+import java.io.Writer;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Comparator;
@@ -13,18 +15,26 @@ import java.util.stream.Stream;
 
 /**
  * A local cluster for tests: a process of {@code inkfast start cluster} with a temporary directory, on loopback ports
- * that the system picks. The command is the file that INKFAST_COMMAND names, or else {@code inkfast} on the PATH.
+ * that the system picks. The command is the file that INKFAST_COMMAND names, or else {@code inkfast} on the PATH. The
+ * cluster ends with the JVM, even if that is killed.
+ *
+ * <p>Bookies are counted from 0. A method that cannot do its work throws {@link UncheckedIOException}.
  */
 public final class TestCluster implements AutoCloseable {
-    private static final long TIMEOUT_SECONDS = 60;
+    private static final long TIMEOUT_NANOS = TimeUnit.SECONDS.toNanos(60);
 
-    private final Path directory;
-    private final Process process;
-    private final Thread exitHook = new Thread(this::stop, "inkfast-test-cluster-exit");
+    final Process process;
+    private final Writer commands;
+    private final BufferedReader responses;
+    /** The response to the last command, whose caller may have been interrupted. */
+    private CompletableFuture<String> response = CompletableFuture.completedFuture("");
+    /** Null until the cluster is ready. */
+    private volatile Path configFile;
 
-    private TestCluster(Path directory, Process process) {
-        this.directory = directory;
+    private TestCluster(Process process) {
         this.process = process;
+        commands = process.outputWriter(UTF_8);
+        responses = process.inputReader(UTF_8);
     }
 
     /** Starts a cluster with three bookies, and waits until it is ready. */
@@ -42,48 +52,46 @@ public final class TestCluster implements AutoCloseable {
             throw new IllegalArgumentException("bookies must be positive: " + bookies);
         }
         try {
-            Path directory = Files.createTempDirectory("inkfast-cluster");
-            var cluster = new TestCluster(directory, spawn(directory, bookies));
+            Path log = Files.createTempFile("inkfast-cluster", ".log");
             try {
-                Runtime.getRuntime().addShutdownHook(cluster.exitHook);
-                cluster.awaitReady();
-                return cluster;
-            } catch (IOException | RuntimeException error) {
-                cluster.close();
-                throw error;
+                return new TestCluster(spawn(log, bookies)).awaitReady(log);
+            } finally {
+                Files.delete(log);
             }
         } catch (IOException error) {
             throw new UncheckedIOException(error.getMessage(), error);
         }
     }
 
-    private static Process spawn(Path directory, int bookies) throws IOException {
+    private static Process spawn(Path log, int bookies) throws IOException {
         String named = System.getenv("INKFAST_COMMAND");
         String command = named == null || named.isEmpty() ? "inkfast" : named;
-        String data = directory.resolve("data").toString();
         try {
-            return new ProcessBuilder(command, "start", "cluster", "--dir", data, "--bookies", String.valueOf(bookies))
-                    .redirectError(directory.resolve("log").toFile())
+            return new ProcessBuilder(command, "start", "cluster", "--controlled", "--bookies", String.valueOf(bookies))
+                    .redirectError(log.toFile())
                     .start();
         } catch (IOException error) {
-            delete(directory);
             throw new IOException("cannot run " + command + ": add inkfast to the PATH, or set INKFAST_COMMAND", error);
         }
     }
 
-    private void awaitReady() throws IOException {
-        var isReady = CompletableFuture.supplyAsync(
-                () -> process.inputReader(UTF_8).lines().anyMatch(line -> line.startsWith("ready")), Threads.CALLBACKS)
-                .exceptionally(error -> false);
-        if (!Threads.await(isReady, TimeUnit.SECONDS.toNanos(TIMEOUT_SECONDS)) || !isReady.join()) {
-            String log = Files.readString(directory.resolve("log"));
-            throw new IOException("the test cluster did not become ready; its log:\n" + log);
+    private TestCluster awaitReady(Path log) throws IOException {
+        try {
+            configFile = Path.of(ask("config"));
+            return this;
+        } catch (UncheckedIOException error) {
+            throw new IOException("the test cluster did not become ready; its log:\n" + Files.readString(log), error);
+        } finally {
+            if (configFile == null) {
+                // The cluster deletes its directory unless it is killed.
+                process.destroy();
+            }
         }
     }
 
     /** Returns the path of the cluster's {@code client.toml}, for {@link Config#fromFile} or INKFAST_CONFIG. */
     public Path configFile() {
-        return directory.resolve("data").resolve("client.toml");
+        return configFile;
     }
 
     /** Connects a new client, which the caller must close. */
@@ -91,34 +99,69 @@ public final class TestCluster implements AutoCloseable {
         return Client.connect(Config.fromFile(configFile()));
     }
 
-    /** Kills the cluster and deletes its data. This also happens when the JVM exits normally. */
+    /** Gracefully stops a bookie. */
+    public void stopBookie(int index) {
+        ask("stop " + index);
+    }
+
+    /** Kills a bookie, like SIGKILL. */
+    public void killBookie(int index) {
+        ask("kill " + index);
+    }
+
+    /** Restarts a bookie that was stopped or killed, with its data and address. */
+    public void startBookie(int index) {
+        ask("start " + index);
+    }
+
+    /** Pauses a bookie, like SIGSTOP. */
+    public void pauseBookie(int index) {
+        ask("pause " + index);
+    }
+
+    /** Resumes a paused bookie. */
+    public void resumeBookie(int index) {
+        ask("resume " + index);
+    }
+
+    private String ask(String command) {
+        CompletableFuture<String> own;
+        synchronized (this) {
+            own = response = response.thenApplyAsync(previous -> exchange(command), Threads.POOL);
+        }
+        String line = Threads.await(own, TIMEOUT_NANOS) ? own.join() : "error the test cluster does not respond";
+        if (line.startsWith("error ")) {
+            String why = line.substring("error ".length());
+            throw new UncheckedIOException(why, new IOException(why));
+        }
+        return line.substring("ok".length()).strip();
+    }
+
+    private String exchange(String command) {
+        String stopped = "error the test cluster has stopped";
+        try {
+            commands.append(command).append('\n').flush();
+            return responses.lines().filter(line -> line.matches("(ok|error)( .*)?")).findFirst().orElse(stopped);
+        } catch (IOException | UncheckedIOException closed) {
+            return stopped;
+        }
+    }
+
+    /** Kills the cluster and deletes its data. */
     @Override
-    public void close() {
-        stop();
-        try {
-            Runtime.getRuntime().removeShutdownHook(exitHook);
-        } catch (IllegalStateException exiting) {
-            // The hook runs anyway, and finds nothing to do.
-        }
-    }
-
-    private synchronized void stop() {
+    public synchronized void close() {
         // Not interruptible, since a test that was interrupted must still clean up.
-        process.destroyForcibly().onExit().orTimeout(TIMEOUT_SECONDS, TimeUnit.SECONDS).join();
-        try {
-            if (Files.exists(directory)) {
-                delete(directory);
-            }
-        } catch (IOException error) {
-            throw new UncheckedIOException("cannot delete the test cluster's directory " + directory, error);
+        process.destroyForcibly().onExit().orTimeout(TIMEOUT_NANOS, TimeUnit.NANOSECONDS).join();
+        Path directory = configFile.getParent();
+        if (!Files.exists(directory)) {
+            return;
         }
-    }
-
-    private static void delete(Path directory) throws IOException {
         try (Stream<Path> paths = Files.walk(directory)) {
             for (Path path : paths.sorted(Comparator.reverseOrder()).toList()) {
                 Files.delete(path);
             }
+        } catch (IOException error) {
+            throw new UncheckedIOException("cannot delete the test cluster's directory " + directory, error);
         }
     }
 }

@@ -15,7 +15,7 @@ final class Threads {
     static final long FOREVER = Long.MAX_VALUE;
 
     /** Completes the futures that users see. It grows, so a blocked callback delays no other writer. */
-    static final Executor CALLBACKS = new ThreadPoolExecutor(0, Integer.MAX_VALUE, 1, TimeUnit.SECONDS,
+    static final Executor POOL = new ThreadPoolExecutor(0, Integer.MAX_VALUE, 1, TimeUnit.SECONDS,
             new SynchronousQueue<>(), task -> daemon("inkfast-callbacks", task));
 
     private Threads() {}

@@ -32,7 +32,7 @@ abstract class ClusterFixture {
     static final byte[] RECORD = bytes("record");
     private static final boolean HAS_COMMAND = hasCommand();
 
-    /** Stopped by its shutdown hook. */
+    /** It ends with the JVM. */
     private static TestCluster cluster;
     private static boolean isStalled;
 
@@ -99,10 +99,7 @@ abstract class ClusterFixture {
     }
 
     private static long signal(String signal) throws Exception {
-        String directory = configFile().getParent().toString();
-        long pid = ProcessHandle.current().children()
-                .filter(child -> child.info().commandLine().orElse("").contains(directory))
-                .findAny().orElseThrow().pid();
+        long pid = cluster.process.pid();
         Process kill = new ProcessBuilder("sh", "-c", "kill -" + signal + " " + pid).start();
         assertEquals(0, get(kill.onExit()).exitValue());
         return pid;

@@ -1,10 +1,15 @@
 package io.inkfast;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import java.io.IOException;
+import java.io.UncheckedIOException;
 import java.lang.ref.Reference;
+import java.lang.ref.WeakReference;
+import java.net.URL;
+import java.net.URLClassLoader;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -58,17 +63,8 @@ final class ProcessTest extends ClusterFixture {
 
     @Test
     void theJvmExitsWithCallsUnderWay(@TempDir Path directory) throws Exception {
-        String java = Path.of(System.getProperty("java.home"), "bin", "java").toString();
-        Path output = directory.resolve("output");
         for (int round = 0; round < count(4, 100); round++) {
-            Process process = new ProcessBuilder(java, "-cp", System.getProperty("java.class.path"),
-                            Exiting.class.getName(), configFile().toString(), log.name() + round, "" + (round % 2 == 0))
-                    .directory(directory.toFile()).redirectErrorStream(true).redirectOutput(output.toFile()).start();
-            try {
-                assertEquals(0, get(process.onExit()).exitValue(), Files.readString(output));
-            } finally {
-                process.destroyForcibly();
-            }
+            runJava(directory, Exiting.class, configFile().toString(), log.name() + round, "" + (round % 2 == 0));
         }
     }
 
@@ -107,6 +103,83 @@ final class ProcessTest extends ClusterFixture {
             System.gc();
             return before.isReached();
         });
+    }
+
+    @Test
+    void aLeaderThatOnlyWaitsForItsEndIsNotCollected() throws Exception {
+        var closed = log.campaign(RECORD).run().closed();
+        // This leader becomes unreachable later, so its end shows that the collector has seen both.
+        Log other = client.log(log.name() + "-other");
+        other.campaign(RECORD).run();
+        eventually("the other leader is collected", () -> {
+            System.gc();
+            return other.info().announcement().isEmpty();
+        });
+        log.takeOver().run().close();
+        assertInstanceOf(InkfastException.Fenced.class, get(closed));
+    }
+
+    /** Loads the binding in a class loader of its own, uses a client, and waits until nothing of it remains. */
+    static final class Redeploying {
+        private Redeploying() {}
+
+        public static void main(String[] arguments) throws Exception {
+            var loader = deploy(Path.of(arguments[0]));
+            eventually("the threads have ended", () -> Usage.now().threads() == 0);
+            // JNA's own thread ends 30 s later.
+            eventually("the loader is collected", () -> {
+                System.gc();
+                return count(0, 1) == 0 || loader.get() == null;
+            });
+        }
+
+        private static Reference<ClassLoader> deploy(Path config) throws Exception {
+            URL[] code = Stream.of(Client.class, com.sun.jna.Native.class)
+                    .map(it -> it.getProtectionDomain().getCodeSource().getLocation()).toArray(URL[]::new);
+            try (var loader = new URLClassLoader(code, ClassLoader.getPlatformClassLoader())) {
+                Class<?> configs = loader.loadClass(Config.class.getName());
+                Object client = loader.loadClass(Client.class.getName()).getMethod("connect", configs)
+                        .invoke(null, configs.getMethod("fromFile", Path.class).invoke(null, config));
+                ((AutoCloseable) client).close();
+                return new WeakReference<>(loader);
+            }
+        }
+    }
+
+    @Test
+    void theLastClientEndsAllThreadsAndReleasesItsClassLoader(@TempDir Path directory) throws Exception {
+        runJava(directory, Redeploying.class, configFile().toString());
+    }
+
+    @Test
+    void aTestClusterControlsItsBookies() {
+        try (TestCluster own = TestCluster.start(1); Client user = own.connect()) {
+            LogOptions alone = LogOptions.defaults().withReplication(1, 1, 1);
+            LogWriter writer = user.log("orders").takeOver().withOptions(alone).run();
+            own.pauseBookie(0);
+            Append append = writer.append(RECORD);
+            assertEquals(1, writer.status().unconfirmedRecords());
+            own.resumeBookie(0);
+            assertEquals(0, append.await());
+            own.killBookie(0);
+            own.startBookie(0);
+            assertEquals(1, writer.append(RECORD).await());
+            assertThrows(UncheckedIOException.class, () -> own.stopBookie(1));
+        }
+    }
+
+    private static void runJava(Path directory, Class<?> main, String... arguments) throws Exception {
+        String java = Path.of(System.getProperty("java.home"), "bin", "java").toString();
+        var command = new ArrayList<>(List.of(java, "-cp", System.getProperty("java.class.path"), main.getName()));
+        command.addAll(List.of(arguments));
+        Path output = directory.resolve("output");
+        Process process = new ProcessBuilder(command)
+                .directory(directory.toFile()).redirectErrorStream(true).redirectOutput(output.toFile()).start();
+        try {
+            assertEquals(0, get(process.onExit()).exitValue(), Files.readString(output));
+        } finally {
+            process.destroyForcibly();
+        }
     }
 
     private Future<Long> appendToStalledCluster() throws Exception {

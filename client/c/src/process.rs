@@ -1,0 +1,89 @@
+//! The state of the whole process. A forked child gets its own, and never touches its parent's: that may be locked, and
+//! its objects own the parent's sockets.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use tokio::sync::broadcast;
+
+use crate::metrics::Metrics;
+use crate::object::Object;
+
+/// The longest wait for the gate. Its holder may be reading a file that hangs.
+const GATE_TIMEOUT: Duration = Duration::from_secs(5);
+const GATE_RETRY_INTERVAL: Duration = Duration::from_micros(100);
+
+/// What belongs to one process.
+#[derive(Default)]
+pub(crate) struct Process {
+    pub(crate) objects: Mutex<BTreeMap<u64, Arc<dyn Object>>>,
+    /// The log messages, each with its level.
+    pub(crate) events: OnceLock<broadcast::Sender<(u64, String)>>,
+    pub(crate) metrics: OnceLock<Metrics>,
+    /// Only set in a child.
+    child: OnceLock<Box<Self>>,
+}
+
+static FIRST_PROCESS: OnceLock<Process> = OnceLock::new();
+/// The number of forks that have led to this process.
+static FORKS: AtomicUsize = AtomicUsize::new(0);
+/// Whether a thread is in `fork` or in [`without_fork`]. It is no mutex, because the handlers of `fork` cannot keep a
+/// guard.
+static GATE: AtomicBool = AtomicBool::new(false);
+/// Whether a `fork` waits for the gate. It goes first.
+static IS_FORKING: AtomicBool = AtomicBool::new(false);
+
+pub(crate) fn process() -> &'static Process {
+    let first = FIRST_PROCESS.get_or_init(Process::default);
+    (0..FORKS.load(Ordering::Relaxed))
+        .fold(first, |parent, _| parent.child.get_or_init(Box::default))
+}
+
+/// Delays `fork` while a function runs that may initialize or lock a process-wide value. A child would otherwise wait
+/// for a thread that it does not have. Calls must not be nested.
+pub(crate) fn without_fork<T>(function: impl FnOnce() -> T) -> T {
+    struct Held;
+    impl Drop for Held {
+        fn drop(&mut self) {
+            GATE.store(false, Ordering::SeqCst);
+        }
+    }
+    wait_until(|| !IS_FORKING.load(Ordering::SeqCst) && !GATE.swap(true, Ordering::SeqCst));
+    let _held = Held;
+    function()
+}
+
+/// Polls a future only in [`without_fork`].
+pub(crate) async fn polled_without_fork<T>(work: impl Future<Output = T>) -> T {
+    let mut work = pin!(work);
+    poll_fn(|context| without_fork(|| work.as_mut().poll(context))).await
+}
+
+fn wait_until(condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + GATE_TIMEOUT;
+    while !condition() && Instant::now() < deadline {
+        sleep(GATE_RETRY_INTERVAL);
+    }
+}
+
+pub(crate) extern "C" fn before_fork() {
+    // This completes the initializations that the child's state is reached through.
+    process();
+    IS_FORKING.store(true, Ordering::SeqCst);
+    wait_until(|| !GATE.swap(true, Ordering::SeqCst));
+}
+
+pub(crate) extern "C" fn after_fork() {
+    IS_FORKING.store(false, Ordering::SeqCst);
+    GATE.store(false, Ordering::SeqCst);
+}
+
+pub(crate) fn become_child() {
+    FORKS.fetch_add(1, Ordering::Relaxed);
+    after_fork();
+}

@@ -1,0 +1,45 @@
+package io.inkfast;
+
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.Supplier;
+
+/**
+ * A future for the user whose value is taken only if it will be delivered. A cancellation or a timeout either comes
+ * first or has no effect, so it loses no record and no writer.
+ */
+final class Promise<T> extends CompletableFuture<T> {
+    private final AtomicBoolean isClaimed = new AtomicBoolean();
+
+    /** Returns whether the caller has the only right to complete the future, and must now {@link #deliver}. */
+    boolean claim() {
+        return isClaimed.compareAndSet(false, true);
+    }
+
+    /** Completes a claimed future with the result of a function, or with its exception. */
+    void deliver(Supplier<T> result) {
+        T value;
+        try {
+            value = result.get();
+        } catch (RuntimeException | Error error) {
+            super.completeExceptionally(error);
+            return;
+        }
+        super.complete(value);
+    }
+
+    @Override
+    public boolean complete(T value) {
+        return claim() && super.complete(value);
+    }
+
+    @Override
+    public boolean completeExceptionally(Throwable error) {
+        return claim() && super.completeExceptionally(error);
+    }
+
+    @Override
+    public boolean cancel(boolean mayInterrupt) {
+        return claim() ? super.cancel(mayInterrupt) : isCancelled();
+    }
+}
