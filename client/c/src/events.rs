@@ -71,8 +71,13 @@ pub(crate) fn open(level: i32) -> Result<Arc<Call>, Failure> {
     let level = level.ok_or_else(|| Failure::invalid("the level must be 1, 2 or 3"))?;
     let receiver =
         process().events.get_or_init(|| broadcast::Sender::new(MESSAGES_MAX)).subscribe();
-    // It fails for every reader but the first.
-    let _ = without_fork(|| tracing::subscriber::set_global_default(Broadcast));
+    without_fork(|| {
+        // With a second subscriber, even one that is refused, each call site would take a lock.
+        if !tracing::dispatcher::has_been_set() {
+            // Nothing else sets this library's copy of the global subscriber.
+            let _ = tracing::subscriber::set_global_default(Broadcast);
+        }
+    });
     let subscription = Freed::default();
     let items =
         stream::unfold((receiver, subscription.clone()), move |(mut receiver, ended)| async move {

@@ -23,9 +23,16 @@ impl Metrics {
     }
 
     pub(crate) fn render(&self) -> String {
-        let histograms = self.histograms.handle().render();
-        let buckets = histograms.split_inclusive('\n').filter(|line| line.contains("_bucket{"));
-        self.summaries.handle().render() + &buckets.collect::<String>()
+        let mut text = self.summaries.handle().render();
+        for line in self.histograms.handle().render().split_inclusive('\n') {
+            // The summary has the name, the sum and the count, so the buckets are a family of their own.
+            match line.strip_prefix("# TYPE ").and_then(|it| it.strip_suffix(" histogram\n")) {
+                Some(name) => text += &format!("# HELP {name}_bucket The buckets of {name}\n"),
+                None if line.contains("_bucket{") => text += line,
+                None => {}
+            }
+        }
+        text
     }
 
     pub(crate) async fn keep_up(&self) {

@@ -142,11 +142,10 @@ pub(crate) fn list_logs(client: u64) -> Result<Arc<Call>, Failure> {
 }
 
 pub(crate) fn metrics(client: u64) -> Result<Arc<Call>, Failure> {
-    let metrics = process()
-        .metrics
-        .get()
-        .ok_or_else(|| Failure::invalid("connect with the option `metrics` to record metrics"))?;
-    on_client(client, |_| async move { Ok(vec![("text", metrics.render().into())]) })
+    on_client(client, |_| async move {
+        let disabled = || Failure::invalid("connect with the option `metrics` to record metrics");
+        Ok(vec![("text", process().metrics.get().ok_or_else(disabled)?.render().into())])
+    })
 }
 
 /// Where the addresses and the certificates come from. Files are read in the runtime, so that no caller blocks.

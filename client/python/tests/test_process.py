@@ -15,7 +15,7 @@ class ProcessTest(TestCase):
         for number in range(times(4, 100)):
             how, count = ["threads", "tasks"][number % 2], self.random.randrange(200)
             log = self.new_log()
-            self.python("tests/programs/exits.py", log.name, how, count)
+            self.python("tests/programs/exits.py", log.name, how, count, PYTHONUNBUFFERED="")
             self.assertGreater(log.take_over().start, count)
 
     def test_fork_while_other_threads_append(self):
@@ -34,8 +34,10 @@ class ProcessTest(TestCase):
         self.python("tests/programs/green.py", self.log.name)
 
     def test_a_successful_exit_closes_the_writer(self):
-        self.assertEqual(self.python("tests/programs/ends.py", self.log.name, "exit_in_block", 0), "")
-        self.assertEqual((self.log.end(), self.log.info().is_open), (5000, False))
+        for how in "exit_in_block", "exit_around_loop":
+            log = self.new_log()
+            self.assertEqual(self.python("tests/programs/ends.py", log.name, how, 0), "")
+            self.assertEqual((log.end(), log.info().is_open), (5000, False))
 
     def test_unconfirmed_records_are_reported(self):
         process = cluster()._process

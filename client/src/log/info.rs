@@ -194,6 +194,8 @@ async fn open_bytes(log: &Log, segment: &Segment, end: u64) -> Result<u64, Error
         return Ok(0);
     };
     let reader = log.client.open_ledger(segment.ledger).await?;
+    // Another quorum of bookies may not know that the entry is confirmed.
+    reader.note_confirmed(Some(last));
     let last = reader.read(last..=last).next().await.transpose()?;
     Ok(last.map_or(0, |last| last.header().length))
 }

@@ -51,8 +51,7 @@ class Append(BaseAppend):
         The callbacks of a writer run one at a time, in the order in which they were added, and its `flush` and `close`
         wait for them. An exception is logged. The call waits while 32,768 callbacks are queued.
         """
-        if not callable(callback):
-            raise _convert.wrong_type("callback", "a function", callback)
+        _convert.check_callback(callback)
         self._writer._callbacks.add(self.exception, lambda: callback(self))
 
     def _wait(self, deadline: float) -> None:
@@ -79,9 +78,10 @@ class LogWriter(BaseWriter):
         return append.position
 
     def submit(self, record: Buffer, *, wait: bool = True, timeout: Timeout = None) -> Append:
-        """Sends a record without waiting for its confirmation. If it raises, nothing was appended.
+        """Sends a record without waiting for its confirmation.
 
-        It waits while the client's budget is full, or raises `BudgetFull` if `wait` is false.
+        It waits while the client's budget is full, or raises `BudgetFull` if `wait` is false. After an `Error` or a
+        timeout, nothing was appended. After the exception of a signal handler, such as Ctrl-C, it may have been.
         """
         return self._submit(record, wait, math.inf if timeout is None else deadline_after(timeout))
 

@@ -1,9 +1,12 @@
 """Runs the callbacks of a blocking writer's appends, one at a time, in a thread that ends when it is idle."""
 
+import contextlib
 import logging
+import math
 import os
 import threading
 import time
+import weakref
 from collections import deque
 from collections.abc import Callable
 
@@ -24,42 +27,47 @@ class Callbacks:
         # Each entry waits for an append, and then runs its callback.
         self._queue: deque[tuple[Callable[[], object], Callable[[], object]]] = deque()
         self._has_thread = False
-        self._is_calling = False
+        # The thread holds it during a callback, and `stop_all` from then on.
+        self._calling = threading.Lock()
+        self._is_stopped = False
         self._finished = 0
         self.added = 0
 
     def add(self, wait: Callable[[], object], callback: Callable[[], object]) -> None:
         if os.getpid() != self._process:
             raise _errors.of_code(_errors.Code.FORKED)
-        self.wait(self.added - _CALLBACKS_MAX, float("inf"))
+        self.wait(self.added - _CALLBACKS_MAX, math.inf)
         with self._changed:
+            if not self._has_thread:
+                _RUNNING[id(self)] = self
+                threading.Thread(target=self._run, name=_THREAD_NAME, daemon=True).start()
+                self._has_thread = True
             self._queue.append((wait, callback))
             self.added += 1
             self._changed.notify_all()
-            if not self._has_thread:
-                threading.Thread(target=self._run, name=_THREAD_NAME, daemon=True).start()
-                self._has_thread = True
 
     def wait(self, count: int, deadline: float) -> None:
-        """Waits until a number of callbacks have finished, unless the caller is a callback or a forked child."""
-        if self._finished >= count or os.getpid() != self._process or threading.current_thread().name == _THREAD_NAME:
+        """Waits until a number of callbacks have finished, unless the caller is a callback, or none will run."""
+        if self._finished >= count or not self._may_run() or threading.current_thread().name == _THREAD_NAME:
             return
         with self._changed:
-            while (finished := self._finished) < count:
+            finished, stalled_at = self._finished, time.monotonic() + self._patience
+            while self._finished < count:
+                if self._finished > finished:
+                    finished, stalled_at = self._finished, time.monotonic() + self._patience
                 if time.monotonic() >= deadline:
                     raise TimeoutError("the timeout has expired")
-                # The wait for an append has its own deadline.
-                was_calling, patient_until = self._is_calling, time.monotonic() + self._patience
-                self._changed.wait_for(
-                    lambda: self._finished > finished,
-                    seconds_until(min(deadline, patient_until)),
-                )
-                if self._finished == finished and was_calling and time.monotonic() >= patient_until:
+                if time.monotonic() >= stalled_at:
                     message = f"no callback of the writer has finished for {self._patience:g} s; none may block"
                     raise _errors.create(_errors.Code.TIMED_OUT, message)
+                self._changed.wait(seconds_until(min(deadline, stalled_at)))
+
+    def _may_run(self) -> bool:
+        # A green thread continues in a forked child.
+        return not self._is_stopped and os.getpid() == self._process
 
     def _run(self) -> None:
-        while self._has_work():
+        while self._may_run() and self._has_work():
             self._run_next()
 
     def _has_work(self) -> bool:
@@ -69,13 +77,26 @@ class Callbacks:
 
     def _run_next(self) -> None:
         wait, callback = self._queue.popleft()
-        try:
+        with contextlib.suppress(Exception):
             wait()
-            self._is_calling = True
-            callback()
-        except BaseException:
-            logging.getLogger("inkfast").exception("the callback of an append has failed")
+        with self._calling:
+            try:
+                if self._may_run():
+                    callback()
+            except BaseException:
+                logging.getLogger("inkfast").exception("the callback of an append has failed")
         with self._changed:
-            self._is_calling = False
             self._finished += 1
             self._changed.notify_all()
+
+
+_RUNNING: "weakref.WeakValueDictionary[int, Callbacks]" = weakref.WeakValueDictionary()
+
+
+def stop_all(deadline: float) -> None:
+    """Waits for the running callbacks, and starts no more. The interpreter aborts if one holds the lock of a stream."""
+    running = [it for reference in _RUNNING.valuerefs() if (it := reference()) and it._may_run()]
+    for callbacks in running:
+        callbacks._is_stopped = True
+    for callbacks in running:
+        callbacks._calling.acquire(timeout=seconds_until(deadline))

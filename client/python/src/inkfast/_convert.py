@@ -1,5 +1,6 @@
 """Checks arguments, and converts them for the native library. ctypes alone would silently wrap a number around."""
 
+import inspect
 import operator
 import os
 from collections.abc import Callable
@@ -46,6 +47,11 @@ def unix_microseconds(name: str, time: Time) -> int:
     if not 0 <= seconds * 1000 < _LIMIT:
         raise ValueError(f"{name} must be at least 0 and less than 2**63 milliseconds")
     return min(round(seconds * 1_000_000), _LIMIT - 1)
+
+
+def check_callback(callback: object) -> None:
+    if not callable(callback) or inspect.iscoroutinefunction(callback):
+        raise TypeError("a callback must be a plain function, and not a coroutine function")
 
 
 def flag(name: str, value: bool) -> int:

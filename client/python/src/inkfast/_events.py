@@ -4,9 +4,11 @@ import atexit
 import contextlib
 import logging
 import os
+import sys
 import threading
 
-from ._calls import call, run
+from . import _callbacks
+from ._calls import call, deadline_after, run
 from ._errors import Error
 from ._native import Handle, lib
 from ._reader import BaseReader, parse_records
@@ -53,13 +55,23 @@ def start() -> None:
     new = _Forwarder()
     if _forwarders.setdefault(os.getpid(), new) is new:
         new.start()
+        # A forked child of `multiprocessing` runs only its own exit handlers.
+        if (util := sys.modules.get("multiprocessing.util")) and util.process.parent_process():
+            util.Finalize(None, _report, exitpriority=0)
 
 
 # It runs after the handlers that the program registers later, which may close writers.
 @atexit.register
 def _on_exit() -> None:
-    if forwarder := _forwarders.get(os.getpid()):
-        forwarder.stop()
+    _callbacks.stop_all(deadline_after(_EXIT_TIMEOUT))
+    _report()
+
+
+def _report() -> None:
+    """Logs the last messages, and the records that the exit may lose."""
+    if (forwarder := _forwarders.pop(os.getpid(), None)) is None:
+        return
+    forwarder.stop()
     for reference in WRITERS.valuerefs():
         with contextlib.suppress(Error):
             if (writer := reference()) and (status := writer.status()).unconfirmed_records and not status.is_closed:

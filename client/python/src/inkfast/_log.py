@@ -16,6 +16,8 @@ T = TypeVar("T")
 W = TypeVar("W", bound=BaseWriter)
 C = TypeVar("C", bound=BaseConsumer)
 
+_YEAR_10000_US = 253_402_300_800_000_000
+
 
 class BaseLog(Generic[W, C]):
     _writer_type: type[W]
@@ -140,6 +142,8 @@ class BaseLog(Generic[W, C]):
     def _trim_older(self, time: Time, *, timeout: Timeout = None) -> Operation[int]:
         """Deletes the segments whose records are all older than a time. Returns the first remaining position."""
         time_us = _convert.unix_microseconds("time", time)
+        if time_us > _YEAR_10000_US:
+            raise ValueError("time is beyond the year 9999: pass seconds, not milliseconds")
         return self._call(field("first"), lib.inkfast_trim_older_us, time_us, timeout=timeout)
 
     def _roll(self, *, timeout: Timeout = None) -> Operation[int]:

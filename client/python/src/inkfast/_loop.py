@@ -3,6 +3,7 @@
 import asyncio
 import functools
 import math
+import sys
 import time
 import weakref
 from collections.abc import Callable, Coroutine
@@ -62,6 +63,19 @@ async def run(operation: Operation[T]) -> T:
         return value
     finally:
         operation.close()
+
+
+async def exception_around_loop() -> BaseException | None:
+    """Returns the exception that the code which runs the event loop is handling."""
+    loop = asyncio.get_running_loop()
+    future: asyncio.Future[BaseException | None] = loop.create_future()
+
+    def look() -> None:
+        if not future.done():
+            future.set_result(sys.exc_info()[1])
+
+    loop.call_soon(look)
+    return await future
 
 
 def awaitable(operation: Callable[P, Operation[T]]) -> Callable[P, Coroutine[Any, Any, T]]:

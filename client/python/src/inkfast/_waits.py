@@ -6,6 +6,7 @@ only a few threads get their own. The others wait for a lock, which a dispatchin
 
 import contextlib
 import functools
+import inspect
 import math
 import os
 import select
@@ -38,19 +39,23 @@ class _Waits:
     def __init__(self) -> None:
         # A slot is None until its queue is needed.
         self._idle: list[Queue | None] = [None] * _OWN_QUEUES_MAX
-        self._of_main: list[Queue | None] = []
+        self._reserved: list[Queue | None] = []
         self._shared = Queue()
+        self._native_thread = threading.get_native_id()
         # The thread that starts the dispatcher acquires it.
         self._has_dispatcher = threading.Lock()
 
     def wait(self, call: int, deadline: float) -> None:
-        # The main thread never needs the dispatcher, which no longer runs while the interpreter exits.
-        is_main = threading.get_ident() == threading.main_thread().ident
-        slots = self._of_main if is_main else self._idle
+        # The dispatcher no longer runs while the interpreter exits, and a green one only in its own native thread.
+        is_green = not inspect.isbuiltin(threading.get_ident)
+        needs_own = threading.get_ident() == threading.main_thread().ident or (
+            is_green and threading.get_native_id() != self._native_thread
+        )
+        slots = self._reserved if needs_own else self._idle
         try:
             queue = slots.pop()
         except IndexError:
-            if not is_main:
+            if not needs_own:
                 return self._wait_for_dispatcher(call, deadline)
             queue = None
         try:

@@ -20,7 +20,7 @@ from ._confirmations import Confirmations
 from ._convert import Buffer
 from ._errors import Code, Error
 from ._log import BaseCursor, BaseLog
-from ._loop import awaitable, run, until
+from ._loop import awaitable, exception_around_loop, run, until
 from ._native import lib
 from ._reader import BaseConsumer, BaseReader, parse_leaders, parse_records
 from ._values import Leader, Record
@@ -59,8 +59,7 @@ class Append(BaseAppend):
 
     def add_done_callback(self, callback: Callable[[Append], object]) -> None:
         """Has the event loop call a function with this append once it is `done`. `flush` and `close` wait for that."""
-        if not callable(callback):
-            raise _convert.wrong_type("callback", "a function", callback)
+        _convert.check_callback(callback)
 
         async def report() -> None:
             with contextlib.suppress(Error):
@@ -106,7 +105,7 @@ class LogWriter(BaseWriter):
         return await (await self._submit(record, True, deadline))._result(deadline)
 
     async def submit(self, record: Buffer, *, wait: bool = True, timeout: Timeout = None) -> Append:
-        """Sends a record without waiting for its confirmation. If it raises or is cancelled, nothing was appended.
+        """Sends a record without waiting for its confirmation. If it fails or is cancelled, nothing was appended.
 
         It waits while the client's budget is full, or raises `BudgetFull` if `wait` is false.
         """
@@ -190,6 +189,10 @@ class LogWriter(BaseWriter):
         return self
 
     async def __aexit__(self, error_type: object, error: object = None, *_: object) -> None:
+        if isinstance(error, asyncio.CancelledError):
+            # After `sys.exit` in a signal handler or another task, `asyncio.run` cancels all tasks.
+            with contextlib.suppress(asyncio.CancelledError):
+                error = await exception_around_loop() or error
         await self._with_callbacks(self._exit(error or error_type), math.inf)
 
 

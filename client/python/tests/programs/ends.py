@@ -1,5 +1,6 @@
 """Submits 5,000 records, and ends in some way. Arguments: a log, the way, and the process id of the cluster."""
 
+import asyncio
 import logging
 import os
 import signal
@@ -7,10 +8,24 @@ import sys
 from pathlib import Path
 
 import inkfast
+import inkfast.aio
 
 name, how, cluster = sys.argv[1], sys.argv[2], int(sys.argv[3])
 logging.basicConfig(stream=sys.stdout)
 logging.getLogger("inkfast").addFilter(lambda message: "unconfirmed" in message.getMessage())
+
+
+async def exit_from_a_signal_handler():
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+    async with await (await inkfast.aio.connect()).log(name).take_over() as writer:
+        for _ in range(5000):
+            await writer.submit(b"x")
+        asyncio.get_running_loop().call_soon(signal.raise_signal, signal.SIGTERM)
+        await writer.closed()
+
+
+if how == "exit_around_loop":
+    asyncio.run(exit_from_a_signal_handler())
 writer = inkfast.connect().log(name).take_over()
 if how != "exit_in_block":
     os.kill(cluster, signal.SIGSTOP)

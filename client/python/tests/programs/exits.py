@@ -16,10 +16,20 @@ def append_forever(writer):
             append.result()
 
 
+def report_forever(writer):
+    while True:
+        writer.submit(b"x").add_done_callback(lambda append: print(append.position))
+
+
 def with_threads():
     log = inkfast.connect().log(name)
     writer = log.take_over(announce=b"here")
-    for target, argument in [(append_forever, writer), (list, log.tail_new()), (list, log.leaders())]:
+    for target, argument in [
+        (append_forever, writer),
+        (report_forever, writer),
+        (list, log.tail_new()),
+        (list, log.leaders()),
+    ]:
         threading.Thread(target=target, args=(argument,), daemon=True).start()
     tail = log.tail(writer.start + count)
     next(tail)

@@ -15,7 +15,11 @@ with inkfast.connect() as client:
     log = client.log(sys.argv[1])
     with log.take_over() as writer:
         # These wait for records that only the other green threads can append.
-        readers = [gevent.spawn(log.tail(position).next) for position in range(100)]
+        readers = [gevent.spawn(log.tail(position).next) for position in range(7)]
+        gevent.idle()
+        # All queues are in use now, and this call comes from another native thread.
+        gevent.get_hub().threadpool.apply(log.info)
+        readers += [gevent.spawn(log.tail(position).next) for position in range(7, 100)]
         gevent.idle()
         assert len(os.listdir("/proc/self/fd")) < 60
         appenders = [gevent.spawn(writer.append, b"green") for _ in range(100)]

@@ -1,21 +1,55 @@
 package io.inkfast;
 
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.TimeoutException;
 
 /** A record that has a position and was sent, but may not be confirmed yet. */
 public final class Append {
+    /** A record with a callback takes at least this many bytes of the budget, as in the native library. */
+    private static final int COST_MIN = 1024;
+    /** Only a callback can retain the record. */
+    private static final int COST_WITHOUT_CALLBACK = 64;
+
     private final long position;
-    /** What the record takes of the budget. */
-    final int cost;
+    private final int length;
+    /** What the append takes of the budget between {@link #settle} and {@link #deliver}. */
+    int cost;
     /** Completed by the dispatcher. No user code depends on it. */
     private final CompletableFuture<Void> settled = new CompletableFuture<>();
-    private final CompletableFuture<Long> confirmed = new CompletableFuture<>();
+    private final CompletableFuture<Long> confirmed = new Confirmed();
     /** Set before either future is completed. Null if the record is confirmed. */
     private InkfastException error;
 
-    Append(long position, int cost) {
+    /** A thread that waits for a plain future also runs its callbacks, which a flush would then not wait for. */
+    private static final class Confirmed extends CompletableFuture<Long> {
+        @Override
+        public Long get() throws InterruptedException, ExecutionException {
+            done().get();
+            return super.get();
+        }
+
+        @Override
+        public Long get(long timeout, TimeUnit unit) throws InterruptedException, ExecutionException, TimeoutException {
+            done().get(timeout, unit);
+            return super.get();
+        }
+
+        @Override
+        public Long join() {
+            done().join();
+            return super.join();
+        }
+
+        private CompletableFuture<?> done() {
+            return handle((position, error) -> null);
+        }
+    }
+
+    Append(long position, int length) {
         this.position = position;
-        this.cost = cost;
+        this.length = length;
     }
 
     /** Returns the position that the record has if it is confirmed. */
@@ -49,6 +83,7 @@ public final class Append {
 
     void settle(InkfastException outcome) {
         error = outcome;
+        cost = confirmed.getNumberOfDependents() == 0 ? COST_WITHOUT_CALLBACK : Math.max(length, COST_MIN);
         settled.complete(null);
     }
 

@@ -97,6 +97,7 @@ public final class Config {
      * needed, and that also takes the tasks that the executor rejects. The futures of one writer keep their order.
      *
      * <p>A blocking {@code flush} or {@code close} waits for the executor. In its threads, use the asynchronous forms.
+     * Close the writers before {@code shutdownNow}: a task that the executor drops leaves futures incomplete.
      */
     public Config withExecutor(Executor executor) {
         return new Config(options, new Callbacks(Objects.requireNonNull(executor, "executor")));

@@ -8,9 +8,6 @@ import java.util.Queue;
  * oldest append serves all. That call keeps the writer reachable.
  */
 final class Confirmations {
-    /** A record takes at least this many bytes of the budget, as in the native library. */
-    private static final int COST_MIN = 1024;
-
     private final Handle writer;
     private final long epoch;
     /** The appends without an outcome, in the order of their positions. */
@@ -29,7 +26,7 @@ final class Confirmations {
 
     /** Adds an append. The caller must have held this object's monitor since before it got the position. */
     synchronized Append add(long position, int length) {
-        var append = new Append(position, Math.max(length, COST_MIN));
+        var append = new Append(position, length);
         pending.add(append);
         end = position + 1;
         if (!isAsking) {

@@ -99,7 +99,13 @@ final class Handle {
             }
         };
         // The action refers to this handle, and so keeps it reachable.
-        dispatcher.watch(call, promise, () -> barrier.apply(call).thenRunAsync(deliver, this.callbacks));
+        dispatcher.watch(call, promise, () -> barrier.apply(call)
+                .thenRunAsync(deliver, this.callbacks)
+                .whenComplete((done, noThread) -> {
+                    if (noThread != null) {
+                        promise.completeExceptionally(noThread);
+                    }
+                }));
         return promise;
     }
 

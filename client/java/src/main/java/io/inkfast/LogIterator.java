@@ -53,8 +53,12 @@ public sealed class LogIterator<T> implements Iterator<T>, Iterable<T>, AutoClos
     }
 
     /**
-     * Returns a future with the items that have arrived, without blocking: at least one, or none at the end. Cancelling
-     * this future, or its timeout, loses no item.
+     * Returns a future with the items that have arrived, without blocking: at least one, or none at the end.
+     *
+     * <p>If {@code cancel} or {@code orTimeout} ends the future, it has taken no item. Otherwise you must process its
+     * items, also after {@code cancel} has returned false, or a {@code get} has timed out.
+     *
+     * @throws IllegalStateException if the previous future is not done
      */
     public final CompletableFuture<List<T>> nextBatchAsync() {
         return prefetch.nextBatch(convert);

@@ -30,6 +30,7 @@ final class Prefetch {
     /** The position of a seek that the native reader has not been told yet. */
     private long seekTo = NONE;
     private boolean hasEnded;
+    private CompletableFuture<?> lastBatch;
     /** A consumer's position after the last item that was handed out. */
     private long position;
 
@@ -73,8 +74,12 @@ final class Prefetch {
     }
 
     /** Returns a future for the user, with all items that are ready once there is one; none at the end. */
-    <T> CompletableFuture<List<T>> nextBatch(Function<Item, T> convert) {
+    synchronized <T> CompletableFuture<List<T>> nextBatch(Function<Item, T> convert) {
+        if (lastBatch != null && !lastBatch.isDone()) {
+            throw new IllegalStateException("wait for the previous batch, or cancel it, before you request the next");
+        }
         var promise = new Promise<List<T>>();
+        lastBatch = promise;
         var waiter = new Runnable() {
             @Override
             public void run() {

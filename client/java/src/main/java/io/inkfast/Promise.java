@@ -30,16 +30,25 @@ final class Promise<T> extends CompletableFuture<T> {
 
     @Override
     public boolean complete(T value) {
-        return claim() && super.complete(value);
+        return claimOrAwait() && super.complete(value);
     }
 
     @Override
     public boolean completeExceptionally(Throwable error) {
-        return claim() && super.completeExceptionally(error);
+        return claimOrAwait() && super.completeExceptionally(error);
     }
 
     @Override
     public boolean cancel(boolean mayInterrupt) {
-        return claim() ? super.cancel(mayInterrupt) : isCancelled();
+        return claimOrAwait() ? super.cancel(mayInterrupt) : isCancelled();
+    }
+
+    /** A future is done after any attempt to complete it. Its claimant needs only a moment, and runs no user code. */
+    private boolean claimOrAwait() {
+        boolean isFirst = claim();
+        while (!isFirst && !isDone()) {
+            Thread.yield();
+        }
+        return isFirst;
     }
 }

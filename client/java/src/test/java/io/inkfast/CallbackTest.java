@@ -2,6 +2,7 @@ package io.inkfast;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNotEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -44,6 +45,18 @@ final class CallbackTest extends ClusterFixture {
     }
 
     @Test
+    void aThreadThatJoinsAFutureDoesNotRunItsCallbacks() throws Exception {
+        LogWriter writer = log.takeOver().run();
+        for (int round = 0; round < count(100, 2000); round++) {
+            var confirmed = writer.append(RECORD).confirmed();
+            var callback = confirmed.thenApply(position -> Thread.currentThread());
+            var joiner = Task.start(confirmed::join);
+            get(joiner);
+            assertNotEquals(joiner.thread, get(callback));
+        }
+    }
+
+    @Test
     void aCallbackCanAppendAndClose() throws Exception {
         try (Client small = Client.connect(config().withUnconfirmedBytes(8 << 10))) {
             LogWriter writer = small.log(log.name()).takeOver().run();
@@ -66,7 +79,7 @@ final class CallbackTest extends ClusterFixture {
             LogWriter writer = small.log(log.name()).takeOver().run();
             var release = block(writer);
             assertThrows(InkfastException.BudgetFull.class, () -> {
-                for (int count = 0; count < 10; count++) {
+                for (int count = 0; count < 100; count++) {
                     writer.append(RECORD).await();
                 }
             });
@@ -126,6 +139,9 @@ final class CallbackTest extends ClusterFixture {
                 consumer.commitAsync();
             }
         }
+        var idle = log.tail(count);
+        idle.nextBatchAsync();
+        assertThrows(IllegalStateException.class, idle::nextBatchAsync);
         writer.seal();
         for (List<LogRecord> batch; !(batch = get(consumer.nextBatchAsync())).isEmpty(); ) {
             read.addAll(batch);
