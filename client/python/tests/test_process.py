@@ -36,7 +36,7 @@ class ProcessTest(TestCase):
     def test_a_successful_exit_closes_the_writer(self):
         for how in "exit_in_block", "exit_around_loop":
             log = self.new_log()
-            self.assertEqual(self.python("tests/programs/ends.py", log.name, how, 0), "")
+            self.assertEqual(self.python("tests/programs/ends.py", log.name, how, 0), "4999\n")
             self.assertEqual((log.end(), log.info().is_open), (5000, False))
 
     def test_unconfirmed_records_are_reported(self):

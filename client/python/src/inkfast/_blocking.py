@@ -34,7 +34,8 @@ class Append(BaseAppend):
         After `timeout` seconds it raises `TimeoutError`, and the append continues. `UnknownOutcome` means that the
         record may be in the log, and any other error of the writer that it is not.
         """
-        self._wait(math.inf if timeout is None else deadline_after(timeout))
+        if timeout is not None or self.position >= self._writer._confirmed_end:
+            self._wait(deadline_after(timeout))
         return self.position
 
     def exception(self, timeout: Timeout = None) -> Error | None:
@@ -73,7 +74,7 @@ class LogWriter(BaseWriter):
     def append(self, record: Buffer, *, timeout: Timeout = None) -> int:
         """Appends a record, and returns its position once it is confirmed. After a timeout, it may be in the log."""
         deadline = deadline_after(timeout)
-        append = self._submit(record, True, deadline)
+        append = self.submit(record, timeout=timeout)
         append._wait(deadline)
         return append.position
 
@@ -83,9 +84,7 @@ class LogWriter(BaseWriter):
         It waits while the client's budget is full, or raises `BudgetFull` if `wait` is false. After an `Error` or a
         timeout, nothing was appended. After the exception of a signal handler, such as Ctrl-C, it may have been.
         """
-        return self._submit(record, wait, math.inf if timeout is None else deadline_after(timeout))
-
-    def _submit(self, record: Buffer, wait: bool, deadline: float) -> Append:
+        deadline = math.inf if timeout is None else deadline_after(timeout)
         data = record if type(record) is bytes else _convert.data("a record", record)
         position = lib.inkfast_append(self._handle.value, 0, data, len(data))
         if position < 0:

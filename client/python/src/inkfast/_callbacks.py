@@ -36,7 +36,7 @@ class Callbacks:
     def add(self, wait: Callable[[], object], callback: Callable[[], object]) -> None:
         if os.getpid() != self._process:
             raise _errors.of_code(_errors.Code.FORKED)
-        self.wait(self.added - _CALLBACKS_MAX, math.inf)
+        self.wait(self.added - _CALLBACKS_MAX, math.inf, are_done=False)
         with self._changed:
             if not self._has_thread:
                 _RUNNING[id(self)] = self
@@ -46,14 +46,24 @@ class Callbacks:
             self.added += 1
             self._changed.notify_all()
 
-    def wait(self, count: int, deadline: float) -> None:
-        """Waits until a number of callbacks have finished, unless the caller is a callback, or none will run."""
-        if self._finished >= count or not self._may_run() or threading.current_thread().name == _THREAD_NAME:
+    def wait(self, count: int, deadline: float, *, are_done: bool = True) -> None:
+        """Waits until a number of callbacks have finished, unless the caller is a callback or a forked child.
+
+        Unless their appends `are_done`, the wait for one of these, which has its own deadline, is no stall.
+        """
+        if self._finished >= count or os.getpid() != self._process or threading.current_thread().name == _THREAD_NAME:
+            return
+        if self._is_stopped:
+            # The caller is a late exit handler.
+            while self._queue:
+                wait, callback = self._queue.popleft()
+                wait()
+                callback()
             return
         with self._changed:
             finished, stalled_at = self._finished, time.monotonic() + self._patience
             while self._finished < count:
-                if self._finished > finished:
+                if self._finished > finished or not (are_done or self._calling.locked()):
                     finished, stalled_at = self._finished, time.monotonic() + self._patience
                 if time.monotonic() >= deadline:
                     raise TimeoutError("the timeout has expired")
@@ -76,13 +86,14 @@ class Callbacks:
             return self._has_thread
 
     def _run_next(self) -> None:
-        wait, callback = self._queue.popleft()
+        # A late exit handler may have emptied the queue.
         with contextlib.suppress(Exception):
-            wait()
+            self._queue[0][0]()
         with self._calling:
+            if not self._may_run():
+                return
             try:
-                if self._may_run():
-                    callback()
+                self._queue.popleft()[1]()
             except BaseException:
                 logging.getLogger("inkfast").exception("the callback of an append has failed")
         with self._changed:

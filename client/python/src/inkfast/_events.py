@@ -56,8 +56,15 @@ def start() -> None:
     if _forwarders.setdefault(os.getpid(), new) is new:
         new.start()
         # A forked child of `multiprocessing` runs only its own exit handlers.
-        if (util := sys.modules.get("multiprocessing.util")) and util.process.parent_process():
-            util.Finalize(None, _report, exitpriority=0)
+        module = sys.modules.get("multiprocessing")
+        if module and module.parent_process() and module.get_start_method(allow_none=True) != "spawn":
+            module.util.Finalize(None, _on_end_of_child, exitpriority=0)
+
+
+def _on_end_of_child() -> None:
+    _report()
+    # Other threads may continue.
+    _forwarders.setdefault(os.getpid(), _Forwarder()).start()
 
 
 # It runs after the handlers that the program registers later, which may close writers.

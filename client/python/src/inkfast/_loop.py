@@ -1,6 +1,7 @@
 """Drives operations in an asyncio event loop, which watches one native queue of finished calls."""
 
 import asyncio
+import contextlib
 import functools
 import math
 import sys
@@ -65,17 +66,20 @@ async def run(operation: Operation[T]) -> T:
         operation.close()
 
 
-async def exception_around_loop() -> BaseException | None:
-    """Returns the exception that the code which runs the event loop is handling."""
+def exception_around_loop() -> asyncio.Future[BaseException | None]:
+    """Returns a future with the exception that the code which runs the event loop is handling."""
     loop = asyncio.get_running_loop()
     future: asyncio.Future[BaseException | None] = loop.create_future()
+    loop.call_soon(lambda: future.set_result(sys.exc_info()[1]))
+    return future
 
-    def look() -> None:
-        if not future.done():
-            future.set_result(sys.exc_info()[1])
 
-    loop.call_soon(look)
-    return await future
+async def despite_cancellation(future: asyncio.Future[T]) -> T:
+    """Waits for a future in a task that was cancelled, and may be cancelled again."""
+    while not future.done():
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.wait([future])
+    return future.result()
 
 
 def awaitable(operation: Callable[P, Operation[T]]) -> Callable[P, Coroutine[Any, Any, T]]:

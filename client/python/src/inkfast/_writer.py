@@ -141,8 +141,7 @@ class BaseWriter:
 
     def _exit(self, error: object) -> Operation[None]:
         """Leaves a `with` block, after an exception or None."""
-        is_success = error is None or (isinstance(error, SystemExit) and error.code in (None, 0))
-        if not is_success or self._handle.is_freed:
+        if not is_success(error) or self._handle.is_freed:
             self.abort()
             return
         try:
@@ -154,6 +153,11 @@ class BaseWriter:
             # A child that exits inside its parent's block has nothing to close.
             if error is None:
                 raise
+
+
+def is_success(error: object) -> bool:
+    """Returns whether a block that has ended with an exception, or with None, has succeeded."""
+    return error is None or (isinstance(error, SystemExit) and error.code in (None, 0))
 
 
 def _status(result: Result) -> WriterStatus:

@@ -20,11 +20,11 @@ from ._confirmations import Confirmations
 from ._convert import Buffer
 from ._errors import Code, Error
 from ._log import BaseCursor, BaseLog
-from ._loop import awaitable, exception_around_loop, run, until
+from ._loop import awaitable, despite_cancellation, exception_around_loop, run, until
 from ._native import lib
 from ._reader import BaseConsumer, BaseReader, parse_leaders, parse_records
 from ._values import Leader, Record
-from ._writer import BaseAppend, BaseWriter
+from ._writer import BaseAppend, BaseWriter, is_success
 
 __all__ = ["Append", "Client", "Consumer", "Cursor", "Log", "LogWriter", "Reader", "connect"]
 
@@ -67,8 +67,9 @@ class Append(BaseAppend):
             callback(self)
 
         task = asyncio.create_task(report())
-        self._writer._callbacks.add(task)
-        task.add_done_callback(self._writer._callbacks.discard)
+        callbacks = self._writer._callbacks
+        callbacks[task] = lambda: callback(self)
+        task.add_done_callback(lambda _: task.cancelled() or callbacks.pop(task))
 
     async def _result(self, deadline: float) -> int:
         writer = self._writer
@@ -94,7 +95,7 @@ class LogWriter(BaseWriter):
     def __init__(self, result: Result, log: str) -> None:
         super().__init__(result, log)
         self._confirmations = Confirmations(self._handle)
-        self._callbacks: set[asyncio.Task[None]] = set()
+        self._callbacks: dict[asyncio.Task[None], Callable[[], object]] = {}
         # It is done when all tasks that wait for the budget have had their turn.
         self._last_turn: asyncio.Future[None] | None = None
         self._queued = 0
@@ -176,6 +177,10 @@ class LogWriter(BaseWriter):
         async def wait() -> None:
             if callbacks:
                 await until(asyncio.ensure_future(asyncio.wait(callbacks)), deadline)
+            # At the end of the program, `asyncio.run` cancels these tasks too.
+            for task in callbacks:
+                if task.cancelled() and (callback := self._callbacks.pop(task, None)):
+                    callback()
 
         try:
             value = await run(operation)
@@ -191,8 +196,10 @@ class LogWriter(BaseWriter):
     async def __aexit__(self, error_type: object, error: object = None, *_: object) -> None:
         if isinstance(error, asyncio.CancelledError):
             # After `sys.exit` in a signal handler or another task, `asyncio.run` cancels all tasks.
-            with contextlib.suppress(asyncio.CancelledError):
-                error = await exception_around_loop() or error
+            cause = await despite_cancellation(exception_around_loop())
+            if cause and is_success(cause):
+                await despite_cancellation(asyncio.create_task(self.__aexit__(None, cause)))
+                return
         await self._with_callbacks(self._exit(error or error_type), math.inf)
 
 

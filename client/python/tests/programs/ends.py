@@ -15,13 +15,24 @@ logging.basicConfig(stream=sys.stdout)
 logging.getLogger("inkfast").addFilter(lambda message: "unconfirmed" in message.getMessage())
 
 
-async def exit_from_a_signal_handler():
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+async def write_until_terminated():
     async with await (await inkfast.aio.connect()).log(name).take_over() as writer:
         for _ in range(5000):
-            await writer.submit(b"x")
+            append = await writer.submit(b"x")
+        append.add_done_callback(lambda it: print(it.position))
         asyncio.get_running_loop().call_soon(signal.raise_signal, signal.SIGTERM)
         await writer.closed()
+
+
+async def exit_from_a_signal_handler():
+    """Cancels its child again, as a task group does."""
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+    child = asyncio.create_task(write_until_terminated())
+    while not child.done():
+        try:
+            await asyncio.wait([child])
+        except asyncio.CancelledError:
+            child.cancel()
 
 
 if how == "exit_around_loop":
@@ -32,8 +43,9 @@ if how != "exit_in_block":
     while any(") T " not in stat.read_text() for stat in Path(f"/proc/{cluster}/task").glob("*/stat")):
         os.sched_yield()
 for _ in range(5000):
-    writer.submit(b"x")
+    append = writer.submit(b"x")
 if how == "exit_in_block":
+    append.add_done_callback(lambda it: print(it.position))
     with writer:
         sys.exit(0)
 elif how == "abort":

@@ -24,26 +24,48 @@ public final class Append {
 
     /** A thread that waits for a plain future also runs its callbacks, which a flush would then not wait for. */
     private static final class Confirmed extends CompletableFuture<Long> {
+        private final CompletableFuture<Void> done = new CompletableFuture<>();
+
+        @Override
+        public boolean complete(Long value) {
+            return wake(super.complete(value));
+        }
+
+        @Override
+        public boolean completeExceptionally(Throwable error) {
+            return wake(super.completeExceptionally(error));
+        }
+
+        @Override
+        public boolean cancel(boolean mayInterrupt) {
+            return wake(super.cancel(mayInterrupt));
+        }
+
         @Override
         public Long get() throws InterruptedException, ExecutionException {
-            done().get();
+            awaited().get();
             return super.get();
         }
 
         @Override
         public Long get(long timeout, TimeUnit unit) throws InterruptedException, ExecutionException, TimeoutException {
-            done().get(timeout, unit);
+            awaited().get(timeout, unit);
             return super.get();
         }
 
         @Override
         public Long join() {
-            done().join();
+            awaited().join();
             return super.join();
         }
 
-        private CompletableFuture<?> done() {
-            return handle((position, error) -> null);
+        private CompletableFuture<?> awaited() {
+            return isDone() ? completedFuture(null) : done;
+        }
+
+        private boolean wake(boolean result) {
+            done.complete(null);
+            return result;
         }
     }
 

@@ -1,6 +1,7 @@
 package io.inkfast;
 
 import java.lang.ref.PhantomReference;
+import java.lang.ref.Reference;
 import java.lang.ref.ReferenceQueue;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
@@ -17,6 +18,7 @@ final class Background {
     /** Null while there is no client. The monitor of the class guards it, and {@link #clients}. */
     private static Background current;
 
+    private final Binding binding = Binding.load();
     private final Events events = new Events();
     private final CompletableFuture<Void> drained = new CompletableFuture<>();
     private final ReferenceQueue<Object> unreachable = new ReferenceQueue<>();
@@ -37,6 +39,7 @@ final class Background {
             if (cleanups.remove(this)) {
                 action.run();
             }
+            Reference.reachabilityFence(binding);
         }
     }
 

@@ -2,6 +2,7 @@ package io.inkfast;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import java.lang.ref.Reference;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
@@ -10,6 +11,7 @@ import java.util.OptionalLong;
 
 /** A native operation, and then its result. Closing it frees the handle, which cancels the operation. */
 final class Call implements AutoCloseable {
+    private final Binding binding = Binding.current();
     private final long id;
     /** Why the binding has given up on the call, or null. */
     private volatile InkfastException failure;
@@ -33,7 +35,7 @@ final class Call implements AutoCloseable {
     }
 
     int code() {
-        return failure == null ? Native.inkfast_wait(id, 0) : Native.INTERNAL;
+        return failure == null ? (int) bound(Native.inkfast_wait(id, 0)) : Native.INTERNAL;
     }
 
     /** Returns the error of a finished call, or null if it has succeeded. */
@@ -63,7 +65,7 @@ final class Call implements AutoCloseable {
     }
 
     long number(String name, int index) {
-        return Native.inkfast_result_number(id, name, index);
+        return bound(Native.inkfast_result_number(id, name, index));
     }
 
     boolean flag(String name) {
@@ -97,17 +99,23 @@ final class Call implements AutoCloseable {
     }
 
     Optional<byte[]> bytes(String name, int index) {
-        long length = Native.inkfast_result_bytes(id, name, index, null, 0);
+        long length = bound(Native.inkfast_result_bytes(id, name, index, null, 0));
         if (length < 0) {
             return Optional.empty();
         }
         byte[] bytes = new byte[Math.toIntExact(length)];
-        Native.inkfast_result_bytes(id, name, index, bytes, length);
+        bound(Native.inkfast_result_bytes(id, name, index, bytes, length));
         return Optional.of(bytes);
     }
 
     @Override
     public void close() {
-        Native.inkfast_free(id);
+        bound(Native.inkfast_free(id));
+    }
+
+    /** Returns the result of a native function, which stays bound until then. */
+    private long bound(long result) {
+        Reference.reachabilityFence(binding);
+        return result;
     }
 }

@@ -23,7 +23,6 @@ public final class Client implements AutoCloseable {
      */
     public static Client connect(Config config) {
         Objects.requireNonNull(config, "config");
-        Native.load();
         var background = Background.acquire();
         var dispatcher = new Dispatcher();
         try {

@@ -13,6 +13,8 @@ import java.util.function.Function;
 final class Dispatcher {
     private record Watch(Call call, Runnable action) {}
 
+    /** The thread refers to the dispatcher, and so keeps it reachable. */
+    private final Binding binding = Binding.current();
     private Map<Long, Watch> watched = new HashMap<>();
     /** 0 while there is no thread. */
     private long queue;

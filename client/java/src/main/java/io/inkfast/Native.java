@@ -1,20 +1,6 @@
 package io.inkfast;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
-import static java.nio.file.StandardOpenOption.WRITE;
-
-import com.sun.jna.Library;
-import com.sun.jna.NativeLibrary;
-import com.sun.jna.Platform;
-import java.io.File;
-import java.io.IOException;
-import java.io.InputStream;
-import java.io.OutputStream;
-import java.nio.file.Files;
-import java.nio.file.Path;
-import java.util.Map;
-
-/** The functions and codes of {@code inkfast.h}. Only this class uses JNA. Call {@link #load} first. */
+/** The functions and codes of {@code inkfast.h}. Call a function only while a {@link Binding} is reachable. */
 final class Native {
     static final String VERSION = "0.1.3";
 
@@ -54,65 +40,7 @@ final class Native {
     static final int LEVEL_WARN = 2;
     static final int LEVEL_INFO = 3;
 
-    /** RTLD_LAZY and RTLD_NODELETE. Threads run the library's destructors when they end, so it must stay mapped. */
-    private static final int OPEN_FLAGS = Platform.isMac() ? 0x81 : 0x1001;
-
-    private static boolean isLoaded;
-
     private Native() {}
-
-    /** Loads the library that INKFAST_LIBRARY names, or else the one in the jar. */
-    static synchronized void load() {
-        if (isLoaded) {
-            return;
-        }
-        String path = System.getenv("INKFAST_LIBRARY");
-        NativeLibrary library = path == null || path.isEmpty() ? openPacked() : open(Path.of(path));
-        // Another version may lack functions, so check it before they are bound.
-        byte[] version = new byte[64];
-        long length = library.getFunction("inkfast_version").invokeLong(new Object[] {version, (long) version.length});
-        checkVersion(new String(version, 0, (int) Math.min(length, version.length), UTF_8), library.getFile());
-        com.sun.jna.Native.register(Native.class, library);
-        // The functions remain bound. For an open library, JNA would keep a thread that refers to this class loader.
-        library.close();
-        isLoaded = true;
-    }
-
-    static void checkVersion(String version, File file) {
-        if (!version.equals(VERSION)) {
-            throw new UnsatisfiedLinkError("the native library " + file + " has version " + version
-                    + ", but the Java binding has version " + VERSION + "; use the same version of both");
-        }
-    }
-
-    private static NativeLibrary open(Path path) {
-        return NativeLibrary.getInstance(
-                path.toAbsolutePath().toString(), Map.of(Library.OPTION_OPEN_FLAGS, OPEN_FLAGS));
-    }
-
-    private static NativeLibrary openPacked() {
-        String platform = System.getProperty("os.name") + "-" + System.getProperty("os.arch");
-        try (InputStream packed = Native.class.getResourceAsStream("/native/" + platform + "/libinkfast_c.so")) {
-            if (packed == null) {
-                throw new IOException("the jar has no library for " + platform);
-            }
-            Path file = Files.createTempFile("libinkfast_c", ".so");
-            try {
-                // Files.copy would replace the private file with a new one.
-                try (OutputStream copy = Files.newOutputStream(file, WRITE)) {
-                    packed.transferTo(copy);
-                }
-                return open(file);
-            } finally {
-                Files.delete(file);
-            }
-        } catch (IOException | UnsatisfiedLinkError cause) {
-            var error = new UnsatisfiedLinkError("cannot load the native library of Inkfast: " + cause.getMessage()
-                    + "; set INKFAST_LIBRARY to the path of libinkfast_c.so");
-            error.initCause(cause);
-            throw error;
-        }
-    }
 
     static native int inkfast_free(long handle);
     static native long inkfast_options_new();

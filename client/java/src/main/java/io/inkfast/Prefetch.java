@@ -66,7 +66,9 @@ final class Prefetch {
             synchronized (this) {
                 // Another thread may have taken the item.
                 if (items.hasRemaining()) {
-                    return removeItem();
+                    Item item = Item.next(items);
+                    position = item.position() + 1;
+                    return item;
                 }
             }
         }
@@ -79,7 +81,6 @@ final class Prefetch {
             throw new IllegalStateException("wait for the previous batch, or cancel it, before you request the next");
         }
         var promise = new Promise<List<T>>();
-        lastBatch = promise;
         var waiter = new Runnable() {
             @Override
             public void run() {
@@ -88,11 +89,13 @@ final class Prefetch {
         };
         promise.whenComplete((batch, error) -> waiters.remove(waiter));
         waiter.run();
+        lastBatch = promise;
         return promise;
     }
 
     private <T> void tryBatch(Promise<List<T>> promise, Function<Item, T> convert, Runnable waiter) {
         List<Item> batch = new ArrayList<>();
+        boolean isClaimed = false;
         try {
             synchronized (this) {
                 // It is added first, because the step can end at any time.
@@ -102,24 +105,27 @@ final class Prefetch {
                     return;
                 }
                 waiters.remove(waiter);
-                if (!promise.claim()) {
+                isClaimed = promise.claim();
+                if (!isClaimed) {
                     return;
                 }
-                while (items.hasRemaining()) {
-                    batch.add(removeItem());
+                // After a lack of memory, the position must not be beyond items that nobody has got.
+                ByteBuffer rest = items.duplicate().order(items.order());
+                while (rest.hasRemaining()) {
+                    batch.add(Item.next(rest));
                 }
+                items = EMPTY;
+                position = batch.isEmpty() ? position : batch.get(batch.size() - 1).position() + 1;
             }
-        } catch (InkfastException error) {
-            promise.completeExceptionally(error);
+        } catch (RuntimeException | Error error) {
+            if (isClaimed || promise.claim()) {
+                promise.deliver(() -> {
+                    throw error;
+                });
+            }
             return;
         }
         promise.deliver(() -> batch.stream().map(convert).toList());
-    }
-
-    private Item removeItem() {
-        Item item = Item.next(items);
-        position = item.position() + 1;
-        return item;
     }
 
     /** Returns the call to wait for, or null if there is an item or the reader has ended. */

@@ -17,8 +17,8 @@ final class ConversionTest {
     @Test
     void theVersionsOfTheJarAndTheLibraryMustMatch() {
         assertEquals(System.getProperty("project.version"), Native.VERSION);
-        Native.load();
-        var error = assertThrows(UnsatisfiedLinkError.class, () -> Native.checkVersion("0.0.7", new File("library")));
+        Binding.load();
+        var error = assertThrows(UnsatisfiedLinkError.class, () -> Binding.checkVersion("0.0.7", new File("library")));
         String message = error.getMessage();
         assertTrue(message.contains("0.0.7") && message.contains(Native.VERSION), message);
     }

@@ -16,6 +16,7 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.Future;
+import java.util.concurrent.TimeUnit;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
@@ -126,11 +127,11 @@ final class ProcessTest extends ClusterFixture {
         public static void main(String[] arguments) throws Exception {
             var loader = deploy(Path.of(arguments[0]));
             eventually("the threads have ended", () -> Usage.now().threads() == 0);
-            // JNA's own thread ends 30 s later.
-            eventually("the loader is collected", () -> {
+            // Threads of JNA and of the JDK linger for a minute, and refer to the loader.
+            while (count(0, 1) == 1 && loader.get() != null) {
                 System.gc();
-                return count(0, 1) == 0 || loader.get() == null;
-            });
+                Thread.sleep(100);
+            }
         }
 
         private static Reference<ClassLoader> deploy(Path config) throws Exception {
@@ -176,7 +177,7 @@ final class ProcessTest extends ClusterFixture {
         Process process = new ProcessBuilder(command)
                 .directory(directory.toFile()).redirectErrorStream(true).redirectOutput(output.toFile()).start();
         try {
-            assertEquals(0, get(process.onExit()).exitValue(), Files.readString(output));
+            assertEquals(0, process.onExit().get(3, TimeUnit.MINUTES).exitValue(), Files.readString(output));
         } finally {
             process.destroyForcibly();
         }
