@@ -8,6 +8,24 @@
   <version>0.1.3</version>
   <name>Inkfast</name>
   <description>The Java client of Inkfast, a replicated log store.</description>
+  <!-- scripts/package replaces the property by the address of the repository. -->
+  <url>${repository.url}</url>
+  <scm>
+    <url>${repository.url}</url>
+    <connection>scm:git:${repository.url}</connection>
+  </scm>
+  <licenses>
+    <license>
+      <name>Apache-2.0</name>
+      <url>https://www.apache.org/licenses/LICENSE-2.0</url>
+    </license>
+  </licenses>
+  <developers>
+    <developer>
+      <name>The Inkfast developers</name>
+      <url>${repository.url}</url>
+    </developer>
+  </developers>
 
   <properties>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
@@ -133,6 +151,54 @@
         <cargo.skip>true</cargo.skip>
         <native.library>${env.INKFAST_LIBRARY}</native.library>
       </properties>
+    </profile>
+    <!-- For scripts/package. The directory has what the jar and the server's jar get, for all platforms. -->
+    <profile>
+      <id>packages</id>
+      <activation>
+        <property><name>packed.directory</name></property>
+      </activation>
+      <properties>
+        <maven.antrun.skip>true</maven.antrun.skip>
+        <cargo.skip>true</cargo.skip>
+      </properties>
+      <build>
+        <resources>
+          <resource><directory>${packed.directory}/library</directory></resource>
+        </resources>
+        <plugins>
+          <plugin>
+            <artifactId>maven-jar-plugin</artifactId>
+            <executions>
+              <execution>
+                <id>server</id>
+                <goals><goal>jar</goal></goals>
+                <configuration>
+                  <classifier>server</classifier>
+                  <classesDirectory>${packed.directory}/server</classesDirectory>
+                  <archive combine.self="override"/>
+                </configuration>
+              </execution>
+            </executions>
+          </plugin>
+          <plugin>
+            <artifactId>maven-source-plugin</artifactId>
+            <version>3.3.1</version>
+            <configuration><excludeResources>true</excludeResources></configuration>
+            <executions>
+              <execution><goals><goal>jar-no-fork</goal></goals></execution>
+            </executions>
+          </plugin>
+          <plugin>
+            <artifactId>maven-javadoc-plugin</artifactId>
+            <version>3.11.2</version>
+            <configuration><doclint>all,-missing</doclint></configuration>
+            <executions>
+              <execution><goals><goal>jar</goal></goals></execution>
+            </executions>
+          </plugin>
+        </plugins>
+      </build>
     </profile>
   </profiles>
 </project>

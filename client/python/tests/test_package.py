@@ -32,6 +32,7 @@ class PackageTest(TestCase):
         bound = {code.name: code.value for code in _errors.Code}
         bound |= {f"OUTCOME_{outcome.name}": outcome.value for outcome in inkfast.Outcome}
         self.assertLessEqual(bound.items(), declared.items())
+        self.assertIn(f'"inkfast-server=={inkfast.__version__}"', (ROOT / "pyproject.toml").read_text())
         self.assertIn(f'#define INKFAST_VERSION "{inkfast.__version__}"', HEADER)
 
     def test_library_of_another_version_is_refused(self):

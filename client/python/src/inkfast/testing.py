@@ -7,6 +7,7 @@ import os
 import selectors
 import shutil
 import subprocess
+import sysconfig
 import tempfile
 import threading
 import time
@@ -34,9 +35,10 @@ class Cluster:
     def __init__(self, *, bookies: int = 3) -> None:
         count = _convert.number("bookies", bookies)
         name = os.environ.get("INKFAST_COMMAND") or "inkfast"
-        command = shutil.which(name)
+        # The script of `inkfast[server]` is on the PATH only if its virtual environment is activated.
+        command = shutil.which(name) or shutil.which(name, path=sysconfig.get_path("scripts"))
         if command is None:
-            raise FileNotFoundError(f"cannot find the command {name}; install Inkfast, or set INKFAST_COMMAND")
+            raise FileNotFoundError(f"cannot find the command {name}; install inkfast[server], or set INKFAST_COMMAND")
         self._lock = threading.Lock()
         self._output = b""
         # The commands without a response so far. A caller may have been interrupted.

@@ -3,11 +3,13 @@ package io.inkfast;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.io.BufferedReader;
+import java.io.FileNotFoundException;
 import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.io.Writer;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.nio.file.attribute.PosixFilePermissions;
 import java.util.Comparator;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
@@ -15,8 +17,9 @@ import java.util.stream.Stream;
 
 /**
  * A local cluster for tests: a process of {@code inkfast start cluster} with a temporary directory, on loopback ports
- * that the system picks. The command is the file that INKFAST_COMMAND names, or else {@code inkfast} on the PATH. The
- * cluster ends with the JVM, even if that is killed.
+ * that the system picks. The command is the file that INKFAST_COMMAND names, or else the one in the jar with the
+ * classifier {@code server}, or else {@code inkfast} on the PATH. The cluster ends with the JVM, even if that is
+ * killed.
  *
  * <p>Bookies are counted from 0. A method that cannot do its work throws {@link UncheckedIOException}.
  */
@@ -65,13 +68,31 @@ public final class TestCluster implements AutoCloseable {
 
     private static Process spawn(Path log, int bookies) throws IOException {
         String named = System.getenv("INKFAST_COMMAND");
-        String command = named == null || named.isEmpty() ? "inkfast" : named;
+        if (named != null && !named.isEmpty()) {
+            return spawn(named, log, bookies);
+        }
+        Path unpacked;
+        try {
+            unpacked = Packed.unpack("inkfast");
+        } catch (FileNotFoundException absent) {
+            return spawn("inkfast", log, bookies);
+        }
+        try {
+            Files.setPosixFilePermissions(unpacked, PosixFilePermissions.fromString("r-x------"));
+            return spawn(unpacked.toString(), log, bookies);
+        } finally {
+            Files.delete(unpacked);
+        }
+    }
+
+    private static Process spawn(String command, Path log, int bookies) throws IOException {
         try {
             return new ProcessBuilder(command, "start", "cluster", "--controlled", "--bookies", String.valueOf(bookies))
                     .redirectError(log.toFile())
                     .start();
         } catch (IOException error) {
-            throw new IOException("cannot run " + command + ": add inkfast to the PATH, or set INKFAST_COMMAND", error);
+            throw new IOException("cannot run " + command + ": depend on the classifier `server` of this artifact, "
+                    + "add inkfast to the PATH, or set INKFAST_COMMAND", error);
         }
     }
 
