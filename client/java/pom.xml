@@ -33,6 +33,7 @@
     <jna.version>5.18.1</jna.version>
     <cargo.target>${project.basedir}/../../target</cargo.target>
     <cargo.skip>false</cargo.skip>
+    <pack.skip>false</pack.skip>
     <native.library>${cargo.target}/release/libinkfast_c.so</native.library>
   </properties>
 
@@ -74,11 +75,21 @@
             <phase>process-resources</phase>
             <goals><goal>run</goal></goals>
             <configuration>
+              <skip>${pack.skip}</skip>
               <target>
                 <copy file="${native.library}" overwrite="true"
                       tofile="${project.build.outputDirectory}/native/${os.name}-${os.arch}/libinkfast_c.so"/>
                 <copy file="../../LICENSE" todir="${project.build.outputDirectory}/META-INF"/>
-                <!-- For programs that are run without Maven. -->
+              </target>
+            </configuration>
+          </execution>
+          <execution>
+            <!-- For programs that are run without Maven. -->
+            <id>write-class-path</id>
+            <phase>process-resources</phase>
+            <goals><goal>run</goal></goals>
+            <configuration>
+              <target>
                 <echo file="${project.build.directory}/jna.classpath" message="${net.java.dev.jna:jna:jar}"/>
               </target>
             </configuration>
@@ -159,7 +170,7 @@
         <property><name>packed.directory</name></property>
       </activation>
       <properties>
-        <maven.antrun.skip>true</maven.antrun.skip>
+        <pack.skip>true</pack.skip>
         <cargo.skip>true</cargo.skip>
       </properties>
       <build>

@@ -20,14 +20,17 @@ import inkfast
 PAGE_BYTES = 4096
 # The header of the WAL, and that of each frame: its page, and the number of all pages if it ends a transaction.
 WAL_HEADER_BYTES, FRAME = 32, struct.Struct(">II16x")
-# A record has its flags and the number of all pages, and then some pages, each after its number.
-RECORD, PAGE = struct.Struct(">BI"), struct.Struct(f">I{PAGE_BYTES}s")
+# A record has MAGIC, its flags and the number of all pages, and then some pages, each after its number.
+RECORD, PAGE = struct.Struct(">4sBI"), struct.Struct(f">I{PAGE_BYTES}s")
+MAGIC = b"SQL1"
 # A transaction, or a snapshot of all pages, takes the records from FIRST to LAST.
 FIRST, LAST, SNAPSHOT = 1, 2, 4
 RECORD_PAGES_MAX = 256
 CHECKPOINT_BYTES = 4 << 20
 # A snapshot is due when the log has grown by this much, and by twice the size of the database.
 SNAPSHOT_BYTES = 4 << 20
+# No other connection can see a commit before it is confirmed, and only this class empties the WAL.
+PRAGMAS = {"page_size": PAGE_BYTES, "locking_mode": "exclusive", "journal_mode": "wal", "wal_autocheckpoint": 0}
 
 
 class Replica:
@@ -52,7 +55,7 @@ class Replica:
                 self.position, self.needs_snapshot = trimmed.first, True
 
     def apply(self, record: inkfast.Record) -> None:
-        flags, page_count = RECORD.unpack_from(record.data)
+        _, flags, page_count = RECORD.unpack_from(record.data)
         if flags & FIRST:
             # A primary that crashed may have left the beginning of a transaction.
             self.parts = []
@@ -77,12 +80,15 @@ class Database:
     def __init__(self, config: str | Path, log: str, name: str, directory: str | None = None, lease: float = 5) -> None:
         """Follows a log as a standby, and returns when this instance has become the primary."""
         self.lock = threading.RLock()
-        self.is_closed = False
+        self.is_closed = self.is_ahead = self.is_own_statement = False
         with contextlib.ExitStack() as resources:
             path = Path(resources.enter_context(tempfile.TemporaryDirectory(dir=directory)), "cache.db")
             # It stays open: closing any descriptor of the file would release SQLite's locks.
             self.file = resources.enter_context(path.open("w+b"))
             self.log = resources.enter_context(inkfast.connect(config)).log(log)
+            with contextlib.suppress(inkfast.NotFound, inkfast.Trimmed), self.log.read() as records:
+                if (first := records.next()) and not first.data.startswith(MAGIC):
+                    raise ValueError(f"the log {log} holds something other than a database")
             replica = Replica(self.file)
             with following(config, log, replica):
                 self.writer = self.log.campaign(name.encode(), lease=lease)
@@ -91,43 +97,42 @@ class Database:
                 raise RuntimeError("the log has no snapshot: only its primary may trim it")
             self.file.flush()
             self.bytes_since_snapshot = replica.bytes_since_snapshot
-            self.sql = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
-            resources.callback(self.sql.close)
-            # No other connection can see a commit before it is confirmed, and only this class empties the WAL.
-            pragmas = f"page_size={PAGE_BYTES} locking_mode=exclusive journal_mode=wal wal_autocheckpoint=0"
-            for pragma in [*pragmas.split(), "synchronous=off", "foreign_keys=on", "schema_version"]:
-                self.sql.execute(f"pragma {pragma}").fetchall()
+            self._sql = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
+            resources.callback(self._sql.close)
+            for pragma, value in (PRAGMAS | {"synchronous": "off", "foreign_keys": "on"}).items():
+                self.execute_own(f"pragma {pragma}={value}")
+            # The first read creates the WAL.
+            self.execute_own("pragma schema_version")
+            self._sql.set_authorizer(self.authorize)
             self.wal = resources.enter_context(open(f"{path}-wal", "rb", buffering=0))
-            self.shipped, self.wal_header = WAL_HEADER_BYTES, b""
+            self.shipped = WAL_HEADER_BYTES
             self.resources = resources.pop_all()
 
     @contextlib.contextmanager
     def transaction(self) -> Iterator[sqlite3.Cursor]:
         """Commits at the end of the block, and waits until that is confirmed. An exception rolls back."""
         with self.lock:
-            if self.is_closed:
+            if not self.is_closed and self._sql.in_transaction:
+                raise RuntimeError("transactions cannot be nested: use the cursor of the block")
+            if self.is_closed or self.is_ahead:
+                self.discard()
                 raise inkfast.Closed("the database is closed: create a new one")
-            if self.sql.in_transaction:
-                raise RuntimeError("transactions cannot be nested")
-            with self.closing_on_error():
-                self.maintain()
+            # It stays set if anything, even Ctrl-C, comes between a local commit and its confirmation.
+            self.is_ahead = True
             try:
-                with self.sql, contextlib.closing(self.sql.execute("begin")) as cursor:
-                    yield cursor
-                    if not self.sql.in_transaction:
-                        raise RuntimeError("a statement has committed the transaction, or rolled it back")
-            except BaseException:
-                with self.closing_on_error():
-                    if self.read_commits()[0]:
-                        raise RuntimeError("a failed transaction has committed locally") from None
-                raise
-            with self.closing_on_error():
-                pages, page_count = self.read_commits()
-                if pages:
-                    self.append(0, page_count, len(pages), pages.items())
-                else:
-                    # What the transaction has read is current only if no other primary has taken over.
-                    self.writer.ensure_linearizable()
+                self.maintain()
+                self.execute_own("begin")
+                try:
+                    with contextlib.closing(self._sql.cursor()) as cursor:
+                        yield cursor
+                    self.execute_own("commit")
+                except Exception:
+                    self.roll_back()
+                    raise
+                self.ship()
+            finally:
+                if self.is_ahead:
+                    self.discard()
 
     def query(self, statement: str, parameters: Sequence[object] = ()) -> list[Any]:
         """Returns rows that reflect every confirmed commit, of any primary, and no other."""
@@ -136,26 +141,49 @@ class Database:
 
     def close(self) -> None:
         """Steps down, and deletes the local file."""
-        with self.lock, self.resources, contextlib.suppress(inkfast.Error):
-            self.is_closed = True
+        with self.lock, contextlib.suppress(inkfast.Error):
             self.writer.close()
+        self.discard()
 
-    @contextlib.contextmanager
-    def closing_on_error(self) -> Iterator[None]:
-        try:
-            yield
-        except BaseException:
-            # The local file may be ahead of the log.
+    def discard(self) -> None:
+        with self.lock:
             self.is_closed = True
             self.resources.close()
-            raise
+
+    def authorize(self, action: int, name: str | None, *_: object) -> int:
+        """Denies the statements that could commit or move pages without this class."""
+        is_reserved = action in (sqlite3.SQLITE_TRANSACTION, sqlite3.SQLITE_ATTACH) or (
+            action == sqlite3.SQLITE_PRAGMA and str(name).lower() in [*PRAGMAS, "wal_checkpoint"]
+        )
+        return sqlite3.SQLITE_DENY if is_reserved and not self.is_own_statement else sqlite3.SQLITE_OK
+
+    def execute_own(self, statement: str) -> list[Any]:
+        self.is_own_statement = True
+        try:
+            # The comment keeps a caller's statement from matching this one in the cache, which skips `authorize`.
+            return self._sql.execute(f"{statement} /* own */").fetchall()
+        finally:
+            self.is_own_statement = False
+
+    def ship(self) -> None:
+        """Waits until the last local commit is confirmed."""
+        pages, page_count = self.read_commits()
+        if pages:
+            self.append(0, page_count, len(pages), pages.items())
+        else:
+            # What the transaction has read is current only if no other primary has taken over.
+            self.writer.ensure_linearizable()
+        self.is_ahead = False
+
+    def roll_back(self) -> None:
+        if self._sql.in_transaction:
+            self.execute_own("rollback")
+        # After `insert or rollback`, each further statement of the block has committed by itself.
+        if not self.read_commits()[0]:
+            self.ship()
 
     def read_commits(self) -> tuple[dict[int, bytes], int]:
         """Returns the pages that were committed since the last call, and the number of all pages."""
-        header = os.pread(self.wal.fileno(), WAL_HEADER_BYTES, 0)
-        if self.shipped > WAL_HEADER_BYTES and header != self.wal_header:
-            raise RuntimeError("a statement has checkpointed the database, which only this class may do")
-        self.wal_header = header
         self.wal.seek(self.shipped)
         frames, start = self.wal.readall(), self.shipped
         pages: dict[int, bytes] = {}
@@ -174,7 +202,7 @@ class Database:
         remaining = iter(pages)
         for start in range(0, count, RECORD_PAGES_MAX):
             end = min(start + RECORD_PAGES_MAX, count)
-            header = RECORD.pack(flags | FIRST * (start == 0) | LAST * (end == count), page_count)
+            header = RECORD.pack(MAGIC, flags | FIRST * (start == 0) | LAST * (end == count), page_count)
             self.writer.submit(b"".join([header, *(PAGE.pack(*next(remaining)) for _ in range(start, end))]))
         self.writer.flush()
         self.bytes_since_snapshot += count * PAGE.size
@@ -184,8 +212,8 @@ class Database:
         size = os.fstat(self.file.fileno()).st_size
         needs_snapshot = self.bytes_since_snapshot > max(SNAPSHOT_BYTES, 2 * size)
         if needs_snapshot or os.fstat(self.wal.fileno()).st_size > CHECKPOINT_BYTES:
-            if self.sql.execute("pragma wal_checkpoint(truncate)").fetchone()[0]:
-                raise RuntimeError("the checkpoint is incomplete")
+            if self.read_commits()[0] or self.execute_own("pragma wal_checkpoint(truncate)")[0][0]:
+                raise RuntimeError("the connection was used outside a transaction")
             self.shipped = WAL_HEADER_BYTES
         if needs_snapshot:
             # A trim deletes only whole segments, so the snapshot starts a new one.

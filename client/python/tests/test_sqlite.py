@@ -68,14 +68,32 @@ class SqliteTest(TestCase):
     def test_statements_after_an_implicit_rollback_are_not_replicated(self):
         database = self.open()
         database.query("create table numbers (n primary key)")
-        with self.assertRaisesRegex(RuntimeError, "committed locally"), database.transaction() as sql:
+        with self.assertRaisesRegex(sqlite3.OperationalError, "no transaction"), database.transaction() as sql:
             sql.execute("insert into numbers values (1)")
             self.assertRaises(sqlite3.IntegrityError, sql.execute, "insert or rollback into numbers values (1)")
             sql.execute("insert into numbers values (2)")
         self.assertRaises(inkfast.Closed, database.query, "select 1")
         self.assertEqual(self.open().query("select n from numbers"), [])
 
+    def test_an_interrupt_after_the_local_commit_closes_the_database(self):
+        database = self.open()
+        with mock.patch.object(database, "ship", side_effect=KeyboardInterrupt):
+            self.assertRaises(KeyboardInterrupt, database.query, "create table numbers (n)")
+        self.assertRaises(inkfast.Closed, database.query, "select n from numbers")
+
+    def test_a_block_cannot_bypass_the_log(self):
+        database = self.open()
+        for statement in "commit", "pragma Journal_Mode=delete", "pragma wal_checkpoint", "attach '' as other":
+            self.assertRaisesRegex(sqlite3.DatabaseError, "not authorized", database.query, statement)
+        self.assertEqual(database.query("select 1"), [(1,)])
+
+    def test_another_log_is_refused(self):
+        writer = self.log.take_over()
+        writer.append(b"something else")
+        self.assertRaisesRegex(ValueError, "other than a database", self.open)
+        writer.ensure_linearizable()
+
     def test_a_former_primary_serves_no_read(self):
         database = self.open()
         self.log.take_over().close()
-        self.assertRaises(inkfast.Fenced, database.query, "select 1")
+        self.assertRaises(inkfast.Fenced, database.query, "select * from missing")
