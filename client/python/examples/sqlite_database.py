@@ -121,11 +121,12 @@ class Database:
             self.is_ahead = True
             try:
                 self.maintain()
-                self.execute_own("begin")
+                # Its release commits, and fails if a statement has rolled the transaction back.
+                self.execute_own("savepoint own")
                 try:
                     with contextlib.closing(self._sql.cursor()) as cursor:
                         yield cursor
-                    self.execute_own("commit")
+                    self.execute_own("release own")
                 except Exception:
                     self.roll_back()
                     raise
@@ -150,10 +151,13 @@ class Database:
             self.is_closed = True
             self.resources.close()
 
-    def authorize(self, action: int, name: str | None, *_: object) -> int:
+    def authorize(self, action: int, name: str | None, value: str | None, *_: object) -> int:
         """Denies the statements that could commit or move pages without this class."""
-        is_reserved = action in (sqlite3.SQLITE_TRANSACTION, sqlite3.SQLITE_ATTACH) or (
-            action == sqlite3.SQLITE_PRAGMA and str(name).lower() in [*PRAGMAS, "wal_checkpoint"]
+        key = str(name).lower()
+        is_reserved = (
+            action in (sqlite3.SQLITE_TRANSACTION, sqlite3.SQLITE_ATTACH)
+            or (action == sqlite3.SQLITE_SAVEPOINT and str(value).lower() == "own")
+            or (action == sqlite3.SQLITE_PRAGMA and (key == "wal_checkpoint" or (key in PRAGMAS and value is not None)))
         )
         return sqlite3.SQLITE_DENY if is_reserved and not self.is_own_statement else sqlite3.SQLITE_OK
 

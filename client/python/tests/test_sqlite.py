@@ -68,7 +68,7 @@ class SqliteTest(TestCase):
     def test_statements_after_an_implicit_rollback_are_not_replicated(self):
         database = self.open()
         database.query("create table numbers (n primary key)")
-        with self.assertRaisesRegex(sqlite3.OperationalError, "no transaction"), database.transaction() as sql:
+        with self.assertRaisesRegex(sqlite3.OperationalError, "no such savepoint"), database.transaction() as sql:
             sql.execute("insert into numbers values (1)")
             self.assertRaises(sqlite3.IntegrityError, sql.execute, "insert or rollback into numbers values (1)")
             sql.execute("insert into numbers values (2)")
@@ -83,7 +83,13 @@ class SqliteTest(TestCase):
 
     def test_a_block_cannot_bypass_the_log(self):
         database = self.open()
-        for statement in "commit", "pragma Journal_Mode=delete", "pragma wal_checkpoint", "attach '' as other":
+        for statement in (
+            "commit",
+            "release own",
+            "pragma Journal_Mode=delete",
+            "pragma wal_checkpoint",
+            "attach '' as other",
+        ):
             self.assertRaisesRegex(sqlite3.DatabaseError, "not authorized", database.query, statement)
         self.assertEqual(database.query("select 1"), [(1,)])
 
