@@ -182,7 +182,7 @@ class Database:
     def roll_back(self) -> None:
         if self._sql.in_transaction:
             self.execute_own("rollback")
-        # After `insert or rollback`, each further statement of the block has committed by itself.
+        # After `insert or rollback`, the remaining statements of the block run in autocommit mode.
         if not self.read_commits()[0]:
             self.ship()
 
