@@ -24,8 +24,13 @@ const REQUIRED_FIELDS: [(&str, &str); 3] =
     [("MissingEntries", "bytes_max"), ("Missing", "refused"), ("SessionRefused", "refused")];
 
 /// Where fields of type `bytes` are `Bytes`, which are cloned without a copy. Elsewhere they are `Vec<u8>`.
-const SHARED_BYTES: [&str; 4] =
-    [".inkfast.batch", ".inkfast.bookie.LedgerRow", ".inkfast.catalog", ".inkfast.metastore"];
+const SHARED_BYTES: [&str; 5] = [
+    ".inkfast.archive",
+    ".inkfast.batch",
+    ".inkfast.bookie.LedgerRow",
+    ".inkfast.catalog",
+    ".inkfast.metastore",
+];
 
 #[test]
 fn messages_are_generated_from_the_proto_files() {

@@ -32,6 +32,17 @@ const LAYERS: &[(&str, &str, MayUse)] = &[
         Only(&["inkfast-catalog", "inkfast-metastore", "inkfast-protocol", "inkfast-wire"]),
     ),
     (
+        "inkfast-archive",
+        "client/archive",
+        Only(&[
+            "inkfast",
+            "inkfast-catalog",
+            "inkfast-metastore",
+            "inkfast-protocol",
+            "inkfast-wire",
+        ]),
+    ),
+    (
         "inkfast-control",
         "bookie/control",
         Only(&[
@@ -56,7 +67,7 @@ const LAYERS: &[(&str, &str, MayUse)] = &[
         ]),
     ),
     ("inkfast-testing", "client/testing", AllBelow),
-    ("inkfast-c", "client/c", Only(&["inkfast", "inkfast-testing"])),
+    ("inkfast-c", "client/c", Only(&["inkfast", "inkfast-archive", "inkfast-testing"])),
     ("inkfast-cli", "client/cli", AllBelow),
     ("inkfast-tests", "tests", AllBelow),
     ("inkfast-simulation", "tests/simulation", AllBelow),

@@ -82,6 +82,12 @@ impl Client {
         Ok(Self { client, runtime: Arc::new(Threads(Some(runtime))) })
     }
 
+    /// Returns a client that reads trimmed records from an archive, like [`crate::Client::with_archive`].
+    #[must_use]
+    pub fn with_archive(self, archive: impl crate::ArchiveSource) -> Self {
+        Self { client: self.client.with_archive(archive), ..self }
+    }
+
     /// Connects using the `client.toml` named by the `INKFAST_CONFIG` environment variable.
     pub fn from_env() -> Result<Self, Error> {
         Self::connect(Config::from_env()?)

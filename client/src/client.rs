@@ -24,7 +24,10 @@ use crate::placement::Rule;
 use crate::recover::forced_end;
 use crate::runtime::ClientRuntime;
 use crate::turn::TAKEOVERS_MAX;
-use crate::{Budgets, Config, Deadlines, Error, LedgerReader, LedgerWriter, Log, Remains, recover};
+use crate::{
+    ArchiveSource, Budgets, Config, Deadlines, Error, LedgerReader, LedgerWriter, Log, Remains,
+    recover,
+};
 
 pub use create_options::CreateOptions;
 pub(crate) use ensembles::PreparedLedger;
@@ -59,6 +62,7 @@ pub struct Client {
     leases: Arc<LeasePool>,
     takeovers: Arc<Window>,
     acl_changes: Arc<revocation::AclChanges>,
+    archive: Option<Arc<dyn ArchiveSource>>,
 }
 
 impl Client {
@@ -141,7 +145,21 @@ impl Client {
             leases: Arc::default(),
             takeovers: Arc::new(Window::new(TAKEOVERS_MAX)),
             acl_changes: Arc::default(),
+            archive: None,
         }
+    }
+
+    /// Returns a client with the same connections whose reads, tails and consumers take trimmed positions from an
+    /// archive. The crate `inkfast-archive` opens one, and has an example.
+    ///
+    /// All other calls still see only the bookies, and so does a read without a start position.
+    #[must_use]
+    pub fn with_archive(self, archive: impl ArchiveSource) -> Self {
+        Self { archive: Some(Arc::new(archive)), ..self }
+    }
+
+    pub(crate) fn archive(&self) -> Option<&dyn ArchiveSource> {
+        self.archive.as_deref()
     }
 
     /// Closes all connections of the client and its clones, and withdraws its announcements. Their calls, writers

@@ -192,6 +192,22 @@ pub enum Error {
         /// The first entry after it that is not lost, or the end of the ledger.
         to: EntryId,
     },
+    /// The archive has failed, has timed out, or is not at its URL. Retry: the stream continues at the same record.
+    #[error("{0}")]
+    ArchiveUnavailable(String),
+    /// The archive has two histories of a log, because its metastore was restored from a backup without the
+    /// bookies. Resume reading at `to` if you can skip the positions between.
+    #[error("the archive of log {log} has two histories from position {from} to {to}, with the epochs {} and {}", .epochs[0], .epochs[1])]
+    Diverged {
+        /// The name of the log.
+        log: String,
+        /// The first position that cannot be read.
+        from: u64,
+        /// The position after the last record of the lower epoch.
+        to: u64,
+        /// The lower and the higher epoch.
+        epochs: [u64; 2],
+    },
 }
 
 /// The category of an [`Error`], by what the caller can do about it.
@@ -271,6 +287,7 @@ impl Error {
             | Self::NotConfirmed { .. }
             | Self::TimedOut { .. }
             | Self::BudgetFull
+            | Self::ArchiveUnavailable(_)
             | Self::Network(NetworkError(
                 WireError::Resolve { .. }
                 | WireError::TimedOut { .. }
@@ -283,6 +300,7 @@ impl Error {
             | Self::RuntimeEnded { .. }
             | Self::Trimmed { .. }
             | Self::EntriesLost { .. }
+            | Self::Diverged { .. }
             | Self::Lost { .. } => ErrorKind::Ended,
             Self::Fenced(_) | Self::CursorMoved(_) | Self::PropertiesChanged(_) => {
                 ErrorKind::Fenced
@@ -338,6 +356,8 @@ impl Error {
             Self::Sealed { .. } => 28,
             Self::PropertiesChanged { .. } => 29,
             Self::EntriesLost { .. } => 30,
+            Self::ArchiveUnavailable { .. } => 31,
+            Self::Diverged { .. } => 32,
         }
     }
 
@@ -391,7 +411,7 @@ impl Error {
     /// Returns whether a read may succeed if it is retried soon.
     pub(crate) fn is_temporary(&self) -> bool {
         match self {
-            Self::NotEnoughBookies(_) => true,
+            Self::NotEnoughBookies(_) | Self::ArchiveUnavailable(_) => true,
             Self::Unreadable { lost, .. } => lost
                 .refusals
                 .iter()

@@ -113,6 +113,7 @@
 pub use self::metrics::LATENCY_BUCKETS;
 pub use bytes::Bytes;
 pub use client::{BookieInfo, Client};
+pub use client_name::ClientName;
 pub use config::{Budgets, Config, Deadlines};
 pub use error::{Error, ErrorKind, MetastoreError, NetworkError};
 pub use inkfast_protocol::log::Outcome;
@@ -120,9 +121,9 @@ pub use inkfast_protocol::{Group, PAYLOAD_BYTES_MAX, Replication};
 pub use inkfast_wire::{Identity, IdentityError, Role};
 pub use items::Items;
 pub use log::{
-    Append, BatchWriter, Campaign, CommandAppend, CommandPosition, Consumer, Cursor, CursorVersion,
-    Leader, Log, LogInfo, LogOptions, LogReader, LogWriter, Properties, Record, Records, Reserved,
-    Retention, RetentionStatus, SegmentInfo, Start, TakeOver,
+    Append, ArchiveSource, BatchWriter, Campaign, CommandAppend, CommandPosition, Consumer, Cursor,
+    CursorVersion, Leader, Log, LogInfo, LogOptions, LogReader, LogWriter, Properties, Record,
+    Records, Reserved, Retention, RetentionStatus, SegmentInfo, Start, TakeOver,
 };
 pub use write::WriterStatus;
 
@@ -156,14 +157,14 @@ pub mod admin {
     pub use crate::recover::forced_end::Remains;
 }
 
-/// What the crate `inkfast-control` needs besides the hidden methods of [`Client`] and [`Log`]. It is not a stable API.
+/// What the crates `inkfast-control` and `inkfast-archive` need besides the hidden methods of [`Client`] and [`Log`]. It is not a stable API.
 #[doc(hidden)]
 pub mod internal {
     pub use crate::bookies::{
         AddEvent, Bookies, Connections, Registry, SendQueue, refusal, unreachable,
     };
     pub use crate::clock::unix_time_ms;
-    pub use crate::log::{LedgerSummary, Segments};
+    pub use crate::log::{Batches, LedgerSummary, LogIdentity, Segments};
 }
 
 // Earlier releases exported these names at the crate root.
@@ -190,6 +191,7 @@ pub type Lost = UnreadableEntry;
 pub mod blocking;
 mod bookies;
 mod client;
+mod client_name;
 mod clock;
 #[doc(hidden)]
 pub mod config;

@@ -2,7 +2,7 @@
 //!
 //! A log is a chain of ledgers, its segments. [`inkfast_protocol::log`] defines the operations on a log, and
 //! [`operations`] executes them. A [`writer`] appends to the last ledger, and its [`task`] adds the next one.
-//! [`records`] reads across ledgers.
+//! [`records`] reads across ledgers, and takes trimmed ones from an [archive](archived).
 
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
@@ -22,6 +22,7 @@ use crate::{Client, Error, Items};
 
 use operations::run;
 
+pub use archived::{ArchiveSource, Batches, LogIdentity};
 pub use batches::{BatchWriter, CommandAppend, CommandPosition};
 pub use campaign::Campaign;
 pub use consumer::{Consumer, Start};
@@ -31,13 +32,15 @@ pub use leader::Leader;
 pub use options::LogOptions;
 pub use properties::Properties;
 pub use reader::LogReader;
-pub use records::{Record, Records};
+pub use record::Record;
+pub use records::Records;
 pub use reserved::Reserved;
 pub use retention::{Retention, RetentionStatus, Segments};
 pub use take_over::TakeOver;
 pub use writer::{Append, LogWriter};
 
 mod announcer;
+mod archived;
 mod batches;
 mod campaign;
 mod chain;
@@ -49,6 +52,7 @@ mod operations;
 mod options;
 mod properties;
 mod reader;
+mod record;
 mod records;
 mod reserved;
 mod retention;
@@ -175,6 +179,8 @@ impl Log {
     /// reaches it. It never skips records silently: it fails with [`Error::Trimmed`], [`Error::Lost`] or
     /// [`Error::LogDeleted`] instead. It [resumes](Items) after a retryable error. A range that starts after its
     /// end is [invalid](Error::Invalid).
+    ///
+    /// A client [with an archive](Client::with_archive) also reads trimmed records, if the range has a start.
     ///
     /// The last records of a crashed writer may not be visible until the next takeover. Each call asks the
     /// metastore: for many short reads, keep a [`reader`](Self::reader).

@@ -471,3 +471,45 @@ tests:
       - eval_time: 10m
         alertname: InkfastMemberBehind
         exp_alerts: []
+  - name: an archiver falls behind, fails for a log, and has skipped positions before its first scrape
+    interval: 1m
+    input_series:
+      - series: 'inkfast_archiver_pass_age_seconds{instance="a1"}'
+        values: 0+60x30
+      - series: 'inkfast_archiver_interval_seconds{instance="a1"}'
+        values: 300x30
+      - series: 'inkfast_archiver_failed_logs{instance="a1"}'
+        values: 1x30
+      - series: 'inkfast_archiver_skipped_positions_total{instance="a1"}'
+        values: 7x70
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: InkfastArchiverBehind
+        exp_alerts: []
+      - eval_time: 26m
+        alertname: InkfastArchiverBehind
+        exp_alerts:
+          - exp_labels: {instance: a1}
+            exp_annotations:
+              summary: The archiver at a1 has not finished a pass for 26m 0s
+              description: The archive is out of date, and the bookies' disks can fill up. Read the archiver's log, or raise its --rate.
+      - eval_time: 14m
+        alertname: InkfastArchiverFailing
+        exp_alerts: []
+      - eval_time: 15m
+        alertname: InkfastArchiverFailing
+        exp_alerts:
+          - exp_labels: {instance: a1}
+            exp_annotations:
+              summary: The archiver at a1 cannot copy some logs, or finds none
+              description: The archiver's log names the logs and the causes. See bookie/docs/archive.md.
+      - eval_time: 61m
+        alertname: InkfastArchiveHole
+        exp_alerts: []
+      - eval_time: 5m
+        alertname: InkfastArchiveHole
+        exp_alerts:
+          - exp_labels: {instance: a1}
+            exp_annotations:
+              summary: The archiver at a1 has skipped positions that a log no longer had
+              description: The archiver's log names them. Set the log's retention policy with --archived-by, and do not trim it by hand.

@@ -125,6 +125,24 @@ groups:
           description: >
             `inkfast log list` names the logs and cursors. Restart each consumer, or delete its cursor with
             `inkfast log cursors LOG --delete CURSOR`.
+      - alert: InkfastArchiverBehind
+        expr: inkfast_archiver_pass_age_seconds > 2 * inkfast_archiver_interval_seconds + 900
+        annotations:
+          summary: "The archiver at {{ $labels.instance }} has not finished a pass for {{ $value | humanizeDuration }}"
+          description: The archive is out of date, and the bookies' disks can fill up. Read the archiver's log, or raise its --rate.
+      - alert: InkfastArchiverFailing
+        expr: inkfast_archiver_failed_logs > 0 or inkfast_archiver_logs == 0
+        for: 15m
+        annotations:
+          summary: "The archiver at {{ $labels.instance }} cannot copy some logs, or finds none"
+          description: The archiver's log names the logs and the causes. See bookie/docs/archive.md.
+      - alert: InkfastArchiveHole
+        expr: >
+          inkfast_archiver_skipped_positions_total > 0
+          unless inkfast_archiver_skipped_positions_total == inkfast_archiver_skipped_positions_total offset 1h
+        annotations:
+          summary: "The archiver at {{ $labels.instance }} has skipped positions that a log no longer had"
+          description: The archiver's log names them. Set the log's retention policy with --archived-by, and do not trim it by hand.
       - alert: InkfastNoLeader
         expr: max(inkfast_metastore_leading) == 0
         for: 1m

@@ -96,8 +96,13 @@ impl Language {
 
 impl Driver {
     pub(crate) fn start(language: Language, cluster: &Cluster) -> Self {
+        Self::with_archive(language, cluster, "")
+    }
+
+    pub(crate) fn with_archive(language: Language, cluster: &Cluster, url: &str) -> Self {
         let mut command = language.command();
         command
+            .env("INKFAST_ARCHIVE", url)
             .env("INKFAST_CONFIG", cluster.client_file())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());

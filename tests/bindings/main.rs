@@ -12,6 +12,7 @@ use tokio::runtime::Runtime;
 
 use driver::{Driver, Language, compile, root};
 
+mod archive;
 mod driver;
 mod failover;
 mod rust_driver;

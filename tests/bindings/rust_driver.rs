@@ -28,7 +28,8 @@ async fn run() {
     if std::env::var_os("INKFAST_DRIVER").is_none() {
         return;
     }
-    let client = Client::from_env().await.unwrap();
+    let archive = inkfast_archive::Archive::from_env().unwrap();
+    let client = archive.into_iter().fold(Client::from_env().await.unwrap(), Client::with_archive);
     let mut state = State {
         client,
         writers: BTreeMap::new(),

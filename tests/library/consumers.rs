@@ -1,7 +1,10 @@
 //! What consumers of a log need: tails that begin early or late, and cursors.
 
+use std::future::poll_fn;
+use std::task::Poll;
+
 use futures::FutureExt;
-use inkfast::Error;
+use inkfast::{Error, Start};
 use tokio::time::timeout;
 
 use crate::{TIMEOUT, start};
@@ -78,5 +81,35 @@ async fn cursors_can_be_listed_and_deleted() {
     log.cursor("audit").delete().await.unwrap();
     assert_eq!(log.cursors().await.unwrap().into_keys().collect::<Vec<_>>(), ["billing"]);
     assert_eq!(log.cursor("audit").get().await.unwrap().0, 0);
+    cluster.stop().await;
+}
+
+/// The log is replaced after each of the steps in which the consumer is opened.
+#[tokio::test]
+async fn a_consumer_never_puts_its_start_on_a_later_log() {
+    let (cluster, client) = start(3).await;
+    for steps in 1.. {
+        let log = client.log(&format!("orders-{steps}"));
+        log.take_over().await.unwrap().append("a").await.unwrap().await.unwrap();
+        log.take_over().await.unwrap();
+        assert_eq!(log.trim(1).await.unwrap(), 1);
+        let (mut opening, mut polls) = (Box::pin(log.consumer("billing", Start::Beginning)), 0);
+        let paused = poll_fn(|context| {
+            polls += 1;
+            if polls > steps { Poll::Ready(None) } else { opening.poll_unpin(context).map(Some) }
+        });
+        if let Some(opened) = paused.await {
+            assert!(steps > 2 && opened.unwrap().position() == 1);
+            break;
+        }
+        log.delete().await.unwrap();
+        log.take_over().await.unwrap();
+        let opened = opening.await;
+        assert_ne!(
+            log.cursors().await.unwrap().get("billing"),
+            Some(&1),
+            "after {steps} steps: {opened:?}"
+        );
+    }
     cluster.stop().await;
 }

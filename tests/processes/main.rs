@@ -17,6 +17,7 @@
 
 mod access;
 mod alerts;
+mod archive;
 mod bench;
 mod certs;
 mod client_limit;

@@ -43,7 +43,7 @@ pub(crate) fn restart_with_http(daemon: &mut Daemon, args: &[&str]) -> String {
 }
 
 /// Returns the value of a metric, summed over its labels.
-fn value(metrics: &str, name: &str) -> f64 {
+pub(crate) fn value(metrics: &str, name: &str) -> f64 {
     let samples = metrics.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
     samples.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
 }
@@ -69,9 +69,12 @@ fn a_cluster_exports_every_metric_of_the_alerts_and_of_the_dashboard() {
     for name in metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
         assert!(metrics.contains(&format!("# HELP {name} ")), "{name} has no help text");
     }
-    // A test of scheduled backups checks their metrics.
-    let of_programs =
-        |name: &String| name.starts_with("inkfast_client_") || name.starts_with("inkfast_backup_");
+    // The tests of scheduled backups and of the archiver check their metrics.
+    let of_programs = |name: &String| {
+        ["inkfast_client_", "inkfast_backup_", "inkfast_archiver_"]
+            .iter()
+            .any(|it| name.starts_with(it))
+    };
     let exported = metric_names(&metrics);
     let used = metric_names(include_str!("../../scripts/monitoring/alerts.yml"));
     let used = used

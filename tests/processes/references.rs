@@ -10,10 +10,11 @@ use tempfile::TempDir;
 use crate::harness::Process;
 
 /// The files that describe metrics, each with its section of the reference.
-const METRIC_SOURCES: [(&str, &str); 4] = [
+const METRIC_SOURCES: [(&str, &str); 5] = [
     ("Cluster and process", "client/cli/src/http/metrics.rs"),
     ("Bookie", "bookie/src/metrics.rs"),
     ("Metastore", "metastore/server/src/metrics.rs"),
+    ("Archiver", "client/cli/src/commands/archive/copy.rs"),
     ("Client", "client/src/metrics.rs"),
 ];
 

@@ -11,7 +11,7 @@ use crate::faults;
 use crate::process::{self, Outcome};
 use crate::run::Report;
 
-/// The tests that make the seven runs of a seed.
+/// The tests that make the eight runs of a seed.
 pub(crate) const GENERAL: &str = "random_faults_break_no_promise";
 pub(crate) const RETENTION: &str = "nothing_is_deleted_by_mistake";
 pub(crate) const RESTORE: &str = "a_restore_loses_no_record";
@@ -19,8 +19,9 @@ pub(crate) const SERVICE: &str = "the_documentation_can_be_followed_literally";
 pub(crate) const RACKS: &str = "the_loss_of_a_rack_loses_no_record";
 pub(crate) const FAILOVER: &str = "a_healthy_status_means_that_every_log_can_be_taken_over";
 pub(crate) const MOVES: &str = "only_an_admin_declares_a_loss";
-pub(crate) const ALL_RUNS: [&str; 7] =
-    [GENERAL, RETENTION, RESTORE, SERVICE, RACKS, FAILOVER, MOVES];
+pub(crate) const ARCHIVE: &str = "retention_deletes_only_what_the_archive_has";
+pub(crate) const ALL_RUNS: [&str; 8] =
+    [GENERAL, RETENTION, RESTORE, SERVICE, RACKS, FAILOVER, MOVES, ARCHIVE];
 
 /// After this many seeds, everything must have happened at least once.
 const ALL_EVENTS_SEEDS: usize = 64;
@@ -117,6 +118,17 @@ const MOVE_EVENTS: [&str; 6] = [
     "replicas moved at random",
 ];
 
+/// The same for the runs about the archive.
+const ARCHIVE_EVENTS: [&str; 7] = [
+    "cursors of the archive forged",
+    "dropped PUTs",
+    "late PUTs",
+    "logs trimmed behind the archiver",
+    "reads resumed",
+    "records read through the archive",
+    "requests to the bucket that hang",
+];
+
 /// The seeds of an exploration that are left, and what the others have shown.
 struct Exploration {
     seeds: Box<dyn Iterator<Item = u64> + Send>,
@@ -181,7 +193,9 @@ pub(crate) fn explore(tests: &[&'static str], seeds: impl Iterator<Item = u64> +
         let racks = RACK_EVENTS.into_iter().filter(|_| tests.contains(&RACKS));
         let failover = FAILOVER_EVENTS.into_iter().filter(|_| tests.contains(&FAILOVER));
         let moves = MOVE_EVENTS.into_iter().filter(|_| tests.contains(&MOVES));
+        let archive = ARCHIVE_EVENTS.into_iter().filter(|_| tests.contains(&ARCHIVE));
         let expected = general
+            .chain(archive)
             .chain(retention)
             .chain(restore)
             .chain(service)

@@ -35,7 +35,7 @@ mod trace;
 mod workloads;
 mod world;
 
-use explore::{ALL_RUNS, FAILOVER, GENERAL, MOVES, RACKS, RESTORE, RETENTION, SERVICE};
+use explore::{ALL_RUNS, ARCHIVE, FAILOVER, GENERAL, MOVES, RACKS, RESTORE, RETENTION, SERVICE};
 
 #[test]
 fn random_faults_break_no_promise() {
@@ -73,6 +73,11 @@ fn only_an_admin_declares_a_loss() {
 }
 
 #[test]
+fn retention_deletes_only_what_the_archive_has() {
+    explore::test(ARCHIVE, run::archive::run, 0);
+}
+
+#[test]
 fn same_seed_gives_the_same_datagrams() {
     explore::repeat(RETENTION, 1);
 }
@@ -82,7 +87,7 @@ fn same_seed_gives_the_same_datagrams() {
 #[ignore = "slow"]
 fn more_seeds_break_no_promise() {
     explore::explore(&ALL_RUNS, 8..10);
-    explore::explore(&[RETENTION, RESTORE, SERVICE, RACKS, FAILOVER, MOVES], 1..6);
+    explore::explore(&[RETENTION, RESTORE, SERVICE, RACKS, FAILOVER, MOVES, ARCHIVE], 1..6);
 }
 
 #[test]

@@ -17,6 +17,7 @@ use crate::oracle::Oracle;
 use crate::workloads::{self, metastore::operate};
 use crate::world::{Machine, elapsed};
 
+pub(crate) mod archive;
 pub(crate) mod failover;
 mod final_check;
 pub(crate) mod moves;

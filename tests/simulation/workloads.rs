@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use crate::cluster::{Configs, Shape};
 use crate::oracle::{Event, Oracle};
 
+pub(crate) mod archive;
 pub(crate) mod check;
 mod delete;
 pub(crate) mod flood;

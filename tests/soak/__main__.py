@@ -10,6 +10,7 @@ import tempfile
 import time
 from pathlib import Path
 
+from .archive import Archiver
 from .checker import History
 from .clients import ROOT, Context
 from .cluster import WAIT, Cluster
@@ -43,7 +44,8 @@ class Soak:
         self.context = Context(self.cluster, arguments.seed, library, rust_driver, asyncio.Event())
         self.workloads = Workloads(self.context, arguments.rate << 10)
         self.servers = ServerOperator(self.cluster, self.workloads, self.seconds)
-        self.clients = ClientOperator(self.cluster, self.workloads, self.seconds)
+        self.archiver = Archiver(self.cluster)
+        self.clients = ClientOperator(self.cluster, self.workloads, self.seconds, self.archiver)
         self.resources = ResourceWatch(self.cluster, self.workloads.logs)
 
     async def run(self) -> None:
@@ -70,7 +72,10 @@ class Soak:
         if not self.cluster.is_upgraded:
             await asyncio.sleep(min(30, self.seconds / 4))  # The earlier release stores and trims some segments.
             await self.servers.perform(self.servers.upgrade)
-        # These need upgraded servers. After the roll, a trim of the archive has something to delete.
+            await workloads.set_policies()
+        await self.archiver.set_up(workloads.logs)
+        spawn(self.archiver.run())
+        # These need upgraded servers. After the roll, a trim of the log `archive` has something to delete.
         await self.cluster.run("log", "roll", "archive")
         until_ending += [spawn(intruder.run()) for intruder in workloads.intruders]
         await self.cluster.run("log", "options", "archive", "--survive-rack-loss", "--segment-bytes", "256KiB")
@@ -86,7 +91,10 @@ class Soak:
             await self.cluster.run("log", "seal", log.name, "--yes")
         await within("the end of the busy writers, consumers and tails", asyncio.gather(*until_seal))
         await self.cluster.run("status", *WAIT)
+        await self.archiver.finish()
         await self._verify_replicas()
+        report("reading the archive")
+        await self.archiver.verify_all(workloads.logs)
         self.supervisor.end()
 
     async def _await_retention(self, log: History) -> None:

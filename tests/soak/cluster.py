@@ -14,7 +14,7 @@ from typing import Any, Literal
 from .processes import DEADLINE, Failure, Process, Supervisor, report, require, within
 
 RACKS = ("r1", "r2", "r3")
-IDENTITIES = ("writer", "reader", "stranger")
+IDENTITIES = ("writer", "reader", "stranger", "archiver")
 # For the commands that wait: they give up, and print the reason, before the deadline.
 WAIT = ("--wait", f"{DEADLINE - 60}s")
 

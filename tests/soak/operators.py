@@ -8,6 +8,7 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 
+from .archive import Archiver
 from .clients import Client
 from .cluster import RACKS, WAIT, Cluster, Daemon
 from .processes import DEADLINE, Process, first_of, report, until
@@ -204,10 +205,14 @@ class ServerOperator(Operator):
 class ClientOperator(Operator):
     """Disturbs the applications, whatever the state of the cluster. Readers and intruders run undisturbed."""
 
+    def __init__(self, cluster: Cluster, workloads: Workloads, seconds: int, archiver: Archiver) -> None:
+        super().__init__(cluster, workloads, seconds)
+        self.archiver = archiver
+
     def operations(self) -> list[Operation]:
         return [
             *(self.kill_leader, self.freeze_leader, self.fence_leader, self.roll_log),
-            *(self.kill_idle_writer, self.kill_reader, self.freeze_reader),
+            *(self.kill_idle_writer, self.kill_reader, self.freeze_reader, self.disturb_archiver),
         ]
 
     async def perform(self, operation: Operation) -> None:
@@ -258,3 +263,10 @@ class ClientOperator(Operator):
     async def freeze_reader(self) -> None:
         """Long enough for retention to reach a consumer's cursor, or to overtake a tail."""
         await (await self._process(self.workloads.followers)).freeze(self.duration(40))
+
+    async def disturb_archiver(self) -> None:
+        """Freezes the archiver, and sometimes kills it afterwards."""
+        if process := self.archiver.process:
+            await process.freeze(self.duration(20))
+            if self.random.random() < 0.5:
+                await process.stop()

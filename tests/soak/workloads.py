@@ -290,16 +290,24 @@ class Workloads:
         run = self.context.cluster.run
         await run("access", "grant", "writer", "*", "--write")
         await run("access", "grant", "reader", "*", "--read")
+        await run("access", "grant", "archiver", "*", "--read")
         await run("access", "grant", "stranger", "other-*", "--write")
         await run("access", "close", "--force")
         for log in self.busy_logs:
             note_takeover(log, await run("log", "write", log.name))
             for cursor in log.cursors:
                 await run("log", "cursors", log.name, "--set", cursor, 0)
+        await self.set_policies()
+
+    async def set_policies(self) -> None:
+        """The bookies of an earlier release would delete nothing by a policy that waits for an archiver."""
+        cluster = self.context.cluster
+        options = ["--yes", "--archived-by", "archiver"] if cluster.is_upgraded else ["--yes"]
+        for log in self.busy_logs:
             if log.max_age:
-                await run("log", "retain", log.name, "--age", f"{log.max_age}s", "--yes")
+                await cluster.run("log", "retain", log.name, "--age", f"{log.max_age}s", *options)
             if log.max_bytes:
-                await run("log", "retain", log.name, "--bytes", f"{log.max_bytes}B", "--yes")
+                await cluster.run("log", "retain", log.name, "--bytes", f"{log.max_bytes}B", *options)
 
     async def watch_progress(self) -> None:
         """Returns when each busy log has confirmed a record after the last operation."""

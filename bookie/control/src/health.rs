@@ -23,6 +23,7 @@ use crate::{audit, clocks, probe};
 
 use losses::Losses;
 
+pub use crate::logs::ArchivedLog;
 pub use finding::{Finding, Severity};
 pub use members::{Member, Members};
 pub use readiness::Readiness;
@@ -59,6 +60,8 @@ pub struct Health {
     pub blocked_logs: BTreeMap<String, Obstacle>,
     /// The bookies that have not registered since the metastore was restored from a backup.
     pub missing_since_restore: BTreeSet<BookieId>,
+    /// The logs that are being archived.
+    pub archived_logs: Vec<ArchivedLog>,
     /// The rebalances that are running.
     pub rebalances: Vec<RebalanceProgress>,
     /// What needs attention, the most severe first.
@@ -143,6 +146,7 @@ impl Health {
             under_replicated: bookies.under_replicated(),
             incomplete: bookies.incomplete(|_| true),
             bookies,
+            archived_logs: logs.archived(&open_ends),
             open_ends,
             misplaced: misplaced.ledgers(),
             blocked_logs,

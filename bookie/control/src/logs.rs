@@ -2,14 +2,16 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use futures::future::try_join;
+use futures::future::try_join3;
 use futures::stream::TryStreamExt;
 use inkfast::Error;
 use inkfast::placement::Rule;
 use inkfast_catalog::Catalog;
+use inkfast_catalog::cursors::Slowest;
 use inkfast_catalog::settings::StoredOptions;
 use inkfast_protocol::log::{LogMetadata, SEGMENTS_MAX};
-use inkfast_protocol::{LedgerId, LedgerMetadata, Placement};
+use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, Placement};
+use serde::Serialize;
 
 use crate::ends::OpenLedger;
 use crate::failover::Takeover;
@@ -27,26 +29,53 @@ struct LiveLog {
     /// The rule of its last segment, once a scan has reached that ledger.
     last: Option<Rule>,
     open: Option<OpenLedger>,
+    /// The number of records in its last segment, if that is closed.
+    last_count: Option<u64>,
+    cursors: Option<Slowest>,
+}
+
+/// How far a log is archived. The field names are part of the JSON output.
+#[derive(Clone, Debug, Serialize)]
+pub struct ArchivedLog {
+    /// The log's name.
+    pub log: String,
+    /// The position of the slowest cursor of an archive.
+    pub archived_before: u64,
+    /// The number of positions from there to the end. Null if no bookie has reported the end.
+    pub lag: Option<u64>,
 }
 
 impl Logs {
-    /// Scans the logs and their options. Afterwards, [`observe`](Self::observe) must see all ledgers in the order of
+    /// Scans the logs, their options and their cursors. Afterwards, [`observe`](Self::observe) must see all ledgers in the order of
     /// their ids.
     pub(crate) async fn read(catalog: &Catalog) -> Result<Self, Error> {
         let logs = catalog.live_logs().try_collect::<Vec<_>>();
         let options = catalog.scan_options().try_collect::<HashMap<LedgerId, StoredOptions>>();
-        let (logs, options) = try_join(logs, options).await?;
+        let (logs, options, cursors) = try_join3(logs, options, catalog.slowest_cursors()).await?;
         let with_rule = |(name, log): (String, LogMetadata)| {
             let stored = options.get(&log.id).filter(|it| it.log == name).and_then(Rule::of_stored);
             (name, log, stored)
         };
-        Ok(Self::new(logs.into_iter().map(with_rule)))
+        let mut logs = Self::new(logs.into_iter().map(with_rule));
+        logs.0.values_mut().for_each(|log| log.cursors = cursors.get(&log.metadata.id).copied());
+        Ok(logs)
     }
 
     /// Collects logs, each with its name and the rule of its stored options.
     pub(crate) fn new(logs: impl Iterator<Item = (String, LogMetadata, Option<Rule>)>) -> Self {
-        let live =
-            |(name, metadata, stored)| (name, LiveLog { metadata, stored, last: None, open: None });
+        let live = |(name, metadata, stored)| {
+            (
+                name,
+                LiveLog {
+                    metadata,
+                    stored,
+                    last: None,
+                    open: None,
+                    last_count: None,
+                    cursors: None,
+                },
+            )
+        };
         Self(logs.map(live).collect())
     }
 
@@ -56,6 +85,9 @@ impl Logs {
         if let Some(log) = log.filter(|log| ledger.ledger >= log.metadata.last().ledger) {
             log.last = Some(Rule::of(ledger));
             log.open = OpenLedger::of(ledger);
+            if ledger.ledger == log.metadata.last().ledger {
+                log.last_count = ledger.entry_count();
+            }
         }
     }
 
@@ -81,6 +113,23 @@ impl Logs {
     /// Returns the name and the metadata of each log.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &LogMetadata)> {
         self.0.iter().map(|(name, log)| (name.as_str(), &log.metadata))
+    }
+
+    /// Returns the slowest cursors of a log, if it has any.
+    pub(crate) fn cursors(&self, log: &str) -> Option<Slowest> {
+        self.0.get(log)?.cursors
+    }
+
+    /// Returns the logs that have the cursor of an archive. `open_ends` has the sizes of open ledgers.
+    pub(crate) fn archived(&self, open_ends: &BTreeMap<LedgerId, EntryId>) -> Vec<ArchivedLog> {
+        let archived = |(name, log): (&String, &LiveLog)| {
+            let (archived_before, last) = (log.cursors?.archive?, log.metadata.last());
+            let count = log.last_count.or_else(|| open_ends.get(&last.ledger).map(|end| end.get()));
+            let from = archived_before.max(log.metadata.first());
+            let lag = count.map(|count| last.first.saturating_add(count).saturating_sub(from));
+            Some(ArchivedLog { log: name.clone(), archived_before, lag })
+        };
+        self.0.iter().filter_map(archived).collect()
     }
 
     /// Returns the takeover of each log that is not sealed. A log without options has the rule of its last segment.

@@ -64,7 +64,7 @@ impl Census {
         Ok(Self { health, ledgers, open, logs })
     }
 
-    /// Adds the sizes of open ledgers, the cursors, and the rates since a previous survey.
+    /// Adds the sizes of open ledgers, and the rates since a previous survey.
     pub async fn complete(
         self,
         client: &Client,
@@ -73,20 +73,15 @@ impl Census {
         let Self { health, mut ledgers, open, logs } = self;
         let taken_at = Instant::now();
         let time_ms = unix_time_ms();
-        let catalog = client.catalog();
         let before = previous.as_ref().map(|previous| &previous.ledgers);
-        let ((), cursors) = tokio::join!(
-            sizes::read(client, &health, open, &mut ledgers, before),
-            catalog.slowest_cursors(),
-        );
-        let cursors = cursors?;
+        sizes::read(client, &health, open, &mut ledgers, before).await;
         // A daemon may have a single worker thread, which must not pause for 100,000 logs.
         let summarize = move || {
             let rate = previous.and_then(|previous| {
                 let elapsed = taken_at - previous.taken_at;
                 ledgers::set_rates(&mut ledgers, &previous.ledgers, elapsed, &health)
             });
-            let logs = logs::summarize(&logs, &ledgers, &cursors, &health);
+            let logs = logs::summarize(&logs, &ledgers, &health);
             let totals = Totals::new(&health, &ledgers, &logs, rate);
             Survey { health, taken_at, time_ms, ledgers, logs, totals }
         };

@@ -155,6 +155,7 @@ impl Registrar {
             capacity_bytes,
             free_bytes,
             room_bytes: Some(self.directories.room_bytes()),
+            knows_archivers: true,
             read_only: refusal.or_else(|| {
                 // It may have ended just now. Then the next registration follows at once.
                 let why = self.directories.why_read_only().unwrap_or("temporarily");

@@ -52,6 +52,8 @@ enum {
     INKFAST_DENIED = 27,
     INKFAST_SEALED = 28,
     INKFAST_PROPERTIES_CHANGED = 29,
+    INKFAST_ARCHIVE_UNAVAILABLE = 31,
+    INKFAST_DIVERGED = 32,
     INKFAST_PENDING = 100,    /* Not an error: the call has not finished. */
     INKFAST_BAD_HANDLE = 101, /* The handle was freed, or is of another type. */
     INKFAST_FORKED = 102,     /* The handle was inherited through fork. The child can connect a new client. */
@@ -109,7 +111,8 @@ int32_t inkfast_wait(inkfast_call call, int64_t timeout);
  * A handle in a result is freed with the call, unless it was read. Each read returns the same handle.
  *
  * A failed call has the fields `message` (bytes), `kind`, `retryable` and `may_have_happened`. INKFAST_UNKNOWN adds
- * `epoch` and `position`, INKFAST_TRIMMED adds `first`, and INKFAST_LOST adds `from` and `to`. */
+ * `epoch` and `position`, INKFAST_TRIMMED adds `first`, and INKFAST_LOST and INKFAST_DIVERGED add `from`
+ * and `to`. */
 int64_t inkfast_result_number(inkfast_call call, const char *name, uint64_t index);
 int64_t inkfast_result_bytes(inkfast_call call, const char *name, uint64_t index, void *buffer, uint64_t size);
 
@@ -134,7 +137,9 @@ int64_t inkfast_queue_next(inkfast_handle queue, int64_t timeout);
  * `identity`, the name of a certificate in it; or the PEM texts `authority`, `certificate` and `key`.
  * The deadlines are `add_deadline`, `read_deadline`, `metastore_deadline`, `quorum_deadline`, `close_deadline` and
  * `recovery_deadline`, and the budgets `unconfirmed_bytes` and `backlog_bytes`. `threads` is 1 by default. The flag
- * `metrics` enables inkfast_metrics. Reads prefer the bookies in `rack` (bytes), which is INKFAST_RACK by default. */
+ * `metrics` enables inkfast_metrics. Reads prefer the bookies in `rack` (bytes), which is INKFAST_RACK by default.
+ * Reads from a position, tails and consumers take trimmed records from the archive at the URL `archive` (bytes), which
+ * is INKFAST_ARCHIVE by default. An empty one stands for none. */
 inkfast_call inkfast_connect(inkfast_handle options);
 /* Closes all connections. The client's writers end as if they were freed, and its readers and calls fail with
  * INKFAST_CLOSED. */
@@ -267,7 +272,8 @@ inkfast_call inkfast_get_options(inkfast_handle client, const void *log, uint64_
 inkfast_call inkfast_set_options(inkfast_handle client, const void *log, uint64_t log_length, inkfast_handle options);
 /* Result: the retention policy, with the names of inkfast_set_retention. A limit that is not set is absent. */
 inkfast_call inkfast_retention(inkfast_handle client, const void *log, uint64_t log_length);
-/* Replaces the retention policy. Options: `age`, `bytes`, and the flag `ignores_cursors`. */
+/* Replaces the retention policy. Options: `age`, `bytes`, the flag `ignores_cursors`, and `archived_by` (bytes), the
+ * client that must have archived a record before it is deleted. */
 inkfast_call inkfast_set_retention(inkfast_handle client, const void *log, uint64_t log_length, inkfast_handle options);
 
 /* Result: `names` and `values`, two lists of bytes; and `log_id` and `version`, for inkfast_set_properties. */

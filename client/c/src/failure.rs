@@ -76,8 +76,10 @@ impl Failure {
             ("epoch", Error::Unknown { epoch: number, .. })
             | ("position", Error::Unknown { position: number, .. })
             | ("first", Error::Trimmed { first: number, .. })
-            | ("from", Error::Lost { from: number, .. })
-            | ("to", Error::Lost { to: number, .. }) => Some(*number),
+            | ("from", Error::Lost { from: number, .. } | Error::Diverged { from: number, .. })
+            | ("to", Error::Lost { to: number, .. } | Error::Diverged { to: number, .. }) => {
+                Some(*number)
+            }
             _ => None,
         }
     }

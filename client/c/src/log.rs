@@ -149,17 +149,19 @@ pub(crate) async fn set_options(log: Log, options: Option<LogOptions>) -> CallRe
 }
 
 pub(crate) async fn retention(log: Log) -> CallResult {
-    let Retention { age, bytes, ignores_cursors, .. } = log.retention().await?;
+    let Retention { age, bytes, ignores_cursors, archived_by, .. } = log.retention().await?;
     Ok(vec![
         ("age", age.into()),
         ("bytes", bytes.into()),
         ("ignores_cursors", ignores_cursors.into()),
+        ("archived_by", archived_by.map(|name| name.to_string()).into()),
     ])
 }
 
 pub(crate) fn read_retention(options: &mut Options) -> Result<Retention, Failure> {
     let mut retention = Retention::default().with_ignored_cursors(options.flag("ignores_cursors")?);
     (retention.age, retention.bytes) = (options.duration("age")?, options.number("bytes")?);
+    retention.archived_by = options.text("archived_by")?.as_deref().map(str::parse).transpose()?;
     Ok(retention)
 }
 

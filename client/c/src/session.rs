@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use inkfast::{Budgets, Bytes, Client, Config, Deadlines, Identity, Role};
+use inkfast_archive::Archive;
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::call::{Call, CallResult};
@@ -88,15 +89,16 @@ impl Drop for Threads {
 }
 
 pub(crate) fn connect(options: u64) -> Result<Arc<Call>, Failure> {
-    let (source, rack, threads, has_metrics, limits) = Options::read(options, |options| {
-        Ok((
-            Source::of(options)?,
-            options.text("rack")?,
-            options.size("threads")?,
-            options.flag("metrics")?,
-            limits(options)?,
-        ))
-    })?;
+    let (source, (rack, archive), threads, has_metrics, limits) =
+        Options::read(options, |options| {
+            Ok((
+                Source::of(options)?,
+                (options.text("rack")?, options.text("archive")?),
+                options.size("threads")?,
+                options.flag("metrics")?,
+                limits(options)?,
+            ))
+        })?;
     let threads = Threads::start(threads.unwrap_or(1))?;
     // The first connection initializes the process-wide values of the dependencies.
     Ok(Arc::clone(&threads).call(polled_without_fork(async move {
@@ -106,10 +108,16 @@ pub(crate) fn connect(options: u64) -> Result<Arc<Call>, Failure> {
         let mut config = source.load()?;
         let (deadlines, budgets) = limits(config.deadlines, config.budgets);
         (config.deadlines, config.budgets) = (deadlines, budgets);
+        let archive = match archive.as_deref() {
+            Some("") => None,
+            Some(url) => Some(Archive::open(url)?),
+            None => Archive::from_env()?,
+        };
         let client = match rack {
             Some(rack) => Client::connect_in_rack(config, &rack).await?,
             None => Client::connect(config).await?,
         };
+        let client = archive.into_iter().fold(client, Client::with_archive);
         threads.client.get_or_init(|| client.clone());
         let session = Session { client, deadlines, budgets, threads };
         Ok(vec![("client", Value::Object(Arc::new(session)))])

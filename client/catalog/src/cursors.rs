@@ -9,11 +9,64 @@ use futures::stream::{StreamExt, TryStreamExt};
 use inkfast_metastore::{KeyValue, Version};
 use inkfast_protocol::LedgerId;
 use inkfast_protocol::log::VersionedLog;
+use uuid::Uuid;
 
 use crate::proto::CursorOwner;
 use crate::store::{at, provided, unchanged};
 use crate::value::{Value, encode_number};
 use crate::{Catalog, CatalogError, Key, Kind};
+
+/// The start of the name of an archive's cursor. The archive's id follows.
+const ARCHIVE_PREFIX: &str = "archive-";
+/// Stands for the cursor of an archiver that has not created one yet.
+pub const ANY_ARCHIVE: &str = "archive-*";
+
+/// The cursors of a log.
+#[derive(Clone, Debug, Default)]
+pub struct Cursors {
+    /// The position of each cursor.
+    pub positions: BTreeMap<String, u64>,
+    /// The client that owns each cursor. They must have been read after the positions.
+    pub owners: BTreeMap<String, String>,
+}
+
+/// The lowest positions among the cursors of a log.
+#[derive(Clone, Copy, Debug)]
+pub struct Slowest {
+    /// That of all cursors.
+    pub any: u64,
+    /// That of the cursors of archives, if there is one.
+    pub archive: Option<u64>,
+}
+
+/// Returns the name of the cursor before which an archive has the records of a log.
+pub fn archive_cursor(archive: Uuid) -> String {
+    format!("{ARCHIVE_PREFIX}{archive}")
+}
+
+/// Returns whether a cursor has the name of an archive's. A consumer's `archive-2024` has not.
+pub fn is_archive_cursor(name: &str) -> bool {
+    let id = name.strip_prefix(ARCHIVE_PREFIX).and_then(|id| id.parse().ok());
+    id.is_some_and(|id| archive_cursor(id) == name)
+}
+
+impl Cursors {
+    /// Returns the name and the position of the slowest cursor.
+    pub fn slowest(&self) -> Option<(&str, u64)> {
+        self.slowest_of(|_| true)
+    }
+
+    /// Returns the slowest cursor of an archive that this client owns. Any reader can create one with such a name.
+    pub fn archived_by(&self, client: &str) -> Option<(&str, u64)> {
+        let is_owned = |name: &str| self.owners.get(name).is_some_and(|owner| owner == client);
+        self.slowest_of(|name| is_archive_cursor(name) && is_owned(name))
+    }
+
+    fn slowest_of(&self, counts: impl Fn(&str) -> bool) -> Option<(&str, u64)> {
+        let cursors = self.positions.iter().map(|(name, position)| (name.as_str(), *position));
+        cursors.filter(|(name, _)| counts(name)).min_by_key(|(_, position)| *position)
+    }
+}
 
 impl Catalog {
     /// Returns the version and position of a log's cursor; none if it does not exist.
@@ -54,14 +107,19 @@ impl Catalog {
         self.entries(Kind::Cursor.within(&log)).map(|found| of_cursor(&found?)).try_collect().await
     }
 
-    /// Returns the position of the slowest cursor of each log that has one, by the id of the log.
-    pub async fn slowest_cursors(&self) -> Result<BTreeMap<LedgerId, u64>, CatalogError> {
+    /// Returns the slowest cursors of each log that has one, by the id of the log.
+    pub async fn slowest_cursors(&self) -> Result<BTreeMap<LedgerId, Slowest>, CatalogError> {
         let mut slowest = BTreeMap::new();
         let mut visit = |found: &KeyValue| {
-            if let Key::Cursor(log, _) = Key::of(found)? {
-                let position = u64::of(found)?;
-                let known = slowest.entry(log).or_insert(position);
-                *known = position.min(*known);
+            // A corrupt cursor must not hide the health of the cluster.
+            if let (Some(Key::Cursor(log, name)), Ok(position)) =
+                (Key::parse(&found.key), u64::of(found))
+            {
+                let known = slowest.entry(log).or_insert(Slowest { any: position, archive: None });
+                known.any = position.min(known.any);
+                if is_archive_cursor(&name) {
+                    known.archive = Some(position.min(known.archive.unwrap_or(u64::MAX)));
+                }
             }
             Ok(())
         };

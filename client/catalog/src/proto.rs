@@ -103,6 +103,9 @@ pub struct Registration {
     /// an earlier release, and carry out no intents.
     #[prost(uint64, optional, tag = "15")]
     pub room_bytes: ::core::option::Option<u64>,
+    /// Whether the bookie enforces the policies that wait for an archiver. Earlier releases delete nothing by these.
+    #[prost(bool, tag = "16")]
+    pub knows_archivers: bool,
 }
 /// How long a log keeps its records. Without a limit it keeps them forever.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -117,6 +120,23 @@ pub struct LogRetention {
     #[prost(uint64, optional, tag = "3")]
     pub bytes: ::core::option::Option<u64>,
     /// Whether records may go that a cursor has not passed.
+    #[prost(bool, tag = "4")]
+    pub ignores_cursors: bool,
+    /// A policy that waits for an archiver has its limits only here, so that earlier releases see none.
+    #[prost(message, optional, tag = "5")]
+    pub archived: ::core::option::Option<ArchivedRetention>,
+}
+/// The limits of a policy that deletes only archived records. They have the meaning of those in `LogRetention`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ArchivedRetention {
+    /// The name in the archiver's certificate.
+    #[prost(string, tag = "1")]
+    pub archiver: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "2")]
+    pub age_ms: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "3")]
+    pub bytes: ::core::option::Option<u64>,
+    /// This does not apply to the archiver's cursors.
     #[prost(bool, tag = "4")]
     pub ignores_cursors: bool,
 }

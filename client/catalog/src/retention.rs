@@ -19,9 +19,10 @@ use crate::store::{at, provided, unchanged, unless_conflict};
 use crate::subscription::{Subscription, Update};
 use crate::value::{Value, encode_number};
 use crate::{Catalog, CatalogError, Key, Kind};
-pub use expiry::SegmentLimits;
+pub use limits::{Limits, SegmentLimits};
 
 pub mod expiry;
+mod limits;
 
 /// The names of logs whose policy, close times or roll request may need attention. A snapshot stands for all logs.
 pub type LogChanges = Update<(), String>;
@@ -58,7 +59,8 @@ impl Catalog {
     ) -> Result<(), CatalogError> {
         let (key, transaction) =
             (Key::Retention(log.value.id), provided([unchanged(&policy.log, log)]));
-        let transaction = match policy.age_ms.or(policy.bytes) {
+        let Limits { age_ms, bytes, .. } = policy.limits();
+        let transaction = match age_ms.or(bytes) {
             Some(_) => transaction.put(key, policy.encode_to_vec()),
             None => transaction.delete(key),
         };

@@ -13,6 +13,7 @@ use crate::error::{CommandError, ignore_closed_output};
 pub(crate) use bench::stage_layer;
 
 mod access;
+mod archive;
 mod bench;
 pub(crate) mod bookie;
 mod can_stop;
@@ -82,6 +83,9 @@ enum Command {
     /// Writes, reads, tails, trims, shows, lists and deletes logs
     #[command(subcommand)]
     Log(log::LogCommand),
+    /// Backs up logs to a directory or to S3, and reads, checks and restores them from there
+    #[command(subcommand)]
+    Archive(archive::ArchiveCommand),
     /// Writes, reads, recovers, shows, lists and deletes ledgers, the segments of logs
     #[command(subcommand)]
     Ledger(ledger::LedgerCommand),
@@ -103,7 +107,10 @@ enum Command {
 impl Arguments {
     /// Returns whether the command starts servers, and so runs until it is stopped.
     pub(crate) const fn starts_servers(&self) -> bool {
-        matches!(self.command, Command::Start(_))
+        match &self.command {
+            Command::Archive(archive) => archive.is_daemon(),
+            command => matches!(command, Command::Start(_)),
+        }
     }
 
     /// Returns whether the command measures the stages of appends.
@@ -140,6 +147,7 @@ impl Arguments {
                 let client = config::connect(User::Client, config).await?;
                 ignore_closed_output(Box::pin(log.run(&client, config)).await)
             }
+            Command::Archive(archive) => Box::pin(archive.run(config)).await,
             Command::Ledger(ledger) => {
                 ledger.check()?;
                 let client = config::connect(ledger.user(), config).await?;

@@ -72,7 +72,8 @@ pub(crate) fn endpoint_of(net: &Net, identity: &Identity) -> Result<Endpoint, Co
         .map_err(|error| CommandError::Failed(error.to_string()))
 }
 
-fn required(user: User, file: Option<&Path>) -> Result<Config, CommandError> {
+/// Like [`find`], but fails without a configuration.
+pub(crate) fn required(user: User, file: Option<&Path>) -> Result<Config, CommandError> {
     find(user, file)?.ok_or_else(|| {
         CommandError::Usage(format!(
             "no cluster is configured: pass its client.toml with --config FILE or in \

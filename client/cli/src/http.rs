@@ -71,6 +71,11 @@ impl HttpServer {
         self.address
     }
 
+    /// Notes that a daemon has started which is only a client of the cluster.
+    pub(crate) fn on_client_ready(&self, identity: Identity) {
+        self.routes.set_client(identity);
+    }
+
     /// Notes that the daemon has started. From now on, the server checks its readiness, serves the state of this
     /// metastore's cluster, and samples it.
     pub(crate) fn on_ready(

@@ -10,6 +10,7 @@
 //! * `status` shows the health of the cluster.
 //! * `bookie` drains and decommissions bookies, and configures re-replication.
 //! * `log` writes, reads, tails, trims, shows, lists and deletes logs, and sets their retention.
+//! * `archive` copies logs to a directory or to S3, and reads, checks and restores them.
 //! * `ledger` writes, reads, recovers, shows, lists and deletes ledgers.
 //! * `metastore` manages the metastore's members, backups and restores.
 //! * `doctor` inspects the directories of a stopped bookie.

@@ -132,7 +132,7 @@ class ApiTest(TestCase):
         options = inkfast.LogOptions(
             write_quorum=2, strict_racks=True, survive_rack_loss=True, group="ssd", segment_bytes=5000, segment_age=90.5
         )
-        retention = inkfast.Retention(age=86400.25, bytes=1 << 40, ignores_cursors=True)
+        retention = inkfast.Retention(age=86400.25, bytes=1 << 40, ignores_cursors=True, archived_by="archiver")
         self.log.set_options(options)
         self.log.set_retention(retention)
         self.assertEqual((self.log.options(), self.log.retention()), (options, retention))

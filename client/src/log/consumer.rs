@@ -58,8 +58,9 @@ pub struct Consumer {
 
 impl Consumer {
     pub(super) async fn open(log: Log, name: &str, start: Start) -> Result<Self, Error> {
-        let (cursor, reader) = (log.cursor(name), log.reader());
-        let known = reader.0.note_log(Some(log.client.runtime().run(log.metadata()).await?))?;
+        let reader = log.reader();
+        let known = reader.pin().await?;
+        let cursor = log.cursor(name).of_log(known.value.id);
         let committed = loop {
             let position = match (cursor.get().await?, start) {
                 ((_, CursorVersion::UNSET), Start::Beginning) => known.value.first(),
@@ -73,6 +74,8 @@ impl Consumer {
             }
         };
         let (id, position, unsettled) = (known.value.id, committed.0, BTreeSet::new());
+        // The version now ties the commits to this log.
+        let cursor = log.cursor(name);
         Ok(Self { log, id, cursor, reader, records: None, position, committed, unsettled })
     }
 

@@ -2,6 +2,8 @@
 
 use inkfast_catalog::CatalogError;
 use inkfast_metastore::Version;
+use inkfast_protocol::LedgerId;
+use inkfast_protocol::log::VersionedLog;
 
 use super::Log;
 use crate::Error;
@@ -42,6 +44,8 @@ const AHEAD_MAX: u64 = 1 << 40;
 pub struct Cursor {
     log: Log,
     name: String,
+    /// The id of the only log that this handle uses; none for whichever log has the name.
+    id: Option<LedgerId>,
 }
 
 /// The version of a cursor, for compare-and-set with [`Cursor::set`]. It converts to and from a number.
@@ -67,14 +71,19 @@ impl From<CursorVersion> for u64 {
 
 impl Cursor {
     pub(super) fn new(log: Log, name: &str) -> Self {
-        Self { log, name: name.to_owned() }
+        Self { log, name: name.to_owned(), id: None }
+    }
+
+    /// Returns a handle whose calls fail with [`Error::LogDeleted`] once another log has the name.
+    pub(super) fn of_log(self, id: LedgerId) -> Self {
+        Self { id: Some(id), ..self }
     }
 
     /// Returns the position, and the version to pass to [`set`](Self::set). A cursor that was never set is at
     /// position 0.
     pub async fn get(&self) -> Result<(u64, CursorVersion), Error> {
         let read = async {
-            let log = self.log.metadata().await?.value;
+            let log = self.metadata().await?.value;
             Ok(self.log.client.catalog().cursor(log.id, &self.name).await?)
         };
         let (version, position) = self.log.client.runtime().run(read).await?.unzip();
@@ -96,8 +105,15 @@ impl Cursor {
         self.log.client.runtime().run(self.change(None, None)).await.map(drop)
     }
 
+    async fn metadata(&self) -> Result<VersionedLog, Error> {
+        match self.id {
+            Some(id) => self.log.metadata_of(id).await,
+            None => self.log.metadata().await,
+        }
+    }
+
     fn check(&self, position: u64, is_new: bool, last_segment: u64) -> Result<(), Error> {
-        let Self { log, name } = self;
+        let Self { log, name, .. } = self;
         if is_new && (name.is_empty() || name.contains(char::is_control)) {
             let why =
                 format!("{name:?} is not a valid cursor name: use text without control characters");
@@ -119,7 +135,7 @@ impl Cursor {
         expected: Option<CursorVersion>,
     ) -> Result<Version, Error> {
         let catalog = self.log.client.catalog();
-        let mut log = self.log.metadata().await?;
+        let mut log = self.metadata().await?;
         let (id, mut version) = (log.value.id, expected.and_then(|expected| expected.0));
         if let Some(position) = position {
             self.check(position, version.is_none(), log.value.last().first)?;

@@ -2,10 +2,14 @@
 
 use std::fmt;
 use std::ops::RangeBounds;
+use std::sync::Arc;
+
+use inkfast_protocol::log::VersionedLog;
 
 use super::Log;
 use super::chain::Chain;
 use super::records::{self, Next, Records};
+use crate::Error;
 
 /// Reads a log, and remembers its segments and which records are confirmed. Clones share what they know.
 ///
@@ -22,6 +26,13 @@ pub struct LogReader(pub(super) Chain);
 impl LogReader {
     pub(super) fn new(log: Log) -> Self {
         Self(Chain::new(log))
+    }
+
+    /// Reads the log's metadata. From then on, the reader stays with that log.
+    #[doc(hidden)]
+    pub async fn pin(&self) -> Result<Arc<VersionedLog>, Error> {
+        let log = &self.0.log;
+        self.0.note_log(Some(log.client.runtime().run(log.metadata()).await?))
     }
 
     /// Reads a range of records, like [`Log::read`].

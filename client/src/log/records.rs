@@ -2,9 +2,7 @@
 
 use std::ops::RangeBounds;
 use std::sync::Arc;
-use std::time::SystemTime;
 
-use bytes::Bytes;
 use futures::TryFutureExt;
 use inkfast_catalog::METASTORE_BACKOFF;
 use inkfast_protocol::log::{GAP, Segment, VersionedLog, check_name};
@@ -12,25 +10,11 @@ use inkfast_protocol::{Entry, EntryId, LedgerId, MetadataVersion};
 use tokio::time::sleep;
 
 use super::Log;
+use super::archived::ArchivedRecords;
 use super::chain::Chain;
-use crate::clock::system_time;
+use super::record::Record;
 use crate::items::{RESUME_DELAY, bounds};
 use crate::{Error, Items, LedgerReader};
-
-/// A record of a log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Record {
-    /// The record's position in the log, counted from 0.
-    pub position: u64,
-    /// The epoch of its writer.
-    pub epoch: u64,
-    /// When the record was written, by the writer's clock. Times never decrease within a log: if the clock is
-    /// behind, the previous record's time is used.
-    pub time: SystemTime,
-    /// The payload.
-    pub bytes: Bytes,
-}
 
 /// A stream of a log's records.
 pub type Records = Items<Record>;
@@ -80,6 +64,8 @@ struct Scan {
     /// deleted without its segment.
     deleted: Option<LedgerId>,
     segment: Option<OpenedSegment>,
+    /// The trimmed records that are read in place of a segment.
+    archived: Option<ArchivedRecords>,
 }
 
 /// A segment that is being read.
@@ -109,8 +95,16 @@ enum Opened {
 
 impl Scan {
     fn start(chain: Chain, next: Next, end: Option<u64>, limit: u64) -> Records {
-        let scan =
-            Self { log: chain.cached(), chain, next, end, limit, deleted: None, segment: None };
+        let scan = Self {
+            log: chain.cached(),
+            chain,
+            next,
+            end,
+            limit,
+            deleted: None,
+            segment: None,
+            archived: None,
+        };
         Items::resuming(scan, |mut scan, has_failed| async move {
             let record = scan.next(has_failed).await;
             (scan, record)
@@ -119,6 +113,13 @@ impl Scan {
 
     async fn next(&mut self, has_failed: bool) -> Result<Option<Record>, Error> {
         loop {
+            // After an error, the archive is listed again.
+            if let Some(mut archived) = self.archived.take()
+                && let Some(record) = archived.next(self.chain.log.client.runtime()).await?
+            {
+                (self.next, self.archived) = (Next::At(record.position + 1), Some(archived));
+                return Ok(Some(record));
+            }
             let Some(OpenedSegment { segment, entries }) = &mut self.segment else {
                 let runtime = self.chain.log.client.runtime().clone();
                 if !runtime.run(self.open_segment(has_failed)).await? {
@@ -130,12 +131,8 @@ impl Scan {
                 Some(Ok(entry)) => {
                     let position = segment.first + entry.id().get();
                     self.next = Next::At(position + 1);
-                    return Ok(Some(Record {
-                        position,
-                        epoch: segment.epoch.get(),
-                        time: system_time(entry.header().written_at_ms),
-                        bytes: entry.payload(),
-                    }));
+                    let (epoch, time_ms) = (segment.epoch.get(), entry.header().written_at_ms);
+                    return Ok(Some(Record::new(position, epoch, time_ms, entry.payload())));
                 }
                 // It was trimmed, or the log was deleted.
                 Some(Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_))) => {
@@ -198,7 +195,14 @@ impl Scan {
         if end.is_some_and(|end| end <= position) {
             return Ok(Opened::End);
         }
-        let index = log.segment_of(position).ok_or_else(trimmed)?;
+        let Some(index) = log.segment_of(position) else {
+            // The archive is listed after the log was read, so it has all that retention has deleted.
+            let archive = self.chain.log.client.archive().ok_or_else(trimmed)?;
+            let positions = position..log.first().min(end.unwrap_or(u64::MAX));
+            let batches = archive.read(self.chain.log.identity(log.id)?, positions);
+            self.archived = Some(ArchivedRecords::new(batches));
+            return Ok(Opened::Segment);
+        };
         let segment = log.segments[index];
         let readable = match log.end_of_deleted(index) {
             _ if self.deleted != Some(segment.ledger) => {

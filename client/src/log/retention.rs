@@ -1,22 +1,22 @@
 //! Retention policies. A bookie enforces them.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast_catalog::CatalogError;
 use inkfast_catalog::access::Right;
+use inkfast_catalog::cursors::Cursors;
 use inkfast_catalog::logs::ChangeDetails;
 use inkfast_catalog::retention::expiry::{Clocks, ClosedSegments, Expiry};
-use inkfast_catalog::retention::{CloseTime, LogRetention};
+use inkfast_catalog::retention::{CloseTime, Limits, LogRetention};
 use inkfast_metastore::{Condition, Version};
 use inkfast_protocol::log::{Deletion, Trim, VersionedLedger, VersionedLog};
 use inkfast_protocol::{LedgerId, LedgerState};
 
 use super::Log;
 use super::operations::{run, run_with};
-use crate::Error;
 use crate::clock::unix_time_ms;
+use crate::{ClientName, Error};
 
 /// How many ledgers are read at once.
 const READS_MAX: usize = 16;
@@ -51,6 +51,8 @@ pub struct Retention {
     pub bytes: Option<u64>,
     /// Whether records are deleted even if a cursor has not passed them.
     pub ignores_cursors: bool,
+    /// The archiver that must have copied a record before it is deleted, even if cursors are ignored.
+    pub archived_by: Option<ClientName>,
 }
 
 /// What a retention policy does to a log at one moment. Ages are estimated with the caller's clock.
@@ -65,7 +67,7 @@ pub struct RetentionStatus {
     pub records: u64,
     /// Their size in bytes.
     pub bytes: u64,
-    /// The cursor that keeps further records, which have expired.
+    /// The cursor that keeps further records, which have expired. `archive-*` stands for an archiver without one.
     pub held_by: Option<String>,
 }
 
@@ -100,21 +102,24 @@ impl Retention {
         Self { ignores_cursors, ..self }
     }
 
-    fn of_message(message: &LogRetention) -> Self {
-        Self {
-            age: message.age_ms.map(Duration::from_millis),
-            bytes: message.bytes,
-            ignores_cursors: message.ignores_cursors,
-        }
+    /// Deletes only the records that the client with this name has copied with `inkfast archive copy`. Until it
+    /// has begun, nothing is deleted. Without an age or a size, nothing is deleted either.
+    #[must_use]
+    pub const fn with_archiver(self, archiver: ClientName) -> Self {
+        Self { archived_by: Some(archiver), ..self }
+    }
+
+    fn of_message(message: &LogRetention) -> Result<Self, Error> {
+        let Limits { age_ms, bytes, ignores_cursors, archiver } = message.limits();
+        let archived_by = archiver.map(str::parse).transpose()?;
+        Ok(Self { age: age_ms.map(Duration::from_millis), bytes, ignores_cursors, archived_by })
     }
 
     fn to_message(self, log: &Log) -> LogRetention {
-        LogRetention {
-            log: log.name.to_string(),
-            age_ms: self.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
-            bytes: self.bytes,
-            ignores_cursors: self.ignores_cursors,
-        }
+        let Self { age, bytes, ignores_cursors, archived_by } = self;
+        let age_ms = age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+        let archiver = archived_by.as_ref().map(ClientName::as_str);
+        LogRetention::new(&log.name, Limits { age_ms, bytes, ignores_cursors, archiver })
     }
 }
 
@@ -143,7 +148,7 @@ impl Log {
         let read = async {
             let id = self.metadata().await?.value.id;
             let found = self.client.catalog().retention(&self.name, id).await?;
-            Ok(found.map(|found| Retention::of_message(&found.policy)).unwrap_or_default())
+            Retention::of_message(&found.map(|found| found.policy).unwrap_or_default())
         };
         self.client.runtime().run(read).await
     }
@@ -227,6 +232,7 @@ impl Segments {
         policy: &LogRetention,
         clocks: Option<Clocks>,
     ) -> Result<Expiry, Error> {
+        let policy = policy.limits();
         let (closed, mut lengths, mut kept) = (self.closed(), Vec::new(), 0);
         let open = usize::from(closed.last_count.is_none());
         for segment in self.log.value.segments.iter().rev().skip(open) {
@@ -238,10 +244,16 @@ impl Segments {
             kept += length;
         }
         let decide = |cursors| closed.expiry(policy, (&self.times, clocks), &lengths, &cursors);
-        let expiry = decide(BTreeMap::new());
-        if expiry.delete_before == self.log.value.first() {
+        let expiry = decide(Cursors::default());
+        if expiry.expired_before == self.log.value.first() {
             return Ok(expiry);
         }
-        Ok(decide(log.client.catalog().cursors(self.log.value.id).await?))
+        let (catalog, id) = (log.client.catalog(), self.log.value.id);
+        let mut cursors = Cursors { positions: catalog.cursors(id).await?, ..Cursors::default() };
+        if policy.archiver.is_some() {
+            // If the archiver replaces another client's cursor in between, the policy gets a new version.
+            cursors.owners = catalog.cursor_owners(id).await?;
+        }
+        Ok(decide(cursors))
     }
 }

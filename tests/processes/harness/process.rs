@@ -83,7 +83,11 @@ impl Process {
     fn spawn(mut command: Command, home: &Path, config: Option<&Path>, args: &[&str]) -> Self {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         let log = home.join(format!("{}.log", COUNT.fetch_add(1, Ordering::Relaxed)));
-        command.args(args).env_remove("INKFAST_CONFIG").current_dir(home);
+        command
+            .args(args)
+            .env_remove("INKFAST_CONFIG")
+            .env_remove("INKFAST_ARCHIVE")
+            .current_dir(home);
         if let Some(config) = config {
             command.env("INKFAST_CONFIG", config);
         }

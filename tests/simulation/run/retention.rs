@@ -230,6 +230,7 @@ async fn leave_work(
         age_ms,
         bytes,
         ignores_cursors: fastrand::u8(..3) > 0,
+        archived: None,
     };
     catalog.set_retention(&log, &policy).await.map(Some)
 }

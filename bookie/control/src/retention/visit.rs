@@ -63,7 +63,7 @@ impl Visit {
     }
 
     fn has_age_limit(&self) -> bool {
-        self.policy.as_ref().is_some_and(|it| it.policy.age_ms.is_some())
+        self.policy.as_ref().is_some_and(|it| it.policy.limits().age_ms.is_some())
     }
 
     /// `clocks` must have been read after the log, so that its segments were closed before these times.
@@ -91,7 +91,7 @@ impl Visit {
         };
         recorded?;
         findings.is_unfinished = is_active && (self.segments.needs_times() || self.roll.is_some());
-        findings.obstacle = obstacle.map(str::to_owned);
+        findings.obstacle = obstacle.map(str::to_owned).or(findings.obstacle);
         Ok(findings)
     }
 
@@ -120,6 +120,13 @@ impl Visit {
             let expiry = self.segments.expiry(&self.log, policy, clocks).await?;
             delete_before = expiry.delete_before;
             findings.held_by = expiry.held_by;
+            let archiver = policy.limits().archiver.filter(|_| expiry.waits_for_archiver);
+            findings.obstacle = archiver.map(|archiver| {
+                format!(
+                    "the client {archiver:?} has not archived the expired records, so the disks can fill up; check \
+                     that `inkfast archive copy` runs with that certificate, and with a pattern for the log"
+                )
+            });
         }
         let is_paused =
             delete_before > log.first() && self.client.catalog().is_retention_paused().await?;

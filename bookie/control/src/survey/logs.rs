@@ -1,8 +1,8 @@
 //! The figures of each log.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 
-use inkfast::{LedgerId, LedgerState};
+use inkfast::LedgerState;
 use inkfast_protocol::log::LogMetadata;
 use serde::Serialize;
 
@@ -31,6 +31,10 @@ pub struct LogStats {
     pub slowest_cursor: Option<u64>,
     /// The number of positions from that cursor to the end.
     pub lag: Option<u64>,
+    /// The position of the slowest cursor of an archive. Null if the log is not archived.
+    pub archived_before: Option<u64>,
+    /// The number of positions from that cursor to the end.
+    pub archive_lag: Option<u64>,
     /// The epoch of the last writer.
     pub epoch: u64,
     /// The name in the last writer's certificate.
@@ -50,12 +54,7 @@ pub struct LogStats {
 }
 
 /// Returns the figures of all logs, sorted by name.
-pub(super) fn summarize(
-    logs: &Logs,
-    ledgers: &Ledgers,
-    cursors: &BTreeMap<LedgerId, u64>,
-    health: &Health,
-) -> Vec<LogStats> {
+pub(super) fn summarize(logs: &Logs, ledgers: &Ledgers, health: &Health) -> Vec<LogStats> {
     // By the ledgers, which include a segment that began after its log was read.
     let mut rates = HashMap::new();
     for (log, rate) in ledgers.values().filter_map(|it| Some((it.log.as_deref()?, it.rate))) {
@@ -70,7 +69,8 @@ pub(super) fn summarize(
         let add = |sum: u64, ledger: &Ledger| Some(sum.saturating_add(ledger.size?.bytes));
         let last = ledgers.get(&log.last().ledger);
         let next = last.and_then(|it| Some(log.last().first.saturating_add(it.size?.confirmed)));
-        let (rate, cursor) = (rates.get(name).copied().flatten(), cursors.get(&log.id));
+        let (rate, cursors) = (rates.get(name).copied().flatten(), logs.cursors(name));
+        let (cursor, archived) = (cursors.map(|it| it.any), cursors.and_then(|it| it.archive));
         LogStats {
             first: log.first(),
             next,
@@ -78,8 +78,12 @@ pub(super) fn summarize(
             segments: log.segments.len(),
             records_per_second: rate.map(|rate| rate.records),
             bytes_per_second: rate.map(|rate| rate.bytes),
-            slowest_cursor: cursor.copied(),
-            lag: next.zip(cursor).map(|(next, cursor)| next.saturating_sub(*cursor)),
+            slowest_cursor: cursor,
+            lag: next.zip(cursor).map(|(next, cursor)| next.saturating_sub(cursor)),
+            archived_before: archived,
+            archive_lag: next
+                .zip(archived)
+                .map(|(next, at)| next.saturating_sub(at.max(log.first()))),
             epoch: log.epoch.get(),
             writer: last.map(|last| last.owner.to_string()),
             open: last.is_some_and(|last| last.state == LedgerState::Open),

@@ -8,7 +8,7 @@ use super::logs::LogChange;
 use super::{Change, value, written};
 use crate::Key;
 use crate::access::{ALL_CLIENTS, ClientAccess};
-use crate::retention::LogRetention;
+use crate::retention::{Limits, LogRetention};
 
 impl Change<'_> {
     /// Describes the deletions in a transaction, and the changes of whatever decides about deletions or access.
@@ -100,13 +100,13 @@ impl Change<'_> {
 }
 
 /// Describes the limits of a retention policy.
-pub fn describe_limits(
-    LogRetention { age_ms, bytes, ignores_cursors, .. }: &LogRetention,
-) -> String {
+pub fn describe_limits(policy: &LogRetention) -> String {
+    let Limits { age_ms, bytes, ignores_cursors, archiver } = policy.limits();
     let limits = [
         age_ms.map(|age_ms| format!("age {age_ms} ms")),
         bytes.map(|bytes| format!("{bytes} bytes")),
         ignores_cursors.then(|| "ignoring cursors".to_owned()),
+        archiver.map(|archiver| format!("archived by {archiver}")),
     ];
     limits.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }

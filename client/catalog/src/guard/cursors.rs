@@ -101,7 +101,7 @@ impl Change<'_> {
         let Some(policy) = self.stored::<LogRetention>(&Key::Retention(id))? else {
             return Ok(None);
         };
-        if policy.ignores_cursors {
+        if policy.ignores_cursors && policy.archived.is_none() {
             return Ok(Some(Vec::new()));
         }
         let Some(log) = self.log(&policy.log)?.filter(|log| log.id == id) else { return Ok(None) };

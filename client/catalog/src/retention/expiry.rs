@@ -4,27 +4,14 @@
 //! after the close, and is measured by the *earliest* of their clocks. As long as one of the clocks that were read is
 //! right, no record expires early.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeSet;
 
 use inkfast_protocol::LedgerId;
 use inkfast_protocol::log::LogMetadata;
 
-use crate::proto::{CloseTime, LogRetention};
-
-/// A segment spans at most this part of each limit of a policy.
-const SEGMENTS_PER_LIMIT: u32 = 4;
-/// The lowest limit on the size of a segment that a policy causes.
-const SEGMENT_BYTES_MIN: u64 = 64 << 10;
-
-/// The size and the age at which a policy requires a segment to end.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SegmentLimits {
-    /// The size in bytes.
-    pub bytes: Option<u64>,
-    /// The age.
-    pub age: Option<Duration>,
-}
+use super::limits::Limits;
+use crate::cursors::{ANY_ARCHIVE, Cursors};
+use crate::proto::CloseTime;
 
 /// The range of the bookies' clocks, as Unix time in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,17 +49,8 @@ pub struct Expiry {
     pub delete_before: u64,
     /// The cursor that keeps the other expired records.
     pub held_by: Option<String>,
-}
-
-impl LogRetention {
-    /// Returns the limits for the segments of a log with this policy.
-    pub fn segment_limits(&self) -> SegmentLimits {
-        let parts = u64::from(SEGMENTS_PER_LIMIT);
-        SegmentLimits {
-            bytes: self.bytes.map(|bytes| (bytes / parts).max(SEGMENT_BYTES_MIN)),
-            age: self.age_ms.map(|age_ms| Duration::from_millis(age_ms / parts)),
-        }
-    }
+    /// Whether the policy's archiver has not copied all expired records.
+    pub waits_for_archiver: bool,
 }
 
 impl Clocks {
@@ -144,10 +122,10 @@ impl ClosedSegments<'_> {
     /// policy's limit. Without `clocks`, nothing expires by age.
     pub fn expiry(
         &self,
-        policy: &LogRetention,
+        policy: Limits<'_>,
         (times, clocks): (&[CloseTime], Option<Clocks>),
         lengths: &[u64],
-        cursors: &BTreeMap<String, u64>,
+        cursors: &Cursors,
     ) -> Expiry {
         let by_age = policy.age_ms.zip(clocks).and_then(|(age_ms, clocks)| {
             let is_old =
@@ -156,22 +134,25 @@ impl ClosedSegments<'_> {
         });
         let by_size = policy.bytes.and_then(|limit| self.first_to_keep(limit, lengths));
         let expired_before = self.boundary(by_age.max(by_size).unwrap_or_default());
-        let slowest = cursors.iter().min_by_key(|(_, position)| **position);
-        let expiry = match slowest
-            .filter(|(_, position)| !policy.ignores_cursors && **position < expired_before)
-        {
-            Some((name, position)) if expired_before > self.log.first() => {
-                let delete_before = self.boundary(*position);
-                Expiry { expired_before, delete_before, held_by: Some(name.clone()) }
-            }
-            _ => Expiry { expired_before, delete_before: expired_before, held_by: None },
-        };
-        let is_passed = |position: &u64| expiry.delete_before <= self.log.first().max(*position);
+        // An archiver without a cursor has copied nothing.
+        let archived =
+            policy.archiver.map(|it| cursors.archived_by(it).unwrap_or((ANY_ARCHIVE, 0)));
+        let consumed = cursors.slowest().filter(|_| !policy.ignores_cursors);
+        let holds = |(_, position): &(&str, u64)| self.log.first().max(*position) < expired_before;
+        let holder = archived.into_iter().chain(consumed).filter(holds).min_by_key(|it| it.1);
+        let delete_before = holder.map_or(expired_before, |(_, position)| self.boundary(position));
+        let is_passed = |position: &u64| delete_before <= self.log.first().max(*position);
         assert!(
-            policy.ignores_cursors || cursors.values().all(is_passed),
+            policy.ignores_cursors || cursors.positions.values().all(is_passed),
             "a cursor needs expired records"
         );
-        expiry
+        assert!(archived.iter().all(|it| is_passed(&it.1)), "the archiver needs expired records");
+        Expiry {
+            expired_before,
+            delete_before,
+            held_by: holder.map(|(name, _)| name.to_owned()),
+            waits_for_archiver: archived.as_ref().is_some_and(holds),
+        }
     }
 
     /// Returns the start of the newest segment from which the closed segments hold at least `limit` bytes.

@@ -5,13 +5,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use inkfast::config::parse_duration;
 use inkfast::{Client, Error, Log, Record};
+use inkfast_archive::internal::folder;
 use inkfast_catalog::access::Right;
 use tokio::time::timeout;
 
+use super::archive::ArchiveOption;
 use crate::error::CommandError;
 use crate::input::confirm;
 use crate::output::{Format, Output, note, print_line, say_if_long};
-use print::Printer;
+use cursors::archived_before;
+use print::{FormatArgs, Printer};
 use takeovers::TakeoversView;
 use trim::Before;
 use view::{LogOrder, LogView, all_logs, log_table};
@@ -134,7 +137,7 @@ pub(crate) struct ReadArgs {
     #[arg(short = 'n', long, value_name = "N")]
     limit: Option<u64>,
     #[command(flatten)]
-    format: FormatArgs,
+    source: SourceArgs,
 }
 
 #[derive(clap::Args)]
@@ -145,25 +148,19 @@ pub(crate) struct TailArgs {
     #[arg(long, value_name = "N")]
     from: Option<u64>,
     #[command(flatten)]
-    format: FormatArgs,
+    source: SourceArgs,
 }
 
+/// Where a read of a log starts, and how it prints.
 #[derive(clap::Args)]
-pub(crate) struct FormatArgs {
+struct SourceArgs {
     /// Starts this long ago, such as 90s, 5m or 2h. A number without a unit means seconds
     #[arg(long, value_name = "DURATION", value_parser = parse_since, conflicts_with = "from")]
     since: Option<Duration>,
-    /// Prints the position, epoch and timestamp (Unix time in milliseconds) before each record
-    #[arg(long)]
-    headers: bool,
-    /// Prints one JSON object per record: position, epoch, time, and the payload as text, or as
-    /// base64 if it is not UTF-8
-    #[arg(long, conflicts_with = "headers")]
-    json: bool,
-    /// Unpacks the records of a batch writer, and prints each command on a line of its own. Headers and JSON
-    /// objects also have its index in the record
-    #[arg(long)]
-    commands: bool,
+    #[command(flatten)]
+    format: FormatArgs,
+    #[command(flatten)]
+    archive: ArchiveOption,
 }
 
 impl LogCommand {
@@ -172,9 +169,7 @@ impl LogCommand {
         match self {
             Self::Write(write) => write.check(),
             Self::Cursors(cursors) => cursors.target().map(drop),
-            Self::Read(ReadArgs { from: Some(from), to: Some(to), .. }) if from > to => Err(
-                CommandError::Usage(format!("--from {from} is greater than --to {to}: swap them")),
-            ),
+            Self::Read(read) => check_range(read.from, read.to),
             _ => Ok(()),
         }
     }
@@ -189,7 +184,7 @@ impl LogCommand {
             Self::Read(read) => read.run(client).await,
             Self::Tail(tail) => tail.run(client).await,
             Self::Retain(args) => args.run(client).await,
-            Self::Trim { name, before } => before.trim(&client.log(&name)).await,
+            Self::Trim { name, before } => before.trim(client, &client.log(&name)).await,
             Self::List { sort, output } => list(client, sort, &output).await,
             Self::Cursors(args) => args.run(client).await,
             Self::Options(args) => args.run(client).await,
@@ -227,15 +222,15 @@ impl LogCommand {
 
 impl ReadArgs {
     async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let log = client.log(&self.name);
-        let from = self.format.first(&log, self.from).await?;
+        let log = self.source.archive.attach(client)?.log(&self.name);
+        let from = self.source.first(&log, self.from).await?;
         let to = self.to.unwrap_or(u64::MAX - 1);
         let mut records = match from {
             // --since may be later than --to.
             Some(from) => log.read(from..from.max(to.saturating_add(1))),
             None => log.read(..=to),
         };
-        let mut printer = Printer::new(&self.format);
+        let mut printer = Printer::new(&self.source.format);
         let mut printed = 0;
         while self.limit.is_none_or(|limit| printed < limit)
             && let Some(record) = records.next().await
@@ -256,17 +251,17 @@ impl ReadArgs {
 
 impl TailArgs {
     async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let log = client.log(&self.name);
-        let from = match self.format.first(&log, self.from).await? {
+        let log = self.source.archive.attach(client)?.log(&self.name);
+        let from = match self.source.first(&log, self.from).await? {
             Some(from) => from,
             None => log.info().await?.end,
         };
-        let mut printer = Printer::new(&self.format);
+        let mut printer = Printer::new(&self.source.format);
         printer.print_all(log.tail(from)).await
     }
 }
 
-impl FormatArgs {
+impl SourceArgs {
     /// Returns the position to begin with; none if none was given.
     async fn first(&self, log: &Log, from: Option<u64>) -> Result<Option<u64>, Error> {
         let Some(since) = self.since else { return Ok(from) };
@@ -295,18 +290,26 @@ async fn list(client: &Client, order: LogOrder, output: &Output) -> Result<(), C
 async fn delete(client: &Client, name: &str, yes: bool) -> Result<(), CommandError> {
     let log = client.log(name);
     let read = async || Ok::<_, Error>(client.catalog().log(name).await?.map(|log| log.value));
+    let mut kept = None;
     // Without a log, the deletion returns the error.
     if let Some(known) =
         log.needing(&[Right::Delete], read()).await?.filter(|known| !known.deleting)
     {
         let first = known.first();
         // The log can be deleted although its end cannot be determined.
-        let size = match timeout(END_TIMEOUT, log.end()).await {
-            Ok(Ok(next)) => {
+        let end = timeout(END_TIMEOUT, log.end()).await.ok().and_then(Result::ok);
+        let mut size = match end {
+            Some(next) => {
                 format!("positions {first} to {next}, {} records", next.saturating_sub(first))
             }
-            _ => format!("positions from {first}"),
+            None => format!("positions from {first}"),
         };
+        let archived = log.cursors().await.ok().and_then(|cursors| archived_before(&cursors));
+        if let Some(archived) = archived {
+            let missing = end.map(|end| end.saturating_sub(archived.max(first)));
+            size += &format!(", of which {} are not archived", view::figure(missing));
+            kept = Some(folder(&log.identity(known.id)?));
+        }
         confirm(format_args!("log {name}, {size}: it will be permanently deleted"), yes)?;
         if read().await?.is_some_and(|now| now.id != known.id) {
             let why = format!(
@@ -316,7 +319,20 @@ async fn delete(client: &Client, name: &str, yes: bool) -> Result<(), CommandErr
         }
     }
     log.delete().await?;
+    if let Some(folder) = kept {
+        note(format_args!("the archive keeps its records, in {folder}/"));
+    }
     Ok(print_line(format_args!("log {name} deleted"))?)
+}
+
+/// Rejects a first position after the last one.
+pub(super) fn check_range(from: Option<u64>, to: Option<u64>) -> Result<(), CommandError> {
+    match from.zip(to).filter(|(from, to)| from > to) {
+        Some((from, to)) => {
+            Err(CommandError::Usage(format!("--from {from} is greater than --to {to}: swap them")))
+        }
+        None => Ok(()),
+    }
 }
 
 /// Parses a duration. A number of seconds may be of any size.

@@ -107,7 +107,7 @@ async fn serve_http(
 }
 
 /// Prints the `ready` line, and notifies systemd if it started the server.
-fn print_ready(line: fmt::Arguments<'_>) -> Result<(), CommandError> {
+pub(super) fn print_ready(line: fmt::Arguments<'_>) -> Result<(), CommandError> {
     if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
         tracing::warn!(%error, "cannot notify systemd of readiness");
     }

@@ -8,7 +8,7 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::header::{ALLOW, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, HeaderValue};
 use hyper::{Method, Request, StatusCode};
-use inkfast_wire::CertificateState;
+use inkfast_wire::{CertificateState, Identity};
 use metrics::gauge;
 
 use super::cluster::Cluster;
@@ -34,11 +34,17 @@ pub(super) struct Routes {
     records: RecordAccess,
     /// The cluster, once the daemon has started.
     cluster: OnceLock<Arc<Cluster>>,
+    /// Its place is taken by the identity of a daemon that is only a client, and has no console.
+    client: OnceLock<Identity>,
 }
 
 impl Routes {
     pub(super) const fn new(metrics: Metrics, hosts: Hosts, records: RecordAccess) -> Self {
-        Self { metrics, hosts, records, cluster: OnceLock::new() }
+        Self { metrics, hosts, records, cluster: OnceLock::new(), client: OnceLock::new() }
+    }
+
+    pub(super) fn set_client(&self, identity: Identity) {
+        let _ = self.client.set(identity);
     }
 
     pub(super) fn set_cluster(&self, cluster: Arc<Cluster>) {
@@ -58,21 +64,29 @@ impl Routes {
             "/readyz" => {
                 self.readiness().map_or_else(unavailable, |()| text(StatusCode::OK, "ready\n"))
             }
+            _ if self.client.get().is_some() => {
+                text(StatusCode::NOT_FOUND, "not found; the metrics are at /metrics\n")
+            }
             _ => self.console(request, peer).await,
         }
     }
 
     /// Decides `/readyz`. The error says why the daemon is not ready.
     fn readiness(&self) -> Result<(), String> {
-        self.cluster.get().ok_or(STARTING)?.readiness()
+        match self.client.get() {
+            Some(_) => Ok(()),
+            None => self.cluster.get().ok_or(STARTING)?.readiness(),
+        }
     }
 
     /// Sets the gauges whose values are known without waiting, and returns all metrics.
     fn metrics(&self) -> String {
         gauge!("inkfast_ready").set(f64::from(u8::from(self.readiness().is_ok())));
-        if let Some(cluster) = self.cluster.get() {
+        if let Some(identity) =
+            self.cluster.get().map(|it| &it.identity).or_else(|| self.client.get())
+        {
             let CertificateState { ends_at_ms, renew_at_ms, rejected } =
-                cluster.identity.certificate_state();
+                identity.certificate_state();
             gauge!("inkfast_certificate_end_timestamp_seconds").set(ends_at_ms as f64 / 1000.0);
             gauge!("inkfast_certificate_renewal_timestamp_seconds")
                 .set(renew_at_ms.unwrap_or(ends_at_ms) as f64 / 1000.0);

@@ -61,6 +61,13 @@ impl Progress {
         }
     }
 
+    /// Replaces the text in front of the bar.
+    pub(crate) fn describe(&self, what: String) {
+        if let Some(bar) = &self.0 {
+            bar.set_message(what);
+        }
+    }
+
     /// Returns whether the reader of standard output sees the bar, and so needs no progress lines.
     pub(crate) fn replaces_lines(&self) -> bool {
         self.0.as_ref().is_some_and(|bar| !bar.is_hidden()) && io::stdout().is_terminal()

@@ -41,6 +41,7 @@ class BaseClient:
         threads: int | None = None,
         metrics: bool = False,
         rack: str | None = None,
+        archive: FilePath | None = None,
         timeout: Timeout = None,
     ) -> Operation[C]:
         """Connects to a cluster.
@@ -49,10 +50,11 @@ class BaseClient:
         `metastore` lists addresses. It needs either the directory `certs`, with an optional `identity`, or the PEM
         texts `authority`, `certificate` and `key`. Deadlines are in seconds. `threads` is the number of native threads,
         1 by default. `metrics` enables `Client.metrics`. Reads prefer the bookies in `rack`; by default, INKFAST_RACK
-        names it.
+        names it. Reads from a position, tails and consumers take trimmed records from `archive`, a URL or an absolute
+        path; by default, INKFAST_ARCHIVE names it.
         """
         options = {
-            **_convert.options(_convert.path, config=config, certs=certs),
+            **_convert.options(_convert.path, config=config, certs=certs, archive=archive),
             **_convert.options(_addresses, metastore=metastore),
             **_convert.options(_convert.text, identity=identity, rack=rack),
             **_convert.options(_convert.data, authority=authority, certificate=certificate, key=key),

@@ -24,6 +24,7 @@ class Code(IntEnum):
     DENIED = 27
     SEALED = 28
     PROPERTIES_CHANGED = 29
+    DIVERGED = 32
     PENDING = 100
     BAD_HANDLE = 101
     FORKED = 102
@@ -66,6 +67,13 @@ class Trimmed(Ended):
 
 class Lost(Ended):
     """The records from `start` up to `end` may have been lost. Resume at `end`."""
+
+    start: int
+    end: int
+
+
+class Diverged(Ended):
+    """The archive has two histories from `start` up to `end`, after a restore of the metastore. Resume at `end`."""
 
     start: int
     end: int
@@ -139,6 +147,7 @@ _CLASSES: dict[int, type[Error]] = {
     Code.UNKNOWN: UnknownOutcome,
     Code.TRIMMED: Trimmed,
     Code.LOST: Lost,
+    Code.DIVERGED: Diverged,
     Code.LOG_DELETED: LogDeleted,
     Code.CURSOR_MOVED: CursorMoved,
     Code.TOO_LARGE: TooLarge,

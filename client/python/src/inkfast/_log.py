@@ -259,13 +259,14 @@ def _encode_retention(retention: Retention) -> Options:
     return {
         **_convert.options(_convert.milliseconds, age=retention.age),
         **_convert.options(_convert.number, bytes=retention.bytes),
+        **_convert.options(_convert.text, archived_by=retention.archived_by),
         "ignores_cursors": _convert.flag("ignores_cursors", retention.ignores_cursors),
     }
 
 
 def _decode_retention(result: Result) -> Retention:
     return Retention(
-        age=result.seconds("age"), bytes=result.optional("bytes"), ignores_cursors=result.flag("ignores_cursors")
+        age=result.seconds("age"), bytes=result.optional("bytes"), ignores_cursors=result.flag("ignores_cursors"), archived_by=result.text("archived_by") or None
     )
 
 

@@ -100,6 +100,8 @@ class Retention:
     age: float | None = None
     bytes: int | None = None
     ignores_cursors: bool = False
+    archived_by: str | None = None
+    """The client that must have archived a record before it is deleted."""
 
     def __post_init__(self) -> None:
         _store_seconds(self, "age")
@@ -107,7 +109,7 @@ class Retention:
     if TYPE_CHECKING:
 
         def __init__(
-            self, *, age: float | timedelta | None = ..., bytes: int | None = ..., ignores_cursors: bool = ...
+            self, *, age: float | timedelta | None = ..., bytes: int | None = ..., ignores_cursors: bool = ..., archived_by: str | None = ...
         ) -> None: ...
 
 

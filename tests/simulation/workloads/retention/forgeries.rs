@@ -43,8 +43,12 @@ impl User {
             0 if !self.rights.delete => {
                 // The policy may name another log, for which the client has the permission.
                 let log = fastrand::choice(NAMES).unwrap().to_owned();
-                let policy =
-                    LogRetention { log, age_ms: Some(1), bytes: None, ignores_cursors: true };
+                let policy = LogRetention {
+                    log,
+                    age_ms: Some(1),
+                    ignores_cursors: true,
+                    ..Default::default()
+                };
                 empty.put(Key::Retention(id), policy.encode_to_vec())
             }
             1 if !self.rights.delete => empty.delete(Key::Retention(id)),

@@ -1,6 +1,7 @@
 use inkfast_protocol::log::Segment;
 
 use super::*;
+use crate::cursors::archive_cursor;
 use crate::test_ledger::open_ledger;
 
 const HOUR: u64 = 3_600_000;
@@ -31,8 +32,8 @@ fn clocks(earliest_ms: u64, latest_ms: u64) -> Clocks {
 }
 
 fn by_age(closed: ClosedSegments<'_>, times: &[CloseTime], clocks: Option<Clocks>) -> u64 {
-    let policy = LogRetention { age_ms: Some(HOUR), ..LogRetention::default() };
-    closed.expiry(&policy, (times, clocks), &[], &BTreeMap::new()).delete_before
+    let policy = Limits { age_ms: Some(HOUR), ..Limits::default() };
+    closed.expiry(policy, (times, clocks), &[], &Cursors::default()).delete_before
 }
 
 #[test]
@@ -95,9 +96,9 @@ fn a_closed_last_segment_expires_too() {
 fn a_size_limit_keeps_at_least_its_bytes() {
     let log = log();
     let before = |limit, last_count, lengths: &[u64]| {
-        let policy = LogRetention { bytes: Some(limit), ..LogRetention::default() };
+        let policy = Limits { bytes: Some(limit), ..Limits::default() };
         let closed = ClosedSegments { log: &log, last_count };
-        closed.expiry(&policy, (&[], None), lengths, &BTreeMap::new()).delete_before
+        closed.expiry(policy, (&[], None), lengths, &Cursors::default()).delete_before
     };
     assert_eq!(before(100, None, &[100]), 20);
     assert_eq!(before(101, None, &[100, 100]), 10);
@@ -111,14 +112,40 @@ fn the_slowest_cursor_keeps_its_segment() {
     let log = log();
     let times = [CloseTime { end: 30, time_ms: 0 }];
     let expiry = |position, ignores_cursors| {
-        let policy = LogRetention { age_ms: Some(1), ignores_cursors, ..LogRetention::default() };
-        let cursors = [("fast".to_owned(), 99), ("slow".to_owned(), position)].into();
+        let policy = Limits { age_ms: Some(1), ignores_cursors, ..Limits::default() };
+        let positions = [("fast".to_owned(), 99), ("slow".to_owned(), position)].into();
+        let cursors = Cursors { positions, ..Cursors::default() };
         let closed = ClosedSegments { log: &log, last_count: None };
-        let expiry = closed.expiry(&policy, (&times, Some(clocks(NOW, NOW))), &[], &cursors);
+        let expiry = closed.expiry(policy, (&times, Some(clocks(NOW, NOW))), &[], &cursors);
         (expiry.delete_before, expiry.held_by)
     };
     assert_eq!(expiry(19, false), (10, Some("slow".to_owned())));
     assert_eq!(expiry(20, false), (20, Some("slow".to_owned())));
     assert_eq!(expiry(30, false), (30, None));
     assert_eq!(expiry(0, true), (30, None));
+}
+
+#[test]
+fn only_the_archivers_own_cursors_release_records() {
+    let (log, times) = (log(), [CloseTime { end: 30, time_ms: 0 }]);
+    let expiry = |all: &[(&str, &str, u64)], ignores_cursors| {
+        let policy =
+            Limits { age_ms: Some(1), bytes: None, ignores_cursors, archiver: Some("archiver") };
+        let cursors = Cursors {
+            positions: all.iter().map(|it| (it.0.to_owned(), it.2)).collect(),
+            owners: all.iter().map(|it| (it.0.to_owned(), it.1.to_owned())).collect(),
+        };
+        let closed = ClosedSegments { log: &log, last_count: None };
+        let expiry = closed.expiry(policy, (&times, Some(clocks(NOW, NOW))), &[], &cursors);
+        (expiry.delete_before, expiry.waits_for_archiver)
+    };
+    let [one, two] = [1, 2].map(|id| archive_cursor(uuid::Uuid::from_u128(id)));
+    for ignores in [false, true] {
+        assert_eq!(expiry(&[], ignores), (0, true));
+        assert_eq!(expiry(&[(&one, "reader", 99)], ignores), (0, true));
+        assert_eq!(expiry(&[("archive-2024", "archiver", 99)], ignores), (0, true));
+        assert_eq!(expiry(&[(&one, "archiver", 99), (&two, "archiver", 19)], ignores), (10, true));
+        let with_consumer = expiry(&[(&one, "archiver", 30), (&two, "reader", 19)], ignores);
+        assert_eq!(with_consumer, (if ignores { 30 } else { 10 }, false));
+    }
 }

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use inkfast::{BookieId, Client};
+use inkfast_archive::Archive;
+use inkfast_archive::internal::Archiver;
 use inkfast_catalog::Catalog;
 use inkfast_control::bookies::Bookies;
 use inkfast_control::health::Readiness;
@@ -14,6 +16,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::workload::{WORKLOADS, Workload};
+use crate::commands::archive::copy::run_forever;
 use crate::commands::start::StopSignals;
 use crate::error::CommandError;
 use crate::http::{Hosts, HttpConfig, HttpServer, RecordAccess, Sampling};
@@ -26,6 +29,7 @@ const MEMBERS: usize = 3;
 /// Repairs begin soon, and are slow enough to watch.
 const REPAIR_DELAY_MS: u64 = 1000;
 const REPAIR_BYTES_PER_SECOND: u64 = 128 << 10;
+const ARCHIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The time between two steps.
 const PAUSE: Duration = Duration::from_secs(8);
 /// How long a bookie stays down at most.
@@ -57,12 +61,19 @@ async fn show(cluster: &mut Cluster, http: &mut HttpServer) -> Result<Infallible
     admin.catalog().set_repair_settings(&settings).await?;
     let (config, client) = (cluster.config(), cluster.client().await?);
 
+    let archive =
+        Archive::open(&cluster.client_file().with_file_name("archive").to_string_lossy())?;
+    archive.init().await?;
+    let everything = vec!["*".parse().map_err(CommandError::Failed)?];
+    let archiver = Archiver::new(client.clone(), archive.clone(), everything, 0)?;
+
     let readiness = Readiness::of_member(config.metastore.first().cloned().unwrap_or_default());
     http.on_ready(config.metastore.clone(), &config.identity, readiness, Sampling::Frequent)?;
     print_line(format_args!(
         "Web console: http://{}\n\n\
          {BOOKIES} bookies and {MEMBERS} metastore members run in this process, and {} logs are being written.\n\
          To use them from another terminal: export INKFAST_CONFIG={}\n\
+         To read their archive: inkfast archive list {archive}\n\
          Ctrl-C stops the cluster and deletes its data.\n",
         http.address(),
         WORKLOADS.len(),
@@ -73,6 +84,7 @@ async fn show(cluster: &mut Cluster, http: &mut HttpServer) -> Result<Infallible
     let running = running.map(|(workload, crash)| workload.run(&config, &client, crash));
     tokio::select! {
         failed = cause_failures(cluster, admin.catalog(), (&WORKLOADS[0], &crashes[0])) => failed,
+        never = run_forever(&archiver, ARCHIVE_INTERVAL) => Ok(never),
         _ = join_all(running) => Err(CommandError::Failed("the demo's writers have ended".to_owned())),
     }
 }

@@ -63,7 +63,9 @@ impl Workload {
         let options = LogOptions::default().with_segment_age(SEGMENT_AGE);
         let log = Client::connect(config.clone()).await?.log(self.log).with_options(options);
         let writer = log.take_over().announce(format!("{}-service-{instance}", self.log)).await?;
-        log.set_retention(Retention::default().with_age(RETENTION_AGE)).await?;
+        let archiver = config.identity.name().name.parse()?;
+        log.set_retention(Retention::default().with_age(RETENTION_AGE).with_archiver(archiver))
+            .await?;
         self.append(&writer).await
     }
 

@@ -1,8 +1,10 @@
 //! `inkfast log cursors`.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use inkfast::{Client, Error, Log};
+use inkfast_catalog::cursors::is_archive_cursor;
 use serde::Serialize;
 
 use super::view::printable;
@@ -37,6 +39,11 @@ struct CursorView {
     owner: Option<String>,
     /// Whether the cursor keeps records that have expired.
     holds_retention: bool,
+}
+
+/// Returns the position of the slowest cursor of an archive, if there is one.
+pub(super) fn archived_before(cursors: &BTreeMap<String, u64>) -> Option<u64> {
+    cursors.iter().filter(|(name, _)| is_archive_cursor(name)).map(|(_, position)| *position).min()
 }
 
 impl CursorsArgs {

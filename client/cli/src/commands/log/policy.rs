@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use inkfast::RetentionStatus;
+use inkfast_catalog::cursors::ANY_ARCHIVE;
 use serde::Serialize;
 
 /// The printed policy. The field names are part of the JSON output.
@@ -12,6 +13,9 @@ pub(super) struct PolicyView {
     age_ms: Option<u64>,
     bytes: Option<u64>,
     ignores_cursors: bool,
+    /// The client that must have archived a record before it is deleted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    archived_by: Option<String>,
     /// The cursor that keeps expired records.
     pub(super) held_by: Option<String>,
 }
@@ -23,7 +27,14 @@ impl PolicyView {
     ) -> Option<Self> {
         let age_ms = retention.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
         let (bytes, ignores_cursors) = (retention.bytes, retention.ignores_cursors);
-        age_ms.or(bytes).map(|_| Self { age_ms, bytes, ignores_cursors, held_by: held_by.clone() })
+        let archived_by = retention.archived_by.map(|name| name.to_string());
+        age_ms.or(bytes).map(|_| Self {
+            age_ms,
+            bytes,
+            ignores_cursors,
+            archived_by,
+            held_by: held_by.clone(),
+        })
     }
 
     /// Returns the limits as one word.
@@ -35,7 +46,14 @@ impl PolicyView {
     /// Says which cursor holds the policy back.
     pub(super) fn holder(&self) -> Option<String> {
         let cursor = self.held_by.as_ref()?;
-        Some(format!("held back by the cursor {cursor:?}, which has not passed expired records"))
+        Some(match self.archived_by.as_ref().filter(|_| cursor == ANY_ARCHIVE) {
+            Some(archiver) => {
+                format!("held back by the archiver {archiver}, which has not begun to copy the log")
+            }
+            None => {
+                format!("held back by the cursor {cursor:?}, which has not passed expired records")
+            }
+        })
     }
 
     fn age(&self) -> Option<Duration> {
@@ -51,7 +69,10 @@ impl fmt::Display for PolicyView {
         f.write_str(match self.ignores_cursors {
             true => ", whatever its cursors need",
             false => ", and until all cursors have passed them",
-        })
+        })?;
+        self.archived_by
+            .iter()
+            .try_for_each(|it| write!(f, "; it deletes only what the client {it} has archived"))
     }
 }
 

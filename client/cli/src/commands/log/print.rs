@@ -7,10 +7,25 @@ use futures::FutureExt;
 use inkfast::{Record, Records};
 use serde::Serialize;
 
-use super::{FormatArgs, time_ms};
+use super::time_ms;
 use crate::error::CommandError;
 
-pub(super) struct Printer {
+#[derive(clap::Args)]
+pub(crate) struct FormatArgs {
+    /// Prints the position, epoch and timestamp (Unix time in milliseconds) before each record
+    #[arg(long)]
+    headers: bool,
+    /// Prints one JSON object per record: position, epoch, time, and the payload as text, or as
+    /// base64 if it is not UTF-8
+    #[arg(long, conflicts_with = "headers")]
+    json: bool,
+    /// Unpacks the records of a batch writer, and prints each command on a line of its own. Headers and JSON
+    /// objects also have its index in the record
+    #[arg(long)]
+    commands: bool,
+}
+
+pub(crate) struct Printer {
     output: BufWriter<StdoutLock<'static>>,
     headers: bool,
     json: bool,
@@ -52,11 +67,11 @@ impl<'a> RecordView<'a> {
 }
 
 impl Printer {
-    pub(super) fn new(&FormatArgs { headers, json, commands, .. }: &FormatArgs) -> Self {
+    pub(crate) fn new(&FormatArgs { headers, json, commands }: &FormatArgs) -> Self {
         Self { output: BufWriter::new(io::stdout().lock()), headers, json, commands }
     }
 
-    pub(super) fn print(&mut self, record: &Record) -> Result<(), CommandError> {
+    pub(crate) fn print(&mut self, record: &Record) -> Result<(), CommandError> {
         if !self.commands {
             return Ok(self.print_payload(record, None, &record.bytes)?);
         }
@@ -105,7 +120,7 @@ impl Printer {
         }
     }
 
-    pub(super) fn flush(&mut self) -> io::Result<()> {
+    pub(crate) fn flush(&mut self) -> io::Result<()> {
         self.output.flush()
     }
 }

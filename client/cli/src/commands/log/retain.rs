@@ -5,8 +5,9 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use inkfast::config::parse_duration;
-use inkfast::{Client, Log, Retention, RetentionStatus};
+use inkfast::{Client, ClientName, Error, Log, Retention, RetentionStatus};
 use inkfast_catalog::access::Right;
+use inkfast_catalog::cursors::is_archive_cursor;
 use inkfast_disk::parse_bytes;
 use serde::Serialize;
 use tokio::time::timeout;
@@ -32,6 +33,9 @@ pub(crate) struct RetainArgs {
     /// Deletes records even if a cursor has not passed them
     #[arg(long, conflicts_with = "forever")]
     ignore_cursors: bool,
+    /// Deletes only the records that this client has copied with `archive copy`, even with --ignore-cursors
+    #[arg(long, value_name = "CLIENT", conflicts_with = "forever")]
+    archived_by: Option<ClientName>,
     /// Removes the retention policy, so that all records are kept
     #[arg(long, conflicts_with_all = ["age", "bytes"])]
     forever: bool,
@@ -70,6 +74,9 @@ impl RetainArgs {
         let status = log.retention_status(new.unwrap_or(old)).await?;
         let view = RetainView::new(&self.name, &status);
         warn_of_large_segments(&log, &status).await;
+        if let Some(archiver) = status.retention.archived_by {
+            warn_of_archiver(client, &self.name, archiver).await?;
+        }
         if let Some(new) = new {
             self.warnings(old, new).for_each(|warning| note(format_args!("warning: {warning}")));
             if !self.forever && !self.yes && io::stdin().is_terminal() {
@@ -83,11 +90,15 @@ impl RetainArgs {
     /// Returns the policy to set; none if the command only prints it.
     fn policy(&self) -> Result<Option<Retention>, CommandError> {
         let has_limit = self.age.is_some() || self.bytes.is_some();
-        if self.ignore_cursors && !has_limit {
-            let why = "--ignore-cursors requires --age or --bytes";
-            return Err(CommandError::Usage(why.to_owned()));
+        let needing = [
+            ("--ignore-cursors", self.ignore_cursors),
+            ("--archived-by", self.archived_by.is_some()),
+        ];
+        if let Some((option, _)) = needing.iter().find(|(_, is_given)| *is_given && !has_limit) {
+            return Err(CommandError::Usage(format!("{option} requires --age or --bytes")));
         }
         let mut retention = Retention::default().with_ignored_cursors(self.ignore_cursors);
+        retention.archived_by = self.archived_by;
         retention.age = self.age.map(|age| age.value);
         retention.bytes = self.bytes.map(|bytes| bytes.value);
         Ok((self.forever || has_limit).then_some(retention))
@@ -108,6 +119,9 @@ impl RetainArgs {
             old.bytes
                 .filter(|_| new.bytes.is_none() && !self.forever)
                 .map(|it| removed("--bytes", size(it))),
+            old.archived_by.filter(|_| new.archived_by.is_none() && !self.forever).map(|it| {
+                format!("the policy no longer waits for the archiver; to keep that, also pass --archived-by {it}")
+            }),
         ];
         warnings.into_iter().flatten()
     }
@@ -124,6 +138,29 @@ async fn warn_of_large_segments(log: &Log, status: &RetentionStatus) {
              `inkfast log roll` and `inkfast log trim`"
         ));
     }
+}
+
+/// Warns of what keeps a policy that waits for an archiver from deleting anything.
+async fn warn_of_archiver(client: &Client, log: &str, archiver: ClientName) -> Result<(), Error> {
+    let catalog = client.catalog();
+    let Some(known) = catalog.log(log).await? else { return Ok(()) };
+    let owners = catalog.cursor_owners(known.value.id).await?;
+    let archivers: Vec<_> =
+        owners.into_iter().filter(|it| is_archive_cursor(&it.0)).map(|it| it.1).collect();
+    if !archivers.iter().any(|it| it == archiver.as_str()) {
+        let other =
+            archivers.first().map(|it| format!(", but the client {it} has")).unwrap_or_default();
+        note(format_args!(
+            "warning: the client {archiver} has not archived log {log} yet{other}; nothing is deleted until it runs \
+             `inkfast archive copy`"
+        ));
+    }
+    if catalog.registrations().await?.iter().any(|(_, bookie)| !bookie.knows_archivers) {
+        note(
+            "warning: a bookie of an earlier release is running, so this policy may delete nothing: upgrade it",
+        );
+    }
+    Ok(())
 }
 
 impl<T> Limit<T> {

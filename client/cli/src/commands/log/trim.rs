@@ -2,9 +2,10 @@
 
 use std::time::{Duration, SystemTime};
 
-use inkfast::Log;
 use inkfast::config::parse_duration;
+use inkfast::{Client, Log};
 use inkfast_catalog::access::Right;
+use inkfast_catalog::cursors::is_archive_cursor;
 
 use crate::error::CommandError;
 use crate::output::{note, print_line};
@@ -29,8 +30,9 @@ pub(super) fn parse_before(text: &str) -> Result<Before, String> {
 
 impl Before {
     /// Trims the log, and says what is left.
-    pub(super) async fn trim(self, log: &Log) -> Result<(), CommandError> {
+    pub(super) async fn trim(self, client: &Client, log: &Log) -> Result<(), CommandError> {
         let cursors = log.needing(&[Right::Delete], log.cursors()).await?;
+        let known = client.catalog().log(log.name()).await?.map_or(0, |log| log.value.first());
         let first = match self {
             Self::Position(position) => log.trim(position).await?,
             Self::Age(age) => {
@@ -48,6 +50,13 @@ impl Before {
             ));
         }
         for (cursor, position) in cursors.into_iter().filter(|(_, position)| *position < first) {
+            if is_archive_cursor(&cursor) {
+                let missed = first.saturating_sub(position.max(known));
+                note(format_args!(
+                    "warning: {missed} trimmed records were not archived: the cursor {cursor:?} is at {position}"
+                ));
+                continue;
+            }
             note(format_args!(
                 "warning: the log is trimmed past the cursor {cursor:?} at {position}, so its consumer \
                  misses the records before {first}"

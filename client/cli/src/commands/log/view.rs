@@ -273,11 +273,11 @@ impl fmt::Display for LogView {
     }
 }
 
-fn figure(known: Option<u64>) -> String {
+pub(crate) fn figure(known: Option<u64>) -> String {
     known.map_or_else(|| "?".to_owned(), |figure| figure.to_string())
 }
 
 /// Returns text without control characters, which could change the terminal.
-pub(super) fn printable(bytes: &[u8]) -> String {
+pub(crate) fn printable(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).replace(char::is_control, "\u{fffd}")
 }

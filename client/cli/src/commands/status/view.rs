@@ -1,14 +1,19 @@
 //! The health of a cluster, as JSON and as text.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use inkfast_control::health::{Health, Severity};
+use inkfast_control::health::{ArchivedLog, Health, Severity};
 use inkfast_control::text::{counted, megabytes, up_to};
 use serde::Serialize;
 
 use crate::commands::bookie::view::BookiesView;
+use crate::commands::log::view::figure;
 use crate::commands::metastore::StatusView;
+
+/// How many logs the text names whose archive is behind.
+const BEHIND_MAX: usize = 10;
 
 /// The printed status. The field names are part of the JSON output.
 #[derive(Serialize)]
@@ -31,6 +36,8 @@ pub(crate) struct ClusterView {
     missing_since_restore: Vec<String>,
     /// How many bookies keep a mirror of the metadata, from which a lost metastore can be restored.
     metadata_mirrors: usize,
+    /// The logs that are being archived, those that are furthest behind first.
+    archived_logs: Vec<ArchivedLog>,
     /// Why `inkfast status` exits with 1, most severe first. Includes the warnings about certificates.
     problems: Vec<String>,
     /// What needs attention, although it does not make the cluster unhealthy.
@@ -77,7 +84,10 @@ impl ClusterView {
             let findings = health.findings.iter().filter(|it| it.severity != severity);
             findings.map(|finding| finding.text.clone()).collect()
         };
+        let mut archived_logs = health.archived_logs.clone();
+        archived_logs.sort_by_key(|log| Reverse(log.lag.unwrap_or(u64::MAX)));
         Self {
+            archived_logs,
             health: match health.findings.first().map(|finding| finding.severity) {
                 None => "healthy",
                 Some(Severity::Unhealthy) => "unhealthy",
@@ -107,6 +117,22 @@ impl ClusterView {
             repaired_per_second: None,
             down: health.bookies.describe_down(),
         }
+    }
+
+    fn write_archive(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let behind: Vec<_> = self.archived_logs.iter().filter(|log| log.lag != Some(0)).collect();
+        if !self.archived_logs.is_empty() {
+            write!(
+                f,
+                "\narchive   {}, {} behind",
+                counted(self.archived_logs.len(), "log"),
+                behind.len()
+            )?;
+        }
+        for ArchivedLog { log, lag, .. } in behind.into_iter().take(BEHIND_MAX) {
+            write!(f, "\n          {log}: {} records not archived yet", figure(*lag))?;
+        }
+        Ok(())
     }
 }
 
@@ -164,6 +190,7 @@ impl fmt::Display for ClusterView {
                 counted(count, "bookie")
             )?,
         }
+        self.write_archive(f)?;
         write!(f, "\nhealth    {}", self.health)
     }
 }

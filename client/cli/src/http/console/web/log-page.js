@@ -66,7 +66,7 @@ function cursors({cursors: all, log}) {
 }
 
 /** @param {LogDetails} details */
-function policy({log: {retention}, options}) {
+function policy({log: {retention}, options, stats}) {
   const limits = retention && [
     retention.age_ms !== null && `for ${duration(retention.age_ms)}`,
     retention.bytes !== null && `up to ${bytes(retention.bytes)}`,
@@ -74,8 +74,12 @@ function policy({log: {retention}, options}) {
   const rackLoss = `survives the loss of a rack${options.last_segment_survives_rack_loss ? '' : ' from the next takeover on'}`;
   const rules = [options.strict_racks && 'strict racks', options.survive_rack_loss && rackLoss,
     options.group && `group ${options.group}`];
+  const archive = [
+    stats && stats.archived_before !== null ? `before position ${whole(stats.archived_before)}, ${whole(stats.archive_lag)} behind` : 'none',
+    retention?.archived_by && `retention waits for ${retention.archived_by}`];
   return card('Policy', null, facts([
     ['Retention', retention ? `${limits}, ${retention.ignores_cursors ? 'ignores cursors' : 'waits for cursors'}` : 'forever'],
+    ['Archive', archive.filter(Boolean).join('; ')],
     ['Replication', `ensemble ${options.ensemble}, write quorum ${options.write_quorum}, ack quorum ${options.ack_quorum}`],
     ['Placement', rules.filter(Boolean).join(', ') || 'across racks where possible'],
     ['Segments', `up to ${bytes(options.segment_bytes)} or ${duration(options.segment_age_ms)}`],

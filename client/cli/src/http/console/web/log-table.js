@@ -33,6 +33,9 @@ export function logTable(logs, sort) {
     {head: 'Bytes/s', kind: 'wide number', cell: (log) => byteRate(log.bytes_per_second)},
     {...sortable('Lag', 'lag'), kind: 'number', cell: (log) => log.slowest_cursor !== null && whole(log.lag)},
   ];
+  if (logs.some((log) => log.archived_before !== null)) {
+    columns.push({head: 'Not archived', kind: 'wide number', cell: (log) => log.archived_before !== null && whole(log.archive_lag)});
+  }
   return table('Logs', columns.filter(({kind}) => sort !== null || !kind?.includes('wide')), logs);
 }
 

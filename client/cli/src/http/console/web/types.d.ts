@@ -131,6 +131,8 @@ export interface LogStats {
   bytes_per_second: number | null;
   slowest_cursor: number | null;
   lag: number | null;
+  archived_before: number | null;
+  archive_lag: number | null;
   writer: string | null;
   open: boolean;
   sealed: boolean;
@@ -152,7 +154,7 @@ export interface Log {
   announcement: string | null;
   open: boolean;
   sealed: boolean;
-  retention: {age_ms: number | null; bytes: number | null; ignores_cursors: boolean} | null;
+  retention: {age_ms: number | null; bytes: number | null; ignores_cursors: boolean; archived_by?: string} | null;
 }
 
 export interface Replication {

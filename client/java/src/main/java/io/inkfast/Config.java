@@ -87,6 +87,14 @@ public final class Config {
         return new Config(options.with("threads", threads), callbacks);
     }
 
+    /**
+     * Has reads from a position, tails and consumers take trimmed records from the archive at a URL. Default: the
+     * environment variable INKFAST_ARCHIVE.
+     */
+    public Config withArchive(String url) {
+        return new Config(options.with("archive", url), callbacks);
+    }
+
     /** Has reads prefer the bookies in a rack. Default: the environment variable INKFAST_RACK. */
     public Config withRack(String rack) {
         return new Config(options.with("rack", rack), callbacks);

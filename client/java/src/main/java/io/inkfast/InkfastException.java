@@ -57,6 +57,7 @@ public abstract class InkfastException extends RuntimeException implements Clone
             case Native.BUDGET_FULL -> new BudgetFull(details);
             case Native.TRIMMED -> new Trimmed(details, fields);
             case Native.LOST -> new Lost(details, fields);
+            case Native.DIVERGED -> new Diverged(details, fields);
             case Native.CLOSED -> new Closed(details);
             case Native.WRITER_ENDED -> new WriterEnded(details);
             case Native.CURSOR_MOVED -> new CursorMoved(details);
@@ -191,6 +192,34 @@ public abstract class InkfastException extends RuntimeException implements Clone
         }
 
         /** Returns the next position with a record, at which to resume. */
+        public long to() {
+            return to;
+        }
+    }
+
+    /** The archive has two histories of the log, after a restore of the metastore. */
+    public static final class Diverged extends Ended {
+        private static final long serialVersionUID = 1;
+        private final long from;
+        private final long to;
+
+        /** Creates an exception for the positions up to an exclusive end. */
+        public Diverged(String message, long from, long to) {
+            this(new Details(Native.DIVERGED, message, false, false), Map.of("from", from, "to", to)::get);
+        }
+
+        private Diverged(Details details, ToLongFunction<String> fields) {
+            super(details);
+            from = fields.applyAsLong("from");
+            to = fields.applyAsLong("to");
+        }
+
+        /** Returns the first position that cannot be read. */
+        public long from() {
+            return from;
+        }
+
+        /** Returns the position at which to resume. */
         public long to() {
             return to;
         }

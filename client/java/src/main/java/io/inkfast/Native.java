@@ -22,6 +22,7 @@ final class Native {
     static final int DENIED = 27;
     static final int SEALED = 28;
     static final int PROPERTIES_CHANGED = 29;
+    static final int DIVERGED = 32;
     static final int PENDING = 100;
     static final int BAD_HANDLE = 101;
     static final int INTERNAL = 103;

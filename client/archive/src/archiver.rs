@@ -1,0 +1,161 @@
+//! The archiver. It has no state of its own: the cursor of each log says how far that is archived.
+//!
+//! A pass finds the logs, and [`copy`] copies one of them.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::str::FromStr;
+use std::time::Duration;
+
+use futures::stream::{self, StreamExt, TryStreamExt};
+use inkfast::{Client, Error, Role};
+use inkfast_protocol::log::check_name;
+use inkfast_wire::sync::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep_until};
+
+use crate::Archive;
+
+use copy::LogCopy;
+
+mod copy;
+
+/// How many logs are checked for new records at once.
+const CHECKS_MAX: usize = 32;
+/// How many of them are copied at once. Each takes up to three times the size of an object in memory.
+const COPIES_MAX: usize = 4;
+/// How far the copies may be ahead of the rate limit, or make up for a pause.
+const BURST: Duration = Duration::from_millis(20);
+const CATCH_UP: Duration = Duration::from_millis(200);
+
+/// Copies logs to an archive.
+pub struct Archiver {
+    client: Client,
+    archive: Archive,
+    patterns: Vec<Pattern>,
+    /// The limit in bytes per second, or 0.
+    rate: u64,
+    /// When the bytes that were read so far are within the limit.
+    paid_at: Mutex<Instant>,
+    copies: Semaphore,
+}
+
+/// The name of a log, or a prefix and `*`.
+#[derive(Clone, Debug)]
+pub struct Pattern(String);
+
+/// The result of a pass.
+#[derive(Debug, Default)]
+pub struct Pass {
+    /// The number of logs that match.
+    pub logs: usize,
+    /// The patterns that match no log.
+    pub unmatched: Vec<String>,
+    /// The logs that have failed.
+    pub failed: BTreeMap<String, Error>,
+    /// Whether the time was over before a log was copied to its end.
+    pub is_unfinished: bool,
+}
+
+/// An event of a pass.
+#[derive(Debug)]
+pub enum Copied<'a> {
+    /// This many of the logs were visited.
+    Logs {
+        /// The logs so far.
+        done: usize,
+        /// All logs of the pass.
+        total: usize,
+    },
+    /// An object was stored.
+    Object {
+        /// The number of its records.
+        records: u64,
+        /// The size of their payloads.
+        bytes: u64,
+    },
+    /// A log no longer had these positions, so the archive does not get them.
+    Skipped(&'a str, Range<u64>),
+}
+
+impl Archiver {
+    /// Creates an archiver that reads at most `rate` bytes per second, unless that is 0.
+    pub fn new(
+        client: Client,
+        archive: Archive,
+        patterns: Vec<Pattern>,
+        rate: u64,
+    ) -> Result<Self, Error> {
+        if client.certificate_name().role != Role::Client {
+            return Err(Error::Invalid("an archiver needs the certificate of a client".to_owned()));
+        }
+        let (paid_at, copies) = (Mutex::new(Instant::now()), Semaphore::new(COPIES_MAX));
+        Ok(Self { client, archive, patterns, rate, paid_at, copies })
+    }
+
+    /// Copies the confirmed records of all matching logs. After `deadline`, it stores only one more object for each,
+    /// so that a large log does not delay the next pass over the others.
+    pub async fn pass(
+        &self,
+        deadline: Option<Instant>,
+        report: &(dyn Fn(Copied<'_>) + Sync),
+    ) -> Result<Pass, Error> {
+        let archive = self.archive.id().await?;
+        let mut names: Vec<_> = self.client.catalog().log_names().try_collect().await?;
+        names.retain(|name| self.patterns.iter().any(|pattern| pattern.matches(name)));
+        let unmatched =
+            self.patterns.iter().filter(|it| !names.iter().any(|name| it.matches(name)));
+        let unmatched = unmatched.map(|pattern| pattern.0.clone()).collect();
+        let mut pass = Pass { logs: names.len(), unmatched, ..Pass::default() };
+        let copy = |name: String| async move {
+            let copied =
+                LogCopy { archiver: self, archive, name: &name, deadline, report }.run().await;
+            (name, copied)
+        };
+        let mut outcomes = stream::iter(names).map(copy).buffer_unordered(CHECKS_MAX).enumerate();
+        while let Some((index, (name, outcome))) = outcomes.next().await {
+            match outcome {
+                Ok(is_finished) => pass.is_unfinished |= !is_finished,
+                Err(Error::LogNotFound(_) | Error::LogDeleted(_)) => {}
+                Err(error) => drop(pass.failed.insert(name, error)),
+            }
+            report(Copied::Logs { done: index + 1, total: pass.logs });
+        }
+        Ok(pass)
+    }
+
+    /// Waits until these bytes are within the rate limit.
+    async fn pace(&self, bytes: usize) {
+        if self.rate == 0 {
+            return;
+        }
+        let (now, cost) =
+            (Instant::now(), Duration::from_secs_f64(bytes as f64 / self.rate as f64));
+        let until = {
+            let mut paid_at = self.paid_at.lock();
+            *paid_at = now.checked_sub(CATCH_UP).unwrap_or(now).max(*paid_at) + cost;
+            *paid_at
+        };
+        if until > now + BURST {
+            sleep_until(until).await;
+        }
+    }
+}
+
+impl Pattern {
+    fn matches(&self, name: &str) -> bool {
+        self.0.strip_suffix('*').map_or(self.0 == name, |prefix| name.starts_with(prefix))
+    }
+}
+
+impl FromStr for Pattern {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.strip_suffix('*').unwrap_or(text) {
+            "" if text == "*" => {}
+            name => check_name(name)?,
+        }
+        Ok(Self(text.to_owned()))
+    }
+}

@@ -1,0 +1,211 @@
+//! Copies one log. Retention trusts the cursor, so the order of the steps matters:
+//!
+//! 1. Read the log's id. Every later step names it, because another log may get the name.
+//! 2. Read the cursor and its version.
+//! 3. Only then read the log's metadata and records. A restore of the metastore before this is seen, and one after it
+//!    changes the cursor's version.
+//! 4. Store an object, and read it back. Only then move the cursor, on the condition of its version.
+
+use std::mem;
+
+use inkfast::internal::LogIdentity;
+use inkfast::{Error, LogReader};
+use inkfast_catalog::cursors::archive_cursor;
+use inkfast_metastore::Version;
+use inkfast_protocol::log::{LogMetadata, VersionedLog};
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use super::{Archiver, Copied};
+use crate::object::ObjectBuilder;
+
+/// How often a pass starts a log again, because the cursor was created or has changed.
+const TRIES_MAX: usize = 8;
+
+/// One log in one pass.
+pub(super) struct LogCopy<'a> {
+    pub(super) archiver: &'a Archiver,
+    /// The id of the archive.
+    pub(super) archive: Uuid,
+    pub(super) name: &'a str,
+    pub(super) deadline: Option<Instant>,
+    pub(super) report: &'a (dyn Fn(Copied<'_>) + Sync),
+}
+
+/// A cursor as it was last read or written.
+struct Progress {
+    log: VersionedLog,
+    /// None before the cursor is created.
+    version: Option<Version>,
+    position: u64,
+}
+
+/// What to do after a read has failed.
+#[derive(Debug, PartialEq, Eq)]
+enum AfterError {
+    /// The log will never have a record before this position again.
+    SkipTo(u64),
+    /// The next takeover decides where the log ends.
+    Wait,
+    Fail,
+}
+
+impl LogCopy<'_> {
+    /// Copies the records that can be read now. Returns false if the deadline has interrupted that.
+    pub(super) async fn run(&self) -> Result<bool, Error> {
+        for _ in 0..TRIES_MAX {
+            match self.try_copy().await {
+                Err(error) if error.is_conflict() => {}
+                copied => return copied,
+            }
+        }
+        Err(Error::CursorMoved(archive_cursor(self.archive)))
+    }
+
+    async fn try_copy(&self) -> Result<bool, Error> {
+        let log = self.archiver.client.log(self.name);
+        let reader = log.reader();
+        let mut progress = self.read_cursor(&reader).await?;
+        let end = log.end().await?;
+        if end <= progress.position {
+            return Ok(true);
+        }
+        let _turn = self.archiver.copies.acquire().await;
+        let known = reader.pin().await?;
+        let identity = log.identity(known.value.id)?;
+        while progress.position < end {
+            let error = match self.copy(&reader, &identity, &mut progress, end).await {
+                Ok(is_finished) => return Ok(is_finished),
+                Err(error) => error,
+            };
+            match after_error(&known.value, progress.position, &error) {
+                AfterError::SkipTo(position) => {
+                    let skipped = progress.position..position;
+                    self.move_cursor(&mut progress, position).await?;
+                    (self.report)(Copied::Skipped(self.name, skipped));
+                }
+                AfterError::Wait => break,
+                AfterError::Fail => return Err(error),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Reads the cursor. A new one starts at 0, because the log may be trimmed at any moment.
+    async fn read_cursor(&self, reader: &LogReader) -> Result<Progress, Error> {
+        let (client, cursor) = (&self.archiver.client, archive_cursor(self.archive));
+        let log = VersionedLog::clone(&*reader.pin().await?);
+        let (id, found) = (log.value.id, client.catalog().cursor(log.value.id, &cursor).await?);
+        let (version, position) = found.unzip();
+        let mut progress = Progress { log, version, position: position.unwrap_or_default() };
+        if version.is_none() {
+            self.move_cursor(&mut progress, 0).await?;
+            return Ok(progress);
+        }
+        match client.catalog().cursor_owners(id).await?.remove(&cursor) {
+            Some(owner) if owner == client.certificate_name().name => Ok(progress),
+            owner => Err(Error::Invalid(format!(
+                "the cursor {cursor} belongs to {}: run the archiver as that client, or delete the cursor with \
+                 `inkfast log cursors`, so that the log is copied again",
+                owner.map_or_else(
+                    || "no client".to_owned(),
+                    |owner| format!("the client '{owner}'")
+                )
+            ))),
+        }
+    }
+
+    /// Copies records until `end`, or returns false at the deadline. It stores the records before an error too.
+    async fn copy(
+        &self,
+        reader: &LogReader,
+        log: &LogIdentity,
+        progress: &mut Progress,
+        end: u64,
+    ) -> Result<bool, Error> {
+        let (mut records, mut object) =
+            (reader.read(progress.position..end), ObjectBuilder::default());
+        loop {
+            let record = records.next().await;
+            if !matches!(&record, Some(Ok(record)) if object.accepts(record)) && !object.is_empty()
+            {
+                self.store(log, progress, mem::take(&mut object)).await?;
+                if matches!(record, Some(Ok(_)))
+                    && self.deadline.is_some_and(|it| it <= Instant::now())
+                {
+                    return Ok(false);
+                }
+            }
+            let Some(record) = record.transpose()? else { return Ok(true) };
+            object.push(&record);
+            self.archiver.pace(record.bytes.len()).await;
+        }
+    }
+
+    async fn store(
+        &self,
+        log: &LogIdentity,
+        progress: &mut Progress,
+        object: ObjectBuilder,
+    ) -> Result<(), Error> {
+        let (positions, bytes) = (object.positions(), object.payload_bytes() as u64);
+        assert_eq!(positions.start, progress.position, "an object does not begin at the cursor");
+        self.archiver.archive.store(self.archive, log, object).await?;
+        self.move_cursor(progress, positions.end).await?;
+        (self.report)(Copied::Object { records: positions.end - positions.start, bytes });
+        Ok(())
+    }
+
+    async fn move_cursor(&self, progress: &mut Progress, position: u64) -> Result<(), Error> {
+        let (catalog, cursor) = (self.archiver.client.catalog(), archive_cursor(self.archive));
+        let moved = catalog.change_cursor(
+            (self.name, &progress.log),
+            &cursor,
+            progress.version,
+            Some(position),
+        );
+        (progress.version, progress.position) = (Some(moved.await?), position);
+        Ok(())
+    }
+}
+
+/// Decides whether the cursor may pass positions that could not be read. `log` was read after the cursor.
+fn after_error(log: &LogMetadata, position: u64, error: &Error) -> AfterError {
+    match *error {
+        // The recovery of a restored log's last segment may still find records in what is reported as a gap.
+        Error::Lost { to, .. } if log.restored && log.last().first < to => AfterError::Wait,
+        Error::Lost { from, to, .. } if (from..to).contains(&position) => AfterError::SkipTo(to),
+        Error::Trimmed { first, .. } if position < first => AfterError::SkipTo(first),
+        _ => AfterError::Fail,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use inkfast_protocol::LedgerId;
+    use inkfast_protocol::log::{GAP, Segment};
+
+    use super::*;
+
+    #[test]
+    fn only_positions_that_are_permanently_gone_are_skipped() {
+        let id = LedgerId::new(1).unwrap();
+        let segments =
+            vec![Segment { ledger: id, first: 50, epoch: id, gap: false, created_at_ms: 0 }];
+        let (deleting, restored, sealed) = (false, false, false);
+        let mut log =
+            LogMetadata { id, epoch: id, deleting, restored, sealed, segments, modifiable_from: 1 };
+        let lost = |from, to| Error::Lost { log: String::new(), from, to };
+        let trimmed = Error::Trimmed { log: String::new(), first: 50 };
+        assert_eq!(after_error(&log, 10, &trimmed), AfterError::SkipTo(50));
+        assert_eq!(after_error(&log, 60, &lost(55, 70)), AfterError::SkipTo(70));
+        assert_eq!(after_error(&log, 54, &lost(55, 70)), AfterError::Fail);
+        assert_eq!(
+            after_error(&log, 60, &Error::TimedOut { what: String::new() }),
+            AfterError::Fail
+        );
+        log.restored = true;
+        assert_eq!(after_error(&log, 60, &lost(60, 50 + GAP)), AfterError::Wait);
+        assert_eq!(after_error(&log, 40, &lost(40, 50)), AfterError::SkipTo(50));
+    }
+}

@@ -1,0 +1,89 @@
+//! Where objects are stored.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use inkfast::Error;
+use url::Url;
+
+use directory::Directory;
+use s3::S3;
+
+mod directory;
+mod https;
+mod s3;
+
+/// Stores objects under paths with `/`. It cannot delete.
+#[async_trait]
+pub trait Bucket: Send + Sync {
+    /// Prepares the place of a new archive. No other call may create it.
+    async fn create(&self) -> Result<(), BucketError> {
+        Ok(())
+    }
+
+    /// Stores an object durably. Nobody ever sees a part of it.
+    async fn put(&self, path: &str, bytes: Bytes) -> Result<(), BucketError>;
+
+    /// Returns an object, or none if it does not exist. It may cut one that is larger than `bytes_max`.
+    async fn get(&self, path: &str, bytes_max: usize) -> Result<Option<Bytes>, BucketError>;
+
+    /// Returns the objects and folders directly in a folder, including all whose `put` has returned.
+    async fn list(&self, folder: &str) -> Result<Vec<Entry>, BucketError>;
+}
+
+/// An object or a folder in a listing.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Entry {
+    /// The last part of its path.
+    pub name: String,
+    /// The size of an object; none for a folder.
+    pub bytes: Option<u64>,
+}
+
+/// Why a request has failed. The text has no secret.
+#[derive(Debug)]
+pub enum BucketError {
+    /// A retry may succeed.
+    Unavailable(String),
+    /// The configuration or the permissions are wrong.
+    Refused(String),
+}
+
+/// Opens the bucket at a URL, with these environment variables. Sends no request.
+pub fn open_bucket(
+    url: &str,
+    variables: &BTreeMap<String, String>,
+) -> Result<Arc<dyn Bucket>, Error> {
+    if ["/", "./", "../"].iter().any(|start| url.starts_with(start)) {
+        let path = std::path::absolute(url);
+        return Ok(Arc::new(Directory(
+            path.map_err(|error| Error::Invalid(format!("{url}: {error}")))?,
+        )));
+    }
+    // The URL is not quoted, because it may contain a secret.
+    let invalid = || {
+        let why = "the archive's URL is not valid: use s3://BUCKET/PREFIX, file:///PATH, or a path that begins with / \
+                   or ./; credentials belong in the AWS_* variables";
+        Error::Invalid(why.to_owned())
+    };
+    let is_plain = |url: &Url| {
+        (url.username(), url.password(), url.port(), url.query(), url.fragment())
+            == ("", None, None, None, None)
+    };
+    let parsed = Url::parse(url)
+        .ok()
+        .filter(|parsed| url.contains("://") && is_plain(parsed))
+        .ok_or_else(invalid)?;
+    match (parsed.scheme(), parsed.host_str()) {
+        ("file", None) => Ok(Arc::new(Directory(parsed.to_file_path().map_err(|()| invalid())?))),
+        ("s3", Some(bucket)) => {
+            let s3 = S3::new(bucket, parsed.path(), variables);
+            Ok(Arc::new(
+                s3.map_err(|why| Error::Invalid(format!("cannot use the archive {url}: {why}")))?,
+            ))
+        }
+        _ => Err(invalid()),
+    }
+}

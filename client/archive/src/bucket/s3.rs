@@ -1,0 +1,201 @@
+//! A bucket in S3, or in a server with its API.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::stream::TryStreamExt;
+use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
+use url::Url;
+
+use super::https::Https;
+use super::{Bucket, BucketError, Entry};
+
+/// Allows requests to the machine's metadata address.
+const INSTANCE_VARIABLE: &str = "INKFAST_S3_INSTANCE_CREDENTIALS";
+/// Without all variables of one of these, `object_store` asks that address.
+const CREDENTIALS: [&[&str]; 4] = [
+    &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
+    &["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"],
+    &["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"],
+    &["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
+];
+const RETRIES_MAX: usize = 5;
+const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub(super) struct S3 {
+    store: AmazonS3,
+    prefix: Path,
+}
+
+impl S3 {
+    /// Fails with the reason if the variables cannot work.
+    pub(super) fn new(
+        bucket: &str,
+        prefix: &str,
+        variables: &BTreeMap<String, String>,
+    ) -> Result<Self, String> {
+        let get = |name: &str| variables.get(name).map(|it| it.trim()).filter(|it| !it.is_empty());
+        let is_on =
+            |name| get(name).is_some_and(|it| ["1", "true", "yes"].contains(&&*it.to_lowercase()));
+        if !CREDENTIALS.iter().any(|names| names.iter().all(|it| get(it).is_some()))
+            && !is_on(INSTANCE_VARIABLE)
+        {
+            return Err(format!(
+                "no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or {INSTANCE_VARIABLE}=1 to use \
+                 the role of this EC2 instance"
+            ));
+        }
+        check_label("the bucket's name", bucket)?;
+        let (mut builder, allows_http) = (AmazonS3Builder::new(), is_on("AWS_ALLOW_HTTP"));
+        for name in variables.keys().filter(|name| name.starts_with("AWS_")) {
+            if let (Ok(key), Some(value)) = (name.to_lowercase().parse(), get(name)) {
+                check_variable(name, value, allows_http)?;
+                builder = builder.with_config(key, value);
+            }
+        }
+        let https =
+            Https::new(get("AWS_CA_BUNDLE")).map_err(|error| format!("AWS_CA_BUNDLE: {error}"))?;
+        let retry = RetryConfig {
+            max_retries: RETRIES_MAX,
+            retry_timeout: RETRY_TIMEOUT,
+            ..RetryConfig::default()
+        };
+        let builder =
+            builder.with_bucket_name(bucket).with_allow_http(allows_http).with_retry(retry);
+        let store =
+            builder.with_http_connector(https).build().map_err(|error| error.to_string())?;
+        Ok(Self { store, prefix: Path::from_url_path(prefix).map_err(|error| error.to_string())? })
+    }
+
+    fn path(&self, path: &str) -> Result<Path, BucketError> {
+        Path::parse(format!("{}/{path}", self.prefix))
+            .map_err(|error| BucketError::Refused(error.to_string()))
+    }
+}
+
+#[async_trait]
+impl Bucket for S3 {
+    async fn put(&self, path: &str, bytes: Bytes) -> Result<(), BucketError> {
+        Ok(self.store.put(&self.path(path)?, bytes.into()).await.map(drop)?)
+    }
+
+    async fn get(&self, path: &str, bytes_max: usize) -> Result<Option<Bytes>, BucketError> {
+        let found = match self.store.get(&self.path(path)?).await {
+            Err(error @ object_store::Error::NotFound { .. })
+                if error.to_string().contains("NoSuchKey") =>
+            {
+                return Ok(None);
+            }
+            found => found?,
+        };
+        let size = usize::try_from(found.meta.size).unwrap_or(bytes_max);
+        let (mut bytes, mut body) = (Vec::with_capacity(size.min(bytes_max)), found.into_stream());
+        while bytes.len() < bytes_max
+            && let Some(piece) = body.try_next().await?
+        {
+            bytes.extend_from_slice(&piece);
+        }
+        Ok(Some(bytes.into()))
+    }
+
+    async fn list(&self, folder: &str) -> Result<Vec<Entry>, BucketError> {
+        let found = self.store.list_with_delimiter(Some(&self.path(folder)?)).await?;
+        let folders = found.common_prefixes.into_iter().map(|path| (path, None));
+        let objects = found.objects.into_iter().map(|it| (it.location, Some(it.size)));
+        let entry =
+            |(path, bytes): (Path, _)| Some(Entry { name: path.filename()?.to_owned(), bytes });
+        Ok(folders.chain(objects).filter_map(entry).collect())
+    }
+}
+
+/// Rejects the values at which `object_store` would panic, or fail only after its retries. It quotes none.
+fn check_variable(name: &str, value: &str, allows_http: bool) -> Result<(), String> {
+    let is_url = name.contains("_ENDPOINT") || name.ends_with("_FULL_URI");
+    let url = Url::parse(value).ok().filter(|url| url.has_host() && url.password().is_none());
+    let is_clean =
+        value.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"<>\\^`{|}".contains(&byte));
+    match url.as_ref().filter(|_| is_clean && value.contains("://")).map(Url::scheme) {
+        _ if name.ends_with("_REGION") => check_label(name, value),
+        _ if value.contains(char::is_control) => {
+            Err(format!("{name} contains a line break or control character"))
+        }
+        _ if !is_url => Ok(()),
+        Some("http") if name.starts_with("AWS_ENDPOINT") && !allows_http => {
+            Err(format!("{name} is not encrypted: use https://, or set AWS_ALLOW_HTTP=true"))
+        }
+        Some("http" | "https") => Ok(()),
+        _ => Err(format!("{name} is not a valid URL: write it as https://HOST:PORT")),
+    }
+}
+
+fn check_label(what: &str, text: &str) -> Result<(), String> {
+    let is_valid = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
+    is_valid
+        .then_some(())
+        .ok_or_else(|| format!("{what} may contain only letters, digits, dots and dashes"))
+}
+
+impl From<object_store::Error> for BucketError {
+    /// The body of a response may quote the request with its session token, so only its code is kept.
+    fn from(error: object_store::Error) -> Self {
+        let causes =
+            std::iter::successors(Some(&error as &dyn std::error::Error), |it| it.source());
+        let cause = causes.last().map(ToString::to_string).unwrap_or_default();
+        let code = cause
+            .split_once("<Code>")
+            .and_then(|(_, rest)| rest.split_once("</Code>"))
+            .map(|it| it.0);
+        let status =
+            cause.split(['<', '{', '\n']).next().unwrap_or_default().trim_end_matches([':', ' ']);
+        let is_denied = matches!(
+            error,
+            object_store::Error::PermissionDenied { .. }
+                | object_store::Error::Unauthenticated { .. }
+        );
+        let refused =
+            |advice: &str| Self::Refused(format!("{advice} ({})", code.unwrap_or(status)));
+        match code {
+            Some("NoSuchBucket") => {
+                refused("the bucket does not exist: create it, or correct the URL")
+            }
+            Some("AuthorizationHeaderMalformed" | "PermanentRedirect") => {
+                refused("the region is wrong: set AWS_REGION")
+            }
+            _ if is_denied || status.contains("403 Forbidden") => refused(
+                "the credentials were rejected: check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and their \
+                 permissions for the bucket",
+            ),
+            Some(code) => Self::Unavailable(format!("{status} ({code})")),
+            None => Self::Unavailable(format!("{status}; check AWS_ENDPOINT_URL and AWS_REGION")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// No request is sent.
+    #[test]
+    fn variables_that_cannot_work_are_rejected_without_quoting_them() {
+        let keys = [("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "hidden")];
+        for (changed, expected) in [
+            (("AWS_SECRET_ACCESS_KEY", " "), "no credentials"),
+            (("AWS_SESSION_TOKEN", "hidden\nx"), "line break"),
+            (("AWS_ENDPOINT_URL", "http://localhost"), "AWS_ALLOW_HTTP"),
+            (("AWS_ENDPOINT_URL", "localhost:9000"), "not a valid URL"),
+            (("AWS_ENDPOINT_URL", "https://id:hidden@localhost"), "not a valid URL"),
+            (("AWS_REGION", "eu west"), "only letters"),
+            (("AWS_CA_BUNDLE", "/dev/null"), "no certificate"),
+        ] {
+            let variables =
+                keys.into_iter().chain([changed]).map(|it| (it.0.to_owned(), it.1.to_owned()));
+            let why = S3::new("bucket", "/", &variables.collect()).err().unwrap();
+            assert!(why.contains(expected) && !why.contains("hidden"), "{why}");
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! The index of an archived log, which is the listing of its folder. It decides which objects a read takes, and does
+//! no I/O.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use inkfast::Error;
+use inkfast::internal::LogIdentity;
+
+use crate::names::ObjectName;
+
+/// The objects of one log.
+#[derive(Clone, Debug)]
+pub struct Index {
+    /// The log.
+    pub log: LogIdentity,
+    /// The size of all objects.
+    pub bytes: u64,
+    /// They are ordered by their first position.
+    parts: Vec<Part>,
+    divergences: Vec<Divergence>,
+}
+
+/// Positions that an object has.
+#[derive(Clone, Debug)]
+pub(crate) struct Part {
+    pub(crate) object: ObjectName,
+    pub(crate) positions: Range<u64>,
+}
+
+/// Positions that a lower epoch reaches, although a higher one has begun.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Divergence {
+    /// The positions.
+    pub positions: Range<u64>,
+    /// The lower and the higher epoch.
+    pub epochs: [u64; 2],
+}
+
+/// How to read a range.
+pub(crate) struct Plan {
+    /// They are consecutive.
+    pub(crate) parts: Vec<Part>,
+    /// The position after them.
+    pub(crate) end: u64,
+    /// Why that is not the end of the range.
+    pub(crate) obstacle: Option<Error>,
+}
+
+impl Index {
+    pub(crate) fn new(log: LogIdentity, mut objects: Vec<ObjectName>, bytes: u64) -> Self {
+        objects.sort();
+        let whole = |object: ObjectName| Part { positions: object.first..object.end, object };
+        let parts: Vec<_> = objects.into_iter().map(whole).collect();
+        let (mut divergences, mut furthest) = (Vec::new(), (0, 0));
+        for (epoch, positions) in epochs(&parts) {
+            let (end, lower) = furthest;
+            if positions.start < end {
+                divergences
+                    .push(Divergence { positions: positions.start..end, epochs: [lower, epoch] });
+            }
+            furthest = furthest.max((positions.end, epoch));
+        }
+        Self { log, bytes, parts, divergences }
+    }
+
+    /// Resolves all divergences: each epoch ends the lower ones.
+    #[must_use]
+    pub fn newest(mut self) -> Self {
+        let (mut ends, mut end) = (BTreeMap::new(), u64::MAX);
+        for (epoch, positions) in epochs(&self.parts).into_iter().rev() {
+            ends.insert(epoch, end);
+            end = end.min(positions.start);
+        }
+        self.parts.retain_mut(|Part { object, positions }| {
+            positions.end = positions.end.min(ends[&object.epoch]);
+            !positions.is_empty()
+        });
+        Self { divergences: Vec::new(), ..self }
+    }
+
+    /// Returns the objects.
+    pub fn objects(&self) -> impl ExactSizeIterator<Item = &ObjectName> {
+        self.parts.iter().map(|part| &part.object)
+    }
+
+    /// Returns the first position and the one after the last record.
+    pub fn positions(&self) -> Range<u64> {
+        let first = self.parts.first().map_or(0, |part| part.positions.start);
+        first..self.parts.iter().map(|part| part.positions.end).max().unwrap_or(first)
+    }
+
+    /// Returns the positions between those that no object has.
+    pub fn holes(&self) -> Vec<Range<u64>> {
+        let (mut holes, mut end) = (Vec::new(), self.positions().start);
+        for Part { positions, .. } in &self.parts {
+            holes.extend((end < positions.start).then_some(end..positions.start));
+            end = end.max(positions.end);
+        }
+        holes
+    }
+
+    /// Returns the positions with two histories.
+    pub fn divergences(&self) -> &[Divergence] {
+        &self.divergences
+    }
+
+    /// Leaves an object out of further plans. The divergences stay.
+    pub(crate) fn exclude(&mut self, object: &ObjectName) {
+        self.parts.retain(|part| part.object != *object);
+    }
+
+    /// Chooses the fewest objects that have a range, as far as it can be read.
+    pub(crate) fn plan(&self, Range { start, end }: Range<u64>) -> Plan {
+        let ahead = self.divergences.iter().filter(|it| start < it.positions.end);
+        let divergence = ahead.min_by_key(|it| it.positions.start);
+        let limit = divergence.map_or(end, |it| it.positions.start.min(end));
+        let (mut parts, mut next, mut rest) = (Vec::new(), start, &self.parts[..]);
+        while next < limit {
+            let begun;
+            (begun, rest) = rest.split_at(rest.partition_point(|it| it.positions.start <= next));
+            let longest = begun.iter().max_by_key(|it| it.positions.end);
+            let Some(part) = longest.filter(|it| next < it.positions.end) else { break };
+            let positions = next..part.positions.end.min(limit);
+            next = positions.end;
+            parts.push(Part { object: part.object.clone(), positions });
+        }
+        let log = self.log.name.clone();
+        let to = rest.first().map_or(end, |part| part.positions.start.min(end));
+        let obstacle = (next < end).then_some(match divergence {
+            Some(Divergence { positions, epochs }) if positions.contains(&next) => {
+                Error::Diverged { log, from: next, to: positions.end, epochs: *epochs }
+            }
+            _ if rest.len() == self.parts.len() => Error::Trimmed { log, first: to },
+            _ => Error::Lost { log, from: next, to },
+        });
+        Plan { parts, end: next, obstacle }
+    }
+}
+
+/// Returns the first and the last position of each epoch.
+fn epochs(parts: &[Part]) -> BTreeMap<u64, Range<u64>> {
+    let mut epochs = BTreeMap::new();
+    for Part { object, positions } in parts {
+        let known = epochs.entry(object.epoch).or_insert_with(|| positions.clone());
+        known.end = positions.end.max(known.end);
+    }
+    epochs
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each object is its first position, its end and its epoch.
+    fn index(objects: &[(u64, u64, u64)]) -> Index {
+        let name = |&(first, end, epoch)| ObjectName { first, end, epoch, hash: String::new() };
+        let log = LogIdentity { name: "log".to_owned(), cluster: uuid::Uuid::nil(), id: 1 };
+        Index::new(log, objects.iter().map(name).collect(), 0)
+    }
+
+    fn plan(index: &Index, positions: Range<u64>) -> String {
+        let Plan { parts, obstacle, .. } = index.plan(positions);
+        let parts = parts.iter().map(|it| format!("{:?}@{}", it.positions, it.object.epoch));
+        let obstacle = obstacle.map(|error| match error {
+            Error::Trimmed { first, .. } => format!("trimmed {first}"),
+            Error::Lost { from, to, .. } => format!("lost {from}..{to}"),
+            Error::Diverged { from, to, epochs, .. } => format!("diverged {from}..{to} {epochs:?}"),
+            other => panic!("{other}"),
+        });
+        parts.chain(obstacle).collect::<Vec<_>>().join(", ")
+    }
+
+    #[test]
+    fn each_position_is_read_once_and_no_hole_is_silent() {
+        let index =
+            index(&[(10, 15, 1), (10, 20, 1), (12, 14, 1), (15, 25, 1), (25, 30, 2), (40, 50, 2)]);
+        assert_eq!(plan(&index, 11..28), "11..20@1, 20..25@1, 25..28@2");
+        assert_eq!(plan(&index, 26..60), "26..30@2, lost 30..40");
+        assert_eq!(plan(&index, 32..35), "lost 32..35");
+        assert_eq!(plan(&index, 40..60), "40..50@2, lost 50..60");
+        assert_eq!(plan(&index, 0..60), "trimmed 10");
+        assert_eq!(plan(&index, 0..5), "trimmed 5");
+        assert_eq!((index.positions(), index.holes().pop()), (10..50, Some(30..40)));
+    }
+
+    #[test]
+    fn two_histories_are_an_error_unless_the_newest_is_chosen() {
+        let index = index(&[(0, 20, 1), (20, 30, 2), (10, 15, 3), (35, 40, 3)]);
+        assert_eq!(plan(&index, 0..40), "0..10@1, diverged 10..30 [2, 3]");
+        assert_eq!(plan(&index, 25..26), "diverged 25..30 [2, 3]");
+        assert_eq!(plan(&index, 0..10), "0..10@1");
+        assert_eq!(plan(&index, 35..40), "35..40@3");
+        assert_eq!(plan(&index.newest(), 0..40), "0..10@1, 10..15@3, lost 15..35");
+    }
+}

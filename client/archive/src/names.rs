@@ -1,0 +1,144 @@
+//! The names in a bucket. They are part of the stored format.
+//!
+//! ```text
+//! archive                                                            the marker
+//! logs/<name>/<cluster id>-<log id>/<first>-<end>-<epoch>-<SHA-256>  an object
+//! ```
+//!
+//! Numbers have 20 digits. In `<name>`, each byte other than `a-z0-9_-` is `=` and two hexadecimal digits. A longer name
+//! than 180 bytes is cut there, and `=-` and the SHA-256 of the log's name follow.
+
+use std::fmt::{self, Write};
+
+use inkfast::internal::LogIdentity;
+use ring::digest::{SHA256, digest};
+use uuid::Uuid;
+
+pub(crate) const MARKER: &str = "archive";
+pub(crate) const LOGS: &str = "logs";
+const NAME_BYTES_MAX: usize = 180;
+const CUT: &str = "=-";
+
+/// The name of an object in its log's folder. Names are ordered by their first position.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ObjectName {
+    /// The position of the first record.
+    pub first: u64,
+    /// The position after the last record.
+    pub end: u64,
+    /// The epoch of all records.
+    pub epoch: u64,
+    pub(crate) hash: String,
+}
+
+impl ObjectName {
+    /// Returns none for a name that no archiver gives an object.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let mut parts = text.split('-');
+        let mut number = || parts.next()?.parse().ok();
+        let (first, end, epoch) = (number()?, number()?, number()?);
+        let hash = parts
+            .next()
+            .filter(|it| it.len() == 64 && it.bytes().all(|it| it.is_ascii_hexdigit()))?;
+        let name = Self { first, end, epoch, hash: hash.to_owned() };
+        (first < end && name.to_string() == text).then_some(name)
+    }
+
+    /// Returns the object's path in the bucket.
+    pub fn path(&self, log: &LogIdentity) -> String {
+        format!("{}/{self}", folder(log))
+    }
+}
+
+impl fmt::Display for ObjectName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { first, end, epoch, hash } = self;
+        write!(f, "{first:020}-{end:020}-{epoch:020}-{hash}")
+    }
+}
+
+/// Returns the SHA-256 in hexadecimal digits.
+pub(crate) fn hash(bytes: &[u8]) -> String {
+    digest(&SHA256, bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Returns the path of the folder with a log's objects.
+pub fn folder(log: &LogIdentity) -> String {
+    format!("{LOGS}/{}/{}", escape(&log.name), folder_id(log))
+}
+
+/// Returns the last part of that path, which tells logs of one name apart.
+pub fn folder_id(log: &LogIdentity) -> String {
+    format!("{}-{:020}", log.cluster, log.id)
+}
+
+/// Returns the ids of the cluster and of the log in such a part.
+pub(crate) fn parse_folder_id(text: &str) -> Option<(Uuid, u64)> {
+    let (cluster, id) = text.rsplit_once('-')?;
+    let log =
+        LogIdentity { name: String::new(), cluster: cluster.parse().ok()?, id: id.parse().ok()? };
+    (folder_id(&log) == text).then_some((log.cluster, log.id))
+}
+
+pub(crate) fn escape(name: &str) -> String {
+    let mut escaped = String::new();
+    for byte in name.bytes() {
+        match byte {
+            b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-' => escaped.push(char::from(byte)),
+            _ => write!(escaped, "={byte:02x}").expect("a string grows"),
+        }
+    }
+    if escaped.len() > NAME_BYTES_MAX {
+        escaped = format!("{}{CUT}{}", &escaped[..NAME_BYTES_MAX], hash(name.as_bytes()));
+    }
+    escaped
+}
+
+/// Returns the name of a log. Returns none if it was cut, or is not a result of [`escape`].
+pub(crate) fn unescape(escaped: &str) -> Option<String> {
+    let mut parts = escaped.split('=');
+    let mut name = parts.next()?.as_bytes().to_vec();
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(2)?;
+        name.push(u8::from_str_radix(digits, 16).ok()?);
+        name.extend(rest.bytes());
+    }
+    String::from_utf8(name).ok().filter(|name| escape(name) == escaped)
+}
+
+/// Returns whether only the objects have the whole name.
+pub(crate) fn is_cut(escaped: &str) -> bool {
+    escaped.get(NAME_BYTES_MAX..).is_some_and(|rest| rest.starts_with(CUT))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_name_has_a_folder_of_its_own() {
+        for (name, escaped) in
+            [("a-1_b", "a-1_b"), ("A/..", "=41=2f=2e=2e"), ("=\u{e9}", "=3d=c3=a9")]
+        {
+            assert_eq!(
+                (escape(name).as_str(), unescape(escaped).as_deref()),
+                (escaped, Some(name))
+            );
+        }
+        let [one, other] = ["a", "b"].map(|last| escape(&("X".repeat(254) + last)));
+        assert!(one != other && one.len() <= 255 && is_cut(&one) && unescape(&one).is_none());
+        assert_eq!([unescape("A"), unescape("=61"), unescape("=4")], [None, None, None]);
+    }
+
+    #[test]
+    fn other_files_are_no_objects() {
+        let name = ObjectName { first: 1, end: 2, epoch: 3, hash: hash(b"") };
+        assert_eq!(ObjectName::parse(&name.to_string()), Some(name.clone()));
+        let empty = ObjectName { end: 1, ..name.clone() };
+        for text in
+            [format!("{name}.part"), format!("{name}-1"), format!("0{name}"), empty.to_string()]
+        {
+            assert_eq!(ObjectName::parse(&text), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! The contents of the marker and of objects. `archive.proto` declares them.
+
+use std::ops::Range;
+use std::time::UNIX_EPOCH;
+
+use bytes::Bytes;
+use inkfast::Record;
+use inkfast::internal::LogIdentity;
+use prost::Message;
+use uuid::Uuid;
+
+use crate::names::{ObjectName, hash};
+use crate::proto::{Codec, Marker, Object};
+
+const FORMAT_VERSION: u32 = 1;
+/// An object ends once it has this size before compression.
+const FULL_BYTES: usize = 8 << 20;
+/// What a record adds to that size besides its payload.
+const RECORD_BYTES: usize = 16;
+/// The limit for an object, and for its payloads once they are decompressed.
+pub(crate) const OBJECT_BYTES_MAX: usize = 32 << 20;
+const _: () = assert!(FULL_BYTES + inkfast::PAYLOAD_BYTES_MAX + (1 << 20) < OBJECT_BYTES_MAX);
+
+/// The records of an object that is not stored yet.
+#[derive(Default)]
+pub(crate) struct ObjectBuilder {
+    /// The header and the columns, without the payloads.
+    object: Object,
+    payloads: Vec<u8>,
+    time_ms: u64,
+}
+
+/// Iterates over the records of an object.
+pub(crate) struct ObjectRecords {
+    /// The payloads are decompressed, and begin with that of the next record.
+    object: Object,
+    index: usize,
+    time_ms: u64,
+}
+
+pub(crate) fn encode_marker(id: Uuid) -> Bytes {
+    Marker { readable_from: FORMAT_VERSION, id: id.as_bytes().to_vec().into() }
+        .encode_to_vec()
+        .into()
+}
+
+/// Returns the id of the archive, or what is wrong with the marker.
+pub(crate) fn decode_marker(bytes: Bytes) -> Result<Uuid, String> {
+    let marker = Marker::decode(bytes).map_err(corrupt)?;
+    check_version(marker.readable_from)?;
+    Uuid::from_slice(&marker.id).map_err(corrupt)
+}
+
+impl ObjectBuilder {
+    /// Returns whether the record continues the object.
+    pub(crate) fn accepts(&self, record: &Record) -> bool {
+        let is_next = (record.position, record.epoch) == (self.positions().end, self.object.epoch);
+        self.is_empty()
+            || is_next
+                && self.payloads.len() + self.object.lengths.len() * RECORD_BYTES < FULL_BYTES
+    }
+
+    pub(crate) fn push(&mut self, record: &Record) {
+        assert!(self.accepts(record), "record {} does not continue its object", record.position);
+        if self.is_empty() {
+            (self.object.first, self.object.epoch) = (record.position, record.epoch);
+        }
+        let time_ms = record.time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        let time_ms = u64::try_from(time_ms).unwrap_or(u64::MAX);
+        self.object.time_steps_ms.push(time_ms.wrapping_sub(self.time_ms));
+        self.object.lengths.push(record.bytes.len().try_into().expect("a record has a limit"));
+        self.payloads.extend_from_slice(&record.bytes);
+        self.time_ms = time_ms;
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.object.lengths.is_empty()
+    }
+
+    pub(crate) const fn positions(&self) -> Range<u64> {
+        self.object.first..self.object.first + self.object.lengths.len() as u64
+    }
+
+    pub(crate) const fn payload_bytes(&self) -> usize {
+        self.payloads.len()
+    }
+
+    /// Returns the name and the contents of the object.
+    pub(crate) fn finish(self, log: &LogIdentity) -> (ObjectName, Bytes) {
+        assert!(!self.is_empty(), "an object has no records");
+        let (Range { start: first, end }, epoch) = (self.positions(), self.object.epoch);
+        let (codec, payloads) = compress(self.payloads);
+        let object = Object {
+            readable_from: FORMAT_VERSION,
+            log: log.name.clone(),
+            cluster: log.cluster.as_bytes().to_vec().into(),
+            log_id: log.id,
+            codec: codec.into(),
+            payloads: payloads.into(),
+            ..self.object
+        };
+        let bytes = object.encode_to_vec();
+        (ObjectName { first, end, epoch, hash: hash(&bytes) }, bytes.into())
+    }
+}
+
+fn compress(payloads: Vec<u8>) -> (Codec, Vec<u8>) {
+    match lz4_flex::block::compress(&payloads) {
+        compressed if compressed.len() < payloads.len() => (Codec::Lz4, compressed),
+        _ => (Codec::None, payloads),
+    }
+}
+
+/// Returns the name of the log that an object belongs to, without verifying it.
+pub(crate) fn log_name(bytes: Bytes) -> Option<String> {
+    Object::decode(bytes).ok().map(|object| object.log)
+}
+
+impl ObjectRecords {
+    /// Verifies that these are the contents of the object with this name, or returns what is wrong with them.
+    pub(crate) fn decode(
+        log: &LogIdentity,
+        name: &ObjectName,
+        bytes: Bytes,
+    ) -> Result<Self, String> {
+        if hash(&bytes) != name.hash {
+            return Err(corrupt("its contents do not have the hash in its name"));
+        }
+        let mut object = Object::decode(bytes).map_err(corrupt)?;
+        check_version(object.readable_from)?;
+        let count = object.lengths.len();
+        let is_named_right = (&object.log, &object.cluster[..], object.log_id)
+            == (&log.name, &log.cluster.as_bytes()[..], log.id)
+            && (object.first, count as u64, object.epoch)
+                == (name.first, name.end - name.first, name.epoch);
+        if !is_named_right || object.time_steps_ms.len() != count {
+            return Err(corrupt("its header does not match its name and folder"));
+        }
+        let size: u64 = object.lengths.iter().copied().map(u64::from).sum();
+        let size = usize::try_from(size).ok().filter(|size| *size <= OBJECT_BYTES_MAX);
+        let size = size.ok_or_else(|| corrupt("its records exceed the size limit"))?;
+        if Codec::try_from(object.codec).map_err(corrupt)? == Codec::Lz4 {
+            let mut payloads = vec![0; size];
+            let found = lz4_flex::block::decompress_into(&object.payloads, &mut payloads);
+            payloads.truncate(found.map_err(corrupt)?);
+            object.payloads = payloads.into();
+        }
+        if object.payloads.len() != size {
+            return Err(corrupt("its payloads do not have the lengths in its header"));
+        }
+        Ok(Self { object, index: 0, time_ms: 0 })
+    }
+}
+
+impl Iterator for ObjectRecords {
+    type Item = Record;
+
+    fn next(&mut self) -> Option<Record> {
+        let Object { first, epoch, time_steps_ms, lengths, payloads, .. } = &mut self.object;
+        let payload = payloads.split_to(*lengths.get(self.index)? as usize);
+        self.time_ms = self.time_ms.wrapping_add(time_steps_ms[self.index]);
+        let position = *first + self.index as u64;
+        self.index += 1;
+        Some(Record::new(position, *epoch, self.time_ms, payload))
+    }
+}
+
+fn check_version(readable_from: u32) -> Result<(), String> {
+    match readable_from {
+        0 => Err(corrupt("it has no format version")),
+        1..=FORMAT_VERSION => Ok(()),
+        newer => Err(format!("has the format version {newer}: upgrade this program")),
+    }
+}
+
+fn corrupt(why: impl std::fmt::Display) -> String {
+    format!("is corrupt: {why}")
+}
+
+#[cfg(test)]
+mod tests;

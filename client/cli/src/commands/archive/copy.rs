@@ -1,0 +1,239 @@
+//! `inkfast archive copy`: the archiver.
+
+use std::convert::Infallible;
+use std::fmt;
+use std::path::Path;
+use std::time::Duration;
+
+use inkfast::Client;
+use inkfast::config::parse_duration;
+use inkfast_archive::internal::{Archiver, Copied, Pass, Pattern};
+use inkfast_disk::parse_bytes;
+use metrics::{counter, describe_counter, describe_gauge, gauge};
+use parking_lot::Mutex;
+use serde::Serialize;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::UrlArg;
+use crate::commands::checkup::fail_with;
+use crate::commands::start::{StopSignals, print_ready};
+use crate::config::{self, User};
+use crate::error::CommandError;
+use crate::http::{Hosts, HttpConfig, HttpServer, RecordAccess};
+use crate::output::{Output, Progress, counted, note};
+
+/// The longest wait after a failure.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(clap::Args)]
+pub(crate) struct CopyArgs {
+    #[command(flatten)]
+    archive: UrlArg,
+    /// The logs: a name, or a prefix and * in quotes, such as 'orders-*' or '*'
+    #[arg(value_name = "PATTERN", required = true)]
+    patterns: Vec<Pattern>,
+    /// Starts a pass at this interval, such as 5m, until SIGTERM or Ctrl-C [default: a single pass]
+    #[arg(long, value_name = "DURATION", value_parser = parse_interval)]
+    pub(super) every: Option<Duration>,
+    /// The bytes per second to read from the bookies at most; 0 for no limit
+    #[arg(long, value_name = "BYTES", default_value = "32MiB", value_parser = parse_bytes)]
+    rate: u64,
+    /// Serves /metrics, /healthz and /readyz at this address
+    #[arg(long, value_name = "HOST:PORT", requires = "every")]
+    http: Option<String>,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// The result of a single pass. The field names are part of the JSON output.
+#[derive(Default, Serialize)]
+struct PassView {
+    /// The logs that match.
+    logs: usize,
+    objects: usize,
+    records: u64,
+    /// The size of their payloads.
+    bytes: u64,
+    /// The positions that the logs no longer had.
+    skipped: Vec<Skipped>,
+    failed: Vec<Failed>,
+}
+
+#[derive(Serialize)]
+struct Skipped {
+    log: String,
+    from: u64,
+    to: u64,
+}
+
+#[derive(Serialize)]
+struct Failed {
+    log: String,
+    error: String,
+}
+
+impl CopyArgs {
+    pub(super) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
+        let archive = self.archive.open()?;
+        // Only a client owns cursors, so the command never falls back to the admin's certificate.
+        let config = config::required(User::Client, config)?;
+        let serve = async |address| {
+            HttpServer::start(HttpConfig {
+                address,
+                hosts: Hosts::new(&[])?,
+                records: RecordAccess::Nobody,
+            })
+            .await
+        };
+        let http = futures::future::OptionFuture::from(self.http.map(serve)).await.transpose()?;
+        archive.id().await?;
+        let (identity, client) = (config.identity.clone(), Client::connect(config).await?);
+        let archiver = Archiver::new(client, archive.clone(), self.patterns, self.rate)?;
+        let Some(interval) = self.every else { return run_once(&archiver, &self.output).await };
+
+        let mut signals = StopSignals::new()?;
+        let address =
+            http.as_ref().map(|http| format!(" http={}", http.address())).unwrap_or_default();
+        http.iter().for_each(|http| http.on_client_ready(identity.clone()));
+        print_ready(format_args!(
+            "ready archiver client={} archive={archive}{address}",
+            identity.name().name
+        ))?;
+        tokio::select! {
+            never = run_forever(&archiver, interval) => match never {},
+            () = signals.received() => Ok(()),
+        }
+    }
+}
+
+async fn run_once(archiver: &Archiver, output: &Output) -> Result<(), CommandError> {
+    let (view, progress) = (Mutex::new(PassView::default()), Progress::bar("copying logs"));
+    let report = |event: Copied<'_>| match (event, &mut *view.lock()) {
+        (Copied::Logs { done, total }, _) => progress.set(done, total),
+        (Copied::Object { records, bytes }, view) => {
+            (view.objects, view.records, view.bytes) =
+                (view.objects + 1, view.records + records, view.bytes + bytes);
+            progress.describe(format!("copying logs, {} MiB so far", view.bytes >> 20));
+        }
+        (Copied::Skipped(log, positions), view) => {
+            let (from, to) = (positions.start, positions.end);
+            note(format_args!(
+                "warning: log {log} no longer has the positions from {from} and before {to}, so they are skipped"
+            ));
+            view.skipped.push(Skipped { log: log.to_owned(), from, to });
+        }
+    };
+    let Pass { logs, unmatched, failed, .. } = archiver.pass(None, &report).await?;
+    drop(progress);
+    let mut problems: Vec<_> =
+        failed.iter().map(|(log, error)| format!("cannot archive log {log}: {error}")).collect();
+    for pattern in unmatched {
+        let why = format!("no log matches {pattern:?}; `inkfast log list` shows the existing logs");
+        match logs {
+            0 => problems.push(why),
+            _ => note(format_args!("warning: {why}")),
+        }
+    }
+    let failed =
+        failed.into_iter().map(|(log, error)| Failed { log, error: error.to_string() }).collect();
+    output.print(&PassView { logs, failed, ..view.into_inner() })?;
+    fail_with(problems)
+}
+
+/// Runs passes, and exports their metrics.
+pub(crate) async fn run_forever(archiver: &Archiver, interval: Duration) -> Infallible {
+    describe();
+    // The start of the last complete pass, and the numbers of logs and failed logs in the last one.
+    let state = Mutex::new((Instant::now(), 0, 0));
+    let publish = async {
+        loop {
+            let (completed_at, logs, failed) = *state.lock();
+            gauge!("inkfast_archiver_pass_age_seconds").set(completed_at.elapsed().as_secs_f64());
+            gauge!("inkfast_archiver_interval_seconds").set(interval.as_secs_f64());
+            gauge!("inkfast_archiver_logs").set(logs as f64);
+            gauge!("inkfast_archiver_failed_logs").set(failed as f64);
+            sleep(PUBLISH_INTERVAL).await;
+        }
+    };
+    let copy = async {
+        let mut unmatched = Vec::new();
+        loop {
+            let began = Instant::now();
+            let pause = match archiver.pass(Some(began + interval), &count).await {
+                Ok(pass) => {
+                    for (log, error) in &pass.failed {
+                        tracing::warn!(log, %error, "cannot archive a log, retrying later");
+                    }
+                    for pattern in pass.unmatched.iter().filter(|it| !unmatched.contains(*it)) {
+                        tracing::warn!(pattern, "no log matches a pattern");
+                    }
+                    let completed_at = if pass.is_unfinished { state.lock().0 } else { began };
+                    *state.lock() = (completed_at, pass.logs, pass.failed.len());
+                    unmatched = pass.unmatched;
+                    if pass.failed.is_empty() { interval } else { interval.min(RETRY_INTERVAL) }
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot archive any log, retrying later");
+                    interval.min(RETRY_INTERVAL)
+                }
+            };
+            sleep_until(began + pause).await;
+        }
+    };
+    tokio::select! {
+        never = publish => never,
+        never = copy => never,
+    }
+}
+
+fn count(event: Copied<'_>) {
+    match event {
+        Copied::Logs { .. } => {}
+        Copied::Object { records, bytes } => {
+            counter!("inkfast_archiver_records_total").increment(records);
+            counter!("inkfast_archiver_bytes_total").increment(bytes);
+        }
+        Copied::Skipped(log, positions) => {
+            let (from, to) = (positions.start, positions.end);
+            tracing::warn!(log, from, to, "positions skipped, because the log no longer has them");
+            counter!("inkfast_archiver_skipped_positions_total").increment(to - from);
+        }
+    }
+}
+
+fn describe() {
+    describe_gauge!(
+        "inkfast_archiver_pass_age_seconds",
+        "Time since the start of the last pass that has reached the end of all logs except failed ones, or of the process"
+    );
+    describe_gauge!("inkfast_archiver_interval_seconds", "The archiver's --every");
+    describe_gauge!("inkfast_archiver_logs", "Logs that have matched a pattern in the last pass");
+    describe_gauge!("inkfast_archiver_failed_logs", "Logs that have failed in the last pass");
+    describe_counter!("inkfast_archiver_records_total", "Records copied to the archive");
+    describe_counter!("inkfast_archiver_bytes_total", "Payload bytes copied, before compression");
+    describe_counter!(
+        "inkfast_archiver_skipped_positions_total",
+        "Positions that a log no longer had when the archiver reached them"
+    );
+    count(Copied::Object { records: 0, bytes: 0 });
+    counter!("inkfast_archiver_skipped_positions_total").increment(0);
+}
+
+fn parse_interval(text: &str) -> Result<Duration, String> {
+    let allowed = Duration::from_millis(100)..=Duration::from_secs(7 * 86_400);
+    let interval = Some(parse_duration(text)?).filter(|interval| allowed.contains(interval));
+    interval.ok_or_else(|| "specify an interval from 100ms to 7d".to_owned())
+}
+
+impl fmt::Display for PassView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (logs, objects) =
+            (counted(self.logs - self.failed.len(), "log"), counted(self.objects, "object"));
+        write!(
+            f,
+            "{logs} archived: {} new records, {} bytes, in {objects}",
+            self.records, self.bytes
+        )
+    }
+}

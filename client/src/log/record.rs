@@ -1,0 +1,30 @@
+//! A record of a log.
+
+use std::time::SystemTime;
+
+use bytes::Bytes;
+
+use crate::clock::system_time;
+
+/// A record of a log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Record {
+    /// The record's position in the log, counted from 0.
+    pub position: u64,
+    /// The epoch of its writer.
+    pub epoch: u64,
+    /// When the record was written, by the writer's clock. Times never decrease within a log: if the clock is
+    /// behind, the previous record's time is used.
+    pub time: SystemTime,
+    /// The payload.
+    pub bytes: Bytes,
+}
+
+impl Record {
+    /// Creates a record whose time is Unix time in milliseconds.
+    #[doc(hidden)]
+    pub fn new(position: u64, epoch: u64, time_ms: u64, bytes: Bytes) -> Self {
+        Self { position, epoch, time: system_time(time_ms), bytes }
+    }
+}

@@ -1,0 +1,210 @@
+//! `inkfast archive`, and what the other commands do with an archive.
+
+use std::fs;
+use std::ops::Range;
+use std::path::PathBuf;
+
+use serde_json::{Value, json};
+
+use crate::harness::{Cluster, Outcome, Signal, lines, wait_until};
+use crate::metric_names::metric_names;
+use crate::monitoring::{get, value};
+
+mod buckets;
+mod drill;
+
+/// Runs a command line without quotes.
+fn run(cluster: &Cluster, line: &str) -> Outcome {
+    cluster.cli.run(&line.split(' ').collect::<Vec<_>>())
+}
+
+/// Returns the JSON output, whatever the exit status.
+fn json(cluster: &Cluster, line: &str) -> Value {
+    let outcome = run(cluster, &format!("{line} -o json"));
+    serde_json::from_slice(&outcome.stdout).unwrap_or_else(|_| panic!("{line}: {}", outcome.stderr))
+}
+
+#[track_caller]
+fn assert_notes(cluster: &Cluster, line: &str, expected: &str) {
+    let outcome = run(cluster, line);
+    assert!(outcome.stderr.contains(expected), "{line}: {}", outcome.stderr);
+    outcome.expect_success();
+}
+
+#[track_caller]
+fn assert_fails(cluster: &Cluster, line: &str, expected: &str) {
+    let error = run(cluster, line).expect_failure(1);
+    assert!(error.contains(expected), "{line}: {error}");
+}
+
+#[track_caller]
+fn assert_prints(cluster: &Cluster, line: &str, numbers: Range<u64>) {
+    assert!(run(cluster, line).expect_success() == lines(numbers), "{line}");
+}
+
+/// Appends these lines to the log `orders`, in a segment of their own.
+fn write(cluster: &Cluster, numbers: Range<u64>) {
+    let mut writer = cluster.cli.start(&["log", "write", "orders"]);
+    writer.send(lines(numbers));
+    writer.end_input();
+    writer.wait().expect_success();
+}
+
+/// Returns a cluster whose log `orders` is archived in `./bucket`, in three objects of 100 records.
+fn archived() -> (Cluster, Vec<PathBuf>) {
+    let cluster = Cluster::start(3);
+    (0..3).for_each(|n| write(&cluster, n * 100..n * 100 + 100));
+    assert_eq!(json(&cluster, "archive init ./bucket")["created"], true);
+    assert_eq!(json(&cluster, "archive copy ./bucket ord*")["records"], 300);
+    let folder = cluster
+        .home()
+        .join("bucket")
+        .join(json(&cluster, "archive list ./bucket")[0]["folder"].as_str().unwrap());
+    let mut objects: Vec<_> = fs::read_dir(folder).unwrap().map(|it| it.unwrap().path()).collect();
+    objects.sort();
+    assert_eq!(objects.len(), 3);
+    (cluster, objects)
+}
+
+#[test]
+fn retention_waits_for_the_archiver_and_status_says_so() {
+    let cluster = Cluster::start(3);
+    (0..3).for_each(|n| write(&cluster, n * 100..n * 100 + 100));
+    let retain = "log retain orders --bytes 1B --ignore-cursors";
+    assert_notes(
+        &cluster,
+        &format!("{retain} --archived-by client"),
+        "has not archived log orders yet",
+    );
+    wait_until("status warns", || {
+        json(&cluster, "status")["warnings"].to_string().contains("disks can fill up")
+    });
+    assert_eq!(json(&cluster, "log show orders")["first"], 0);
+
+    run(&cluster, "archive init ./bucket").expect_success();
+    let mut archiver = cluster.cli.start(&[
+        "archive",
+        "copy",
+        "./bucket",
+        "*",
+        "--every",
+        "200ms",
+        "--http",
+        "127.0.0.1:0",
+    ]);
+    let http = archiver.wait_for_line("ready").trim().rsplit_once("http=").unwrap().1.to_owned();
+    wait_until("the log is trimmed", || json(&cluster, "log show orders")["first"] == 200);
+    assert_fails(&cluster, "log read orders --from 0", "trimmed");
+    assert_prints(&cluster, "log read orders --from 50 --archive ./bucket", 50..300);
+    let (metrics, alerts) = (
+        get(&http, "/metrics").1,
+        metric_names(include_str!("../../scripts/monitoring/alerts.yml")),
+    );
+    assert_eq!(
+        (value(&metrics, "inkfast_archiver_records_total"), get(&http, "/readyz").0),
+        (300.0, 200)
+    );
+    let exported = metric_names(&metrics);
+    assert!(
+        alerts.iter().all(|it| !it.starts_with("inkfast_archiver_") || exported.contains(it)),
+        "{metrics}"
+    );
+    archiver.signal(Signal::Terminate);
+    archiver.wait().expect_success();
+
+    write(&cluster, 300..307);
+    let behind = json!([{"log": "orders", "archived_before": 300, "lag": 7}]);
+    assert_eq!(json(&cluster, "status")["archived_logs"], behind);
+    assert_eq!(json(&cluster, "log stats --interval 1s")[0]["archive_lag"], 7);
+    assert_notes(&cluster, "log retain orders --age 1d", "no longer waits for the archiver");
+    assert_notes(&cluster, "log delete orders --yes", "7 are not archived");
+}
+
+#[test]
+fn a_missing_mount_or_another_bucket_moves_no_cursor() {
+    let (cluster, _) = archived();
+    write(&cluster, 300..400);
+    let before = json(&cluster, "log cursors orders");
+    fs::rename(cluster.home().join("bucket"), cluster.home().join("elsewhere")).unwrap();
+    fs::create_dir(cluster.home().join("bucket")).unwrap();
+    assert_fails(&cluster, "archive copy ./bucket orders", "is mounted");
+    assert_fails(&cluster, "archive init ./no/bucket", "is it mounted");
+    assert_eq!(json(&cluster, "log cursors orders"), before);
+
+    run(&cluster, "archive init ./bucket").expect_success();
+    assert_eq!(json(&cluster, "archive copy ./bucket orders")["records"], 400);
+    assert!(json(&cluster, "log cursors orders").as_array().unwrap().contains(&before[0]));
+    assert_eq!(json(&cluster, "archive init ./elsewhere")["created"], false);
+    assert_eq!(json(&cluster, "archive copy ./elsewhere orders")["records"], 100);
+    assert_fails(&cluster, "archive copy ./bucket order", "no log matches");
+}
+
+#[test]
+fn a_corrupt_or_missing_object_is_an_error_and_never_a_silent_hole() {
+    let (cluster, objects) = archived();
+    let (good, name) =
+        (fs::read(&objects[1]).unwrap(), objects[1].file_name().unwrap().to_str().unwrap());
+    let mut flipped = good.clone();
+    *flipped.last_mut().unwrap() ^= 1;
+    for bad in [&flipped[..], &good[..good.len() / 2], &[]] {
+        fs::write(&objects[1], bad).unwrap();
+        assert_fails(&cluster, "archive read ./bucket orders", name);
+        assert_eq!(json(&cluster, "archive check ./bucket")["problems"][0]["kind"], "corrupt");
+    }
+    // The records are copied again, with other boundaries.
+    let cursor = json(&cluster, "log cursors orders")[0]["cursor"].as_str().unwrap().to_owned();
+    run(&cluster, &format!("log cursors orders --set {cursor} 110")).expect_success();
+    assert_eq!(json(&cluster, "archive copy ./bucket orders")["records"], 190);
+    assert_prints(&cluster, "archive read ./bucket orders --from 110", 110..300);
+
+    fs::remove_file(&objects[1]).unwrap();
+    assert_fails(&cluster, "archive read ./bucket orders", "--from 110");
+    assert_fails(&cluster, "archive check ./bucket", "1 problem");
+    run(&cluster, "archive check ./bucket --allow-holes").expect_success();
+    assert_eq!(json(&cluster, "archive restore ./bucket orders --as part")["next"], 100);
+    run(&cluster, "log trim orders --before 200").expect_success();
+    assert_fails(
+        &cluster,
+        "log read orders --from 0 --archive ./bucket",
+        "position 100; it continues at 110",
+    );
+}
+
+#[test]
+fn a_manual_trim_leaves_a_hole_and_a_later_log_has_its_own_folder() {
+    let (cluster, _) = archived();
+    write(&cluster, 300..400);
+    write(&cluster, 400..500);
+    assert_notes(&cluster, "log trim orders --before 400", "100 trimmed records were not archived");
+    let skipped = json!([{"log": "orders", "from": 300, "to": 400}]);
+    assert_eq!(json(&cluster, "archive copy ./bucket orders")["skipped"], skipped);
+
+    assert_fails(&cluster, "archive restore ./bucket orders", "log orders exists");
+    assert_notes(&cluster, "log delete orders --yes", "logs/orders/");
+    run(&cluster, "archive restore ./bucket orders --from 50 --before 250 --no-gap")
+        .expect_success();
+    write(&cluster, 250..260);
+    assert_prints(&cluster, "log read orders", 50..260);
+    run(&cluster, "archive copy ./bucket orders").expect_success();
+    assert_fails(&cluster, "archive read ./bucket orders", "--id");
+    let id = json(&cluster, "archive list ./bucket orders")[1]["id"].as_str().unwrap().to_owned();
+    assert_prints(&cluster, &format!("archive read ./bucket orders --id {id}"), 50..260);
+}
+
+#[test]
+fn a_log_that_fails_does_not_stop_the_others() {
+    let (cluster, _) = archived();
+    let long = "\u{e4}".repeat(120);
+    let mut writer = cluster.cli.start(&["log", "write", &long]);
+    writer.send(lines(0..1));
+    writer.end_input();
+    writer.wait().expect_success();
+    let cursor = json(&cluster, "log cursors orders")[0]["cursor"].as_str().unwrap().to_owned();
+    run(&cluster, "certs create --dir certs --name reader").expect_success();
+    let config = fs::read_to_string(cluster.home().join("client.toml")).unwrap();
+    fs::write(cluster.home().join("reader.toml"), config + "identity = 'reader'\n").unwrap();
+    run(&cluster, &format!("--config reader.toml log cursors orders --set {cursor} 200"))
+        .expect_success();
+    assert_fails(&cluster, "archive copy ./bucket *", "belongs to the client 'reader'");
+    assert_eq!(json(&cluster, "archive list ./bucket")[1]["log"], long);
+}

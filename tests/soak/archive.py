@@ -1,0 +1,52 @@
+"""An archiver that copies all logs to a directory, and the check that this alone has every confirmed record."""
+
+import asyncio
+
+from .checker import History
+from .cluster import Cluster
+from .processes import Process, require, within
+from .workloads import note_json
+
+
+class Archiver:
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster, self.directory = cluster, cluster.home / "archive"
+        self.process: Process | None = None
+        # The first position of each log from which its policy has waited for the archiver.
+        self.firsts: dict[str, int] = {}
+
+    async def set_up(self, logs: list[History]) -> None:
+        await self.cluster.run("archive", "init", self.directory)
+        for log in logs:
+            self.firsts[log.name] = 0
+            if log.max_age or log.max_bytes:
+                self.firsts[log.name] = (await self.cluster.query("log", "show", log.name))["first"]
+
+    async def run(self) -> None:
+        """Restarts the archiver after each kill. It also exits if it finds no metastore at its start."""
+        config = {"INKFAST_CONFIG": self.cluster.config("archiver")}
+        command = [self.cluster.inkfast, "archive", "copy", self.directory, "*", "--every", "2s"]
+        while True:
+            self.process = process = await self.cluster.supervisor.start("archiver", command, config)
+            status = await process.child.wait()
+            require(process.was_stopped or status == 1, f"unprompted: {process.describe_exit()}")
+            await asyncio.sleep(1)
+
+    async def finish(self) -> None:
+        """Copies the rest, while the other archiver is still running."""
+        await self.cluster.run("--config", self.cluster.config("archiver"), "archive", "copy", self.directory, "*")
+        await self.cluster.run("archive", "check", self.directory, *(["--allow-holes"] * any(self.firsts.values())))
+
+    async def verify(self, log: History) -> None:
+        position = self.firsts[log.name]
+        command = [self.cluster.inkfast, "archive", "read", self.directory, log.name, "--from", position, "--json"]
+        process = await self.cluster.supervisor.start("command-archive", command, {})
+        while line := await process.receive():
+            note_json(log, "the archive", position, line)
+            position += 1
+        log.require(await process.wait() == 0, process.describe_exit())
+        log.require(position == max(log.records) + 1, f"the archive ends at {position}, before {max(log.records)}")
+
+    async def verify_all(self, logs: list[History]) -> None:
+        for log in logs:
+            await within(f"reading {log.name} from the archive", self.verify(log))
