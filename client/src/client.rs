@@ -11,9 +11,9 @@ use inkfast_metastore::validation::usable_addresses;
 use inkfast_metastore::{Metastore, RemoteMetastore};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::Load;
-use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, Placement, Refusal, WriterId};
+use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, Placement, Refusal, WriterId};
 use inkfast_wire::sync::Mutex;
-use inkfast_wire::{Endpoint, PeerName, Window};
+use inkfast_wire::{Endpoint, PeerName, Role, Window};
 use tokio::time::{Duration, timeout};
 use uuid::Uuid;
 
@@ -340,8 +340,29 @@ impl Client {
 
     /// Permanently gives up the lost entries of a closed ledger. Requires an admin certificate.
     pub async fn accept_losses(&self, remains: &Remains) -> Result<LedgerReader, Error> {
-        let close = forced_end::close(&self.catalog, remains, &self.name, None);
+        let close = async {
+            // The first rewind holds if this process dies, and the second one if an archiver runs meanwhile.
+            self.rewind_archives(remains).await?;
+            let closed = forced_end::close(&self.catalog, remains, &self.name, None).await?;
+            self.rewind_archives(remains).await.map(|()| closed)
+        };
         Ok(self.reader(self.runtime().run(close).await?))
+    }
+
+    /// Has the archivers read the entries again that were lost so far. They have skipped them, but some may be back.
+    async fn rewind_archives(&self, remains: &Remains) -> Result<(), Error> {
+        let ledger = &remains.metadata.value;
+        let hole = ledger.lost_entries().hole_from(EntryId::FIRST);
+        let is_admin = self.certificate_name().role == Role::Admin;
+        let Some((name, hole)) = ledger.log.as_ref().zip(hole).filter(|_| is_admin) else {
+            return Ok(());
+        };
+        let Some(log) = self.catalog.log(name).await? else { return Ok(()) };
+        let Some(link) = log.value.link_of(ledger.ledger) else { return Ok(()) };
+        Ok(self
+            .catalog
+            .rewind_archives(log.value.id, link.segment.first + hole.start.get())
+            .await?)
     }
 
     /// Returns the metadata of a ledger.

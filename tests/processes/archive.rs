@@ -151,6 +151,12 @@ fn a_corrupt_or_missing_object_is_an_error_and_never_a_silent_hole() {
         assert_fails(&cluster, "archive read ./bucket orders", name);
         assert_eq!(json(&cluster, "archive check ./bucket")["problems"][0]["kind"], "corrupt");
     }
+    assert_fails(
+        &cluster,
+        "archive restore ./bucket orders --as broken",
+        "log broken is incomplete",
+    );
+    assert_fails(&cluster, "log read broken", "may have lost records starting at position 100");
     // The records are copied again, with other boundaries.
     let cursor = json(&cluster, "log cursors orders")[0]["cursor"].as_str().unwrap().to_owned();
     run(&cluster, &format!("log cursors orders --set {cursor} 110")).expect_success();
@@ -203,8 +209,45 @@ fn a_log_that_fails_does_not_stop_the_others() {
     run(&cluster, "certs create --dir certs --name reader").expect_success();
     let config = fs::read_to_string(cluster.home().join("client.toml")).unwrap();
     fs::write(cluster.home().join("reader.toml"), config + "identity = 'reader'\n").unwrap();
-    run(&cluster, &format!("--config reader.toml log cursors orders --set {cursor} 200"))
-        .expect_success();
+    let forge = format!("--config reader.toml log cursors orders --set {cursor} 200");
+    assert_fails(&cluster, &forge, "belongs to the archiver 'client'");
+    run(&cluster, &format!("log cursors orders --delete {cursor}")).expect_success();
+    run(&cluster, &forge).expect_success();
+    run(&cluster, "log retain orders --age 1d --archived-by client").expect_success();
+    assert_notes(&cluster, "log trim orders --before 100", "100 trimmed records were not archived");
     assert_fails(&cluster, "archive copy ./bucket *", "belongs to the client 'reader'");
     assert_eq!(json(&cluster, "archive list ./bucket")[1]["log"], long);
+}
+
+#[test]
+fn a_copy_of_an_archive_gets_the_records_that_it_lacks() {
+    let (cluster, objects) = archived();
+    fs::remove_file(&objects[2]).unwrap();
+    write(&cluster, 300..400);
+    assert_eq!(json(&cluster, "archive copy ./bucket orders")["records"], 200);
+    assert_prints(&cluster, "archive read ./bucket orders", 0..400);
+}
+
+#[test]
+fn a_restore_keeps_the_gaps_of_a_log_and_reuses_no_position() {
+    const AFTER_GAP: u64 = 300 + (1 << 32);
+    let (cluster, _) = archived();
+    run(&cluster, "archive restore ./bucket orders --as gapped").expect_success();
+    let append = |name| {
+        let mut writer = cluster.cli.start(&["log", "write", name]);
+        writer.send(lines(0..5));
+        writer.end_input();
+        writer.wait().expect_success();
+        json(&cluster, &format!("log show {name}"))["next"].as_u64().unwrap()
+    };
+    assert_eq!(append("gapped"), AFTER_GAP + 5);
+    run(&cluster, "archive copy ./bucket gapped").expect_success();
+    assert_fails(&cluster, "archive restore ./bucket gapped --as part", "--skip-holes");
+    assert!(append("part") > AFTER_GAP + 10);
+    assert_eq!(
+        json(&cluster, "archive restore ./bucket gapped --as whole --skip-holes --no-gap")["records"],
+        305
+    );
+    assert_fails(&cluster, "log read whole", &format!("position 300; it continues at {AFTER_GAP}"));
+    assert_prints(&cluster, &format!("log read whole --from {AFTER_GAP}"), 0..5);
 }

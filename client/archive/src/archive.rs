@@ -5,6 +5,7 @@ use std::time::Duration;
 use std::{env, fmt};
 
 use bytes::Bytes;
+use futures::future::try_join;
 use inkfast::Error;
 use inkfast::internal::LogIdentity;
 use tokio::task::spawn_blocking;
@@ -104,7 +105,8 @@ impl Archive {
 
     /// Lists the objects of a log.
     pub async fn index(&self, log: LogIdentity) -> Result<Index, Error> {
-        let entries = self.list(&names::folder(&log)).await?;
+        // The marker has the shorter deadline, so it shows an archive that hangs.
+        let (_, entries) = try_join(self.id(), self.list(&names::folder(&log))).await?;
         // A directory that is not mounted would seem to have no objects.
         self.id().await?;
         let objects = entries.iter().filter_map(|it| ObjectName::parse(&it.name).zip(it.bytes));
@@ -155,7 +157,9 @@ impl Archive {
 
     async fn marker(&self) -> Result<Option<Uuid>, Error> {
         let marker = self.get(MARKER).await?.map(object::decode_marker);
-        marker.transpose().map_err(|why| self.unusable(MARKER, &why))
+        let advice = "; to replace it, delete that object and run `inkfast archive init`, which keeps all records";
+        let advised = |why: String| if why.starts_with("is corrupt") { why + advice } else { why };
+        marker.transpose().map_err(|why| self.unusable(MARKER, &advised(why)))
     }
 
     /// Returns the name of a log from one of its objects. Returns none if it has no object.
@@ -247,5 +251,31 @@ impl fmt::Display for Archive {
 impl fmt::Debug for Archive {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Archive").field(&self.url).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use inkfast::Record;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_object_does_not_count_if_its_directory_was_unmounted_during_the_pass() {
+        let home = tempfile::TempDir::new().unwrap();
+        let archive = Archive::open(home.path().to_str().unwrap()).unwrap();
+        let (id, _) = archive.init().await.unwrap();
+        let store = async || {
+            let mut records = ObjectBuilder::default();
+            records.push(&Record::new(0, 1, 0, Bytes::new()));
+            archive
+                .store(id, &LogIdentity { name: "log".to_owned(), cluster: id, id: 1 }, records)
+                .await
+        };
+        store().await.unwrap();
+        std::fs::remove_file(home.path().join(MARKER)).unwrap();
+        assert!(store().await.unwrap_err().is_retryable());
+        archive.init().await.unwrap();
+        assert!(store().await.unwrap_err().to_string().contains("was replaced"));
     }
 }

@@ -1,14 +1,15 @@
-//! The archiver. It has no state of its own: the cursor of each log says how far that is archived.
+//! The archiver. It stores no state of its own: the cursor of each log says how far that is archived.
 //!
 //! A pass finds the logs, and [`copy`] copies one of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::str::FromStr;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast::{Client, Error, Role};
+use inkfast_metastore::Version;
 use inkfast_protocol::log::check_name;
 use inkfast_wire::sync::Mutex;
 use tokio::sync::Semaphore;
@@ -38,6 +39,8 @@ pub struct Archiver {
     /// When the bytes that were read so far are within the limit.
     paid_at: Mutex<Instant>,
     copies: Semaphore,
+    /// The version of the cursor that this process has last written, by the name of its log.
+    written: Mutex<BTreeMap<String, Version>>,
 }
 
 /// The name of a log, or a prefix and `*`.
@@ -90,7 +93,7 @@ impl Archiver {
             return Err(Error::Invalid("an archiver needs the certificate of a client".to_owned()));
         }
         let (paid_at, copies) = (Mutex::new(Instant::now()), Semaphore::new(COPIES_MAX));
-        Ok(Self { client, archive, patterns, rate, paid_at, copies })
+        Ok(Self { client, archive, patterns, rate, paid_at, copies, written: Mutex::default() })
     }
 
     /// Copies the confirmed records of all matching logs. After `deadline`, it stores only one more object for each,
@@ -101,8 +104,9 @@ impl Archiver {
         report: &(dyn Fn(Copied<'_>) + Sync),
     ) -> Result<Pass, Error> {
         let archive = self.archive.id().await?;
-        let mut names: Vec<_> = self.client.catalog().log_names().try_collect().await?;
+        let mut names: BTreeSet<_> = self.client.catalog().log_names().try_collect().await?;
         names.retain(|name| self.patterns.iter().any(|pattern| pattern.matches(name)));
+        self.written.lock().retain(|name, _| names.contains(name));
         let unmatched =
             self.patterns.iter().filter(|it| !names.iter().any(|name| it.matches(name)));
         let unmatched = unmatched.map(|pattern| pattern.0.clone()).collect();

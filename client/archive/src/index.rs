@@ -43,7 +43,7 @@ pub(crate) struct Plan {
     pub(crate) parts: Vec<Part>,
     /// The position after them.
     pub(crate) end: u64,
-    /// Why that is not the end of the range.
+    /// Why that is not the end of the range. Its position to resume at is the highest one if no object follows.
     pub(crate) obstacle: Option<Error>,
 }
 
@@ -126,7 +126,7 @@ impl Index {
             parts.push(Part { object: part.object.clone(), positions });
         }
         let log = self.log.name.clone();
-        let to = rest.first().map_or(end, |part| part.positions.start.min(end));
+        let to = rest.first().map_or(u64::MAX, |part| part.positions.start);
         let obstacle = (next < end).then_some(match divergence {
             Some(Divergence { positions, epochs }) if positions.contains(&next) => {
                 Error::Diverged { log, from: next, to: positions.end, epochs: *epochs }
@@ -177,10 +177,9 @@ mod tests {
             index(&[(10, 15, 1), (10, 20, 1), (12, 14, 1), (15, 25, 1), (25, 30, 2), (40, 50, 2)]);
         assert_eq!(plan(&index, 11..28), "11..20@1, 20..25@1, 25..28@2");
         assert_eq!(plan(&index, 26..60), "26..30@2, lost 30..40");
-        assert_eq!(plan(&index, 32..35), "lost 32..35");
-        assert_eq!(plan(&index, 40..60), "40..50@2, lost 50..60");
-        assert_eq!(plan(&index, 0..60), "trimmed 10");
-        assert_eq!(plan(&index, 0..5), "trimmed 5");
+        assert_eq!(plan(&index, 32..35), "lost 32..40");
+        assert_eq!(plan(&index, 40..60), format!("40..50@2, lost 50..{}", u64::MAX));
+        assert_eq!(plan(&index, 0..5), "trimmed 10");
         assert_eq!((index.positions(), index.holes().pop()), (10..50, Some(30..40)));
     }
 

@@ -36,7 +36,7 @@ pub mod internal {
     pub use crate::index::{Divergence, Index};
     pub use crate::names::{ObjectName, folder, folder_id};
     pub use crate::reader::read;
-    pub use crate::restore::Restore;
+    pub use crate::restore::{Restore, Target};
 }
 
 mod archive;

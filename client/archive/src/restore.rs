@@ -5,7 +5,7 @@ use std::ops::Range;
 use futures::stream::TryStreamExt;
 use inkfast::{Client, Error, Log, LogWriter, Record};
 use inkfast_catalog::logs::ChangeDetails;
-use inkfast_protocol::log::{LogMetadata, LogTransaction};
+use inkfast_protocol::log::{GAP, LogMetadata, LogTransaction};
 use inkfast_protocol::writer::CasOutcome;
 
 use crate::Archive;
@@ -14,98 +14,151 @@ use crate::reader::read;
 
 /// How often a change of the metadata is tried.
 const TRIES_MAX: usize = 10;
+/// Later writers add to the positions of a log.
+const POSITION_MAX: u64 = 1 << 62;
 
 /// A restore that has not begun.
 pub struct Restore {
     index: Index,
-    /// The positions that it copies.
-    pub positions: Range<u64>,
+    /// The positions that it copies, with a hole between each two ranges. There is at least one.
+    pub ranges: Vec<Range<u64>>,
     /// The position at which the archive continues, if the restore ends at a hole.
     pub hole_end: Option<u64>,
 }
 
+/// The new log, and its writer. The client must be an admin.
+pub struct Target {
+    /// The client.
+    pub client: Client,
+    /// The log.
+    pub log: Log,
+    /// The writer that has just created it.
+    pub writer: LogWriter,
+}
+
 impl Restore {
     /// Decides what to restore: from a position or the first one, up to a position, the end or the first hole.
-    pub fn plan(index: Index, from: Option<u64>, before: Option<u64>) -> Result<Self, Error> {
+    pub fn plan(
+        index: Index,
+        from: Option<u64>,
+        before: Option<u64>,
+        skips_holes: bool,
+    ) -> Result<Self, Error> {
         let all = index.positions();
-        let wanted = from.unwrap_or(all.start)..before.unwrap_or(all.end).min(all.end);
-        let Plan { end, obstacle, .. } = index.plan(wanted.clone());
-        let hole_end = match obstacle {
-            Some(Error::Lost { to, .. }) if wanted.start < end => Some(to),
-            Some(error) => return Err(error),
-            None if wanted.is_empty() => {
-                return Err(Error::Invalid(format!(
-                    "nothing to restore: the archive has log {} from position {} and before {}",
-                    index.log.name, all.start, all.end
-                )));
+        let (mut next, before) =
+            (from.unwrap_or(all.start), before.unwrap_or(all.end).min(all.end));
+        if before <= next || all.end > POSITION_MAX {
+            return Err(Error::Invalid(format!(
+                "cannot restore these positions: the archive has log {} from position {} and before {}",
+                index.log.name, all.start, all.end
+            )));
+        }
+        let mut ranges = Vec::new();
+        let hole_end = loop {
+            let Plan { end, obstacle, .. } = index.plan(next..before);
+            ranges.push(next..end);
+            match obstacle {
+                Some(Error::Lost { to, .. }) if next < end && skips_holes && to < before => {
+                    next = to
+                }
+                Some(Error::Lost { to, .. }) if next < end => break Some(to),
+                Some(error) => return Err(error),
+                None => break None,
             }
-            None => None,
         };
-        Ok(Self { index, positions: wanted.start..end, hole_end })
+        Ok(Self { index, ranges, hole_end })
     }
 
-    /// Fills the log that this writer has just created, and reports the number of records so far. The client must be an
-    /// admin. With `leaves_gap`, the next writer skips the positions that the original log may have used.
+    /// Fills the log, and reports the size of each batch. With `leaves_gap`, the next writer skips the positions that
+    /// the original log may have used.
     pub async fn run(
         self,
-        (client, log, mut writer): (&Client, &Log, LogWriter),
         archive: &Archive,
+        target: &mut Target,
         leaves_gap: bool,
-        report: impl Fn(u64),
+        mut report: impl FnMut(usize),
     ) -> Result<(), Error> {
-        let first = self.positions.start;
-        if first > 0 {
-            assert_eq!(writer.close().await?, 0, "a log with records would be moved");
-            amend(client, log, writer.epoch(), |it| it.segments[0].first = first).await?;
-            writer = log.take_over().after(writer.epoch()).await?;
-        }
-        let mut batches = read(archive, self.index, self.positions);
-        while let Some(batch) = batches.try_next().await? {
-            let end = batch.last().map_or(first, |last| last.position + 1);
-            for Record { position, bytes, .. } in batch {
-                // A failure also fails the later appends, and the flush.
-                let found = writer.append(bytes).await?.position();
-                if found != position {
-                    return Err(Error::Invalid(format!(
-                        "record {position} has got position {found}"
-                    )));
+        let mut end = 0;
+        for positions in self.ranges {
+            if end < positions.start {
+                target.skip(end..positions.start).await?;
+            }
+            end = positions.end;
+            let mut batches = read(archive, self.index.clone(), positions);
+            while let Some(batch) = batches.try_next().await? {
+                report(batch.len());
+                for Record { position, bytes, .. } in batch {
+                    // A failure also fails the later appends, and the flush.
+                    expect(target.writer.append(bytes).await?.position(), position)?;
                 }
             }
-            report(end - first);
+            target.writer.flush().await?;
         }
-        writer.flush().await?;
-        writer.close().await?;
-        match leaves_gap {
-            true => amend(client, log, writer.epoch(), |it| it.restored = true).await,
-            false => Ok(()),
+        // The original log has continued after a gap, where the next writer would begin.
+        if leaves_gap && end + GAP <= self.index.positions().end {
+            target.skip(end..self.index.positions().end).await?;
         }
+        target.writer.close().await?;
+        if leaves_gap {
+            target.mark().await?;
+        }
+        Ok(())
     }
 }
 
-/// Changes the metadata of a log, unless another writer has taken it over. The change must be safe to repeat.
-async fn amend(
-    client: &Client,
-    log: &Log,
-    epoch: u64,
-    change: impl Fn(&mut LogMetadata),
-) -> Result<(), Error> {
-    let fenced = || Error::Fenced(format!("log {}", log.name()));
-    for _ in 0..TRIES_MAX {
-        let known = client.catalog().log(log.name()).await?;
-        let mut known = known
-            .filter(|it| it.value.epoch.get() == epoch && !it.value.deleting)
-            .ok_or_else(fenced)?;
-        change(&mut known.value);
-        let change = LogTransaction {
-            version: Some(known.version),
-            log: Some(known.value),
-            ledgers: Vec::new(),
-        };
-        if let CasOutcome::Won(_) =
-            client.catalog().commit_log(log.name(), &change, &ChangeDetails::default()).await?
-        {
-            return Ok(());
-        }
+impl Target {
+    /// Has the next writer leave a gap, and readers report it. The writer must not continue.
+    pub async fn mark(&self) -> Result<(), Error> {
+        self.amend(|log| log.restored = true).await
     }
-    Err(Error::TimedOut { what: format!("changing log {}", log.name()) })
+
+    /// Continues at a later position, by moving an empty last segment there.
+    async fn skip(&mut self, positions: Range<u64>) -> Result<(), Error> {
+        self.take_over().await?;
+        expect(self.writer.close().await?, positions.start)?;
+        self.amend(|log| {
+            let gap = log.segments.len() > 1;
+            log.segments
+                .last_mut()
+                .into_iter()
+                .for_each(|last| (last.first, last.gap) = (positions.end, gap));
+        })
+        .await?;
+        self.take_over().await
+    }
+
+    async fn take_over(&mut self) -> Result<(), Error> {
+        self.writer.close().await?;
+        self.writer = self.log.take_over().after(self.writer.epoch()).await?;
+        Ok(())
+    }
+
+    /// Changes the log's metadata, unless another writer has taken it over. The change must be safe to repeat.
+    async fn amend(&self, change: impl Fn(&mut LogMetadata)) -> Result<(), Error> {
+        let (catalog, name) = (self.client.catalog(), self.log.name());
+        for _ in 0..TRIES_MAX {
+            let known = catalog.log(name).await?;
+            let known = known
+                .filter(|it| it.value.epoch.get() == self.writer.epoch() && !it.value.deleting);
+            let mut known = known.ok_or_else(|| Error::Fenced(format!("log {name}")))?;
+            change(&mut known.value);
+            let change = LogTransaction {
+                version: Some(known.version),
+                log: Some(known.value),
+                ledgers: Vec::new(),
+            };
+            if let CasOutcome::Won(_) =
+                catalog.commit_log(name, &change, &ChangeDetails::default()).await?
+            {
+                return Ok(());
+            }
+        }
+        Err(Error::TimedOut { what: format!("changing log {name}") })
+    }
+}
+
+fn expect(found: u64, position: u64) -> Result<(), Error> {
+    let why =
+        || Error::Invalid(format!("the new log is at position {found} instead of {position}"));
+    (found == position).then_some(()).ok_or_else(why)
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use futures::stream::{StreamExt, TryStreamExt};
-use inkfast_metastore::{KeyValue, Version};
+use inkfast_metastore::{KeyValue, Transaction, Version};
 use inkfast_protocol::LedgerId;
 use inkfast_protocol::log::VersionedLog;
 use uuid::Uuid;
@@ -100,6 +100,24 @@ impl Catalog {
             None => transaction.delete(key),
         })
         .await
+    }
+
+    /// Moves the cursors of a log's archives back to a position. Those before it get a new version too, so that no
+    /// archiver passes the position by what it has read earlier.
+    pub async fn rewind_archives(&self, log: LedgerId, to: u64) -> Result<(), CatalogError> {
+        for name in self.cursors(log).await?.into_keys().filter(|name| is_archive_cursor(name)) {
+            while let Some((version, position)) = self.cursor(log, &name).await? {
+                let key = Key::Cursor(log, name.clone());
+                let rewind =
+                    Transaction::new().replace(key, version, encode_number(position.min(to)));
+                match self.commit(rewind).await {
+                    Err(CatalogError::Conflict { .. }) => {}
+                    Ok(_) => break,
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Returns the positions of all cursors of a log, by their names.

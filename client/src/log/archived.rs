@@ -38,6 +38,8 @@ pub struct LogIdentity {
 pub(super) struct ArchivedRecords {
     batches: Batches,
     batch: vec::IntoIter<Record>,
+    /// The first position that the bookies have.
+    first: u64,
 }
 
 impl Log {
@@ -55,16 +57,28 @@ impl Log {
 }
 
 impl ArchivedRecords {
-    pub(super) fn new(batches: Batches) -> Self {
-        Self { batches, batch: Vec::new().into_iter() }
+    pub(super) fn new(batches: Batches, first: u64) -> Self {
+        Self { first, batches, batch: Vec::new().into_iter() }
     }
 
     pub(super) async fn next(&mut self, runtime: &ClientRuntime) -> Result<Option<Record>, Error> {
         while self.batch.len() == 0
-            && let Some(batch) = runtime.run(self.batches.try_next()).await?
+            && let Some(batch) =
+                runtime.run(self.batches.try_next()).await.map_err(|it| self.limited(it))?
         {
             self.batch = batch.into_iter();
         }
         Ok(self.batch.next())
+    }
+
+    /// Lets a reader resume on the bookies if the archive continues only later, or not at all.
+    fn limited(&self, mut error: Error) -> Error {
+        if let Error::Trimmed { first: to, .. }
+        | Error::Lost { to, .. }
+        | Error::Diverged { to, .. } = &mut error
+        {
+            *to = self.first.min(*to);
+        }
+        error
     }
 }

@@ -200,7 +200,7 @@ impl Scan {
             let archive = self.chain.log.client.archive().ok_or_else(trimmed)?;
             let positions = position..log.first().min(end.unwrap_or(u64::MAX));
             let batches = archive.read(self.chain.log.identity(log.id)?, positions);
-            self.archived = Some(ArchivedRecords::new(batches));
+            self.archived = Some(ArchivedRecords::new(batches, log.first()));
             return Ok(Opened::Segment);
         };
         let segment = log.segments[index];

@@ -23,7 +23,7 @@ const STEP_ENTRIES: u64 = 32;
 /// What is left of a ledger that cannot be recovered.
 #[derive(Clone, Debug)]
 pub struct Remains {
-    metadata: VersionedLedger,
+    pub(crate) metadata: VersionedLedger,
     /// The last readable entry, if any.
     pub last: Option<EntryId>,
     /// The payload bytes of all entries up to that one.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::{Child, Command};
 
@@ -59,7 +60,9 @@ fn check_bucket(url: &str, variables: &BTreeMap<String, String>, objects: usize)
 fn a_directory_is_a_bucket() {
     let home = TempDir::new().unwrap();
     check_bucket(&format!("file://{}/a%20b", home.path().display()), &BTreeMap::new(), 3);
-    assert!(home.path().join("a b/ab").exists());
+    for path in ["a b/a", "a b/ab"] {
+        assert_eq!(home.path().join(path).metadata().unwrap().mode() & 0o007, 0, "{path}");
+    }
 }
 
 #[test]

@@ -3,11 +3,13 @@
 use std::time::{Duration, SystemTime};
 
 use futures::TryStreamExt;
-use inkfast::{Client, EntryId, Error, LedgerId, LogOptions, Replication};
+use inkfast::{Client, CursorVersion, EntryId, Error, LedgerId, LogOptions, Replication};
+use inkfast_catalog::cursors::archive_cursor;
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_control::health::{Daemons, Health, StopCheck};
 use inkfast_disk::Disk;
 use inkfast_metastore::RemoteMetastore;
+use inkfast_protocol::lost::Collector;
 
 use super::placement::start;
 use crate::process::simulate;
@@ -167,6 +169,31 @@ fn entries_that_a_forced_close_has_given_up_return_with_their_bookies() {
                 admin.accept_losses(&admin.examine_losses(ledger).await.unwrap()).await.unwrap();
                 // This reader has the metadata from before.
                 assert_eq!(closed.read(..).try_collect::<Vec<_>>().await.unwrap().len(), 30);
+            });
+        },
+    );
+}
+
+#[test]
+fn the_archiver_returns_to_records_whose_loss_is_taken_back() {
+    simulate(
+        "regressions::losses::the_archiver_returns_to_records_whose_loss_is_taken_back",
+        || {
+            let (mut scenario, machine, _) = start(&[(None, None); 3]);
+            let cursor = archive_cursor(uuid::Uuid::nil());
+            scenario.as_admin(machine, async move |admin| {
+                write(&admin, "orders", [3, 3, 2]).await;
+                let ledger = write(&admin, "orders", [3, 3, 2]).await;
+                admin.log("orders").cursor(&cursor).set(20, CursorVersion::UNSET).await.unwrap();
+                // The admin gives up an entry that can be read.
+                let mut remains = admin.examine_losses(ledger).await.unwrap();
+                let mut lost = Collector::new(&admin.ledger_metadata(ledger).await.unwrap());
+                (0..10).for_each(|entry| lost.push(entry == 5));
+                remains.lost = lost.finish();
+                admin.accept_losses(&remains).await.unwrap();
+                assert_eq!(admin.log("orders").cursors().await.unwrap()[&cursor], 20);
+                admin.accept_losses(&admin.examine_losses(ledger).await.unwrap()).await.unwrap();
+                assert_eq!(admin.log("orders").cursors().await.unwrap()[&cursor], 15);
             });
         },
     );

@@ -66,7 +66,7 @@ pub(crate) fn run(seed: u64, only: Option<&[usize]>) -> Report {
     if run.is_sound() {
         run.cluster.set_client_program(Box::new(|_, _| pending().boxed()));
         run.cluster.start(shape.clients().start);
-        run.client("the last pass", move |session| check::finish(session, world.clone()));
+        run.client("the last pass", move |session| check::finish(session, world));
     }
     run.report()
 }

@@ -73,6 +73,7 @@ impl LogCopy<'_> {
         let _turn = self.archiver.copies.acquire().await;
         let known = reader.pin().await?;
         let identity = log.identity(known.value.id)?;
+        self.check_archive(&identity, &mut progress).await?;
         while progress.position < end {
             let error = match self.copy(&reader, &identity, &mut progress, end).await {
                 Ok(is_finished) => return Ok(is_finished),
@@ -112,6 +113,18 @@ impl LogCopy<'_> {
                     |owner| format!("the client '{owner}'")
                 )
             ))),
+        }
+    }
+
+    /// Moves the cursor back to the end of the log's objects. It is beyond that if the archive was rolled back, or is a
+    /// copy of another one. The folder is listed only if this process has not written the cursor.
+    async fn check_archive(&self, log: &LogIdentity, progress: &mut Progress) -> Result<(), Error> {
+        if self.archiver.written.lock().get(self.name).copied() == progress.version {
+            return Ok(());
+        }
+        match self.archiver.archive.index(log.clone()).await?.positions().end {
+            end if end < progress.position => self.move_cursor(progress, end).await,
+            _ => Ok(()),
         }
     }
 
@@ -164,7 +177,9 @@ impl LogCopy<'_> {
             progress.version,
             Some(position),
         );
-        (progress.version, progress.position) = (Some(moved.await?), position);
+        let version = moved.await?;
+        self.archiver.written.lock().insert(self.name.to_owned(), version);
+        (progress.version, progress.position) = (Some(version), position);
         Ok(())
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
@@ -12,14 +12,17 @@ use uuid::Uuid;
 
 use super::{Bucket, BucketError, Entry};
 
+/// Users outside the group must not read the records. The umask applies too.
+const FOLDER_MODE: u32 = 0o770;
+const FILE_MODE: u32 = 0o660;
+
 /// The absolute path of the root.
 pub(super) struct Directory(pub(super) PathBuf);
 
 #[async_trait]
 impl Bucket for Directory {
     async fn create(&self) -> Result<(), BucketError> {
-        // Other users of the machine must not read the records.
-        self.run("", |root, _| create_folder(root, 0o750)).await
+        self.run("", |root, _| create_folder(root)).await
     }
 
     async fn put(&self, path: &str, bytes: Bytes) -> Result<(), BucketError> {
@@ -27,7 +30,7 @@ impl Bucket for Directory {
             let mut folder = root.to_owned();
             for part in path.parent().into_iter().flatten() {
                 folder.push(part);
-                create_folder(&folder, 0o777)?;
+                create_folder(&folder)?;
             }
             let partial = folder.join(format!(".{}.part", Uuid::new_v4()));
             let written =
@@ -90,8 +93,8 @@ impl Directory {
 }
 
 /// Creates a folder unless it exists, but not its parent.
-fn create_folder(folder: &Path, mode: u32) -> io::Result<()> {
-    match DirBuilder::new().mode(mode).create(folder) {
+fn create_folder(folder: &Path) -> io::Result<()> {
+    match DirBuilder::new().mode(FOLDER_MODE).create(folder) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
         // Whoever has created it may have crashed before it was durable.
         _ => File::open(folder.parent().unwrap_or(folder))?.sync_all(),
@@ -99,7 +102,7 @@ fn create_folder(folder: &Path, mode: u32) -> io::Result<()> {
 }
 
 fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = File::create_new(path)?;
+    let mut file = File::options().write(true).create_new(true).mode(FILE_MODE).open(path)?;
     file.write_all(bytes)?;
     file.sync_all()
 }

@@ -120,8 +120,9 @@ fn check_variable(name: &str, value: &str, allows_http: bool) -> Result<(), Stri
         value.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"<>\\^`{|}".contains(&byte));
     match url.as_ref().filter(|_| is_clean && value.contains("://")).map(Url::scheme) {
         _ if name.ends_with("_REGION") => check_label(name, value),
-        _ if value.contains(char::is_control) => {
-            Err(format!("{name} contains a line break or control character"))
+        _ if name.ends_with("_FILE") => Ok(()),
+        _ if value.contains(|it: char| it.is_control() || !it.is_ascii()) => {
+            Err(format!("{name} contains a line break, or a character outside ASCII"))
         }
         _ if !is_url => Ok(()),
         Some("http") if name.starts_with("AWS_ENDPOINT") && !allows_http => {
@@ -149,8 +150,14 @@ impl From<object_store::Error> for BucketError {
             .split_once("<Code>")
             .and_then(|(_, rest)| rest.split_once("</Code>"))
             .map(|it| it.0);
-        let status =
-            cause.split(['<', '{', '\n']).next().unwrap_or_default().trim_end_matches([':', ' ']);
+        let status = match cause.strip_prefix("Server returned ") {
+            Some(rest) => rest
+                .trim_start_matches("non-2xx status code: ")
+                .split(':')
+                .next()
+                .unwrap_or_default(),
+            None => &cause,
+        };
         let is_denied = matches!(
             error,
             object_store::Error::PermissionDenied { .. }
@@ -164,6 +171,9 @@ impl From<object_store::Error> for BucketError {
             }
             Some("AuthorizationHeaderMalformed" | "PermanentRedirect") => {
                 refused("the region is wrong: set AWS_REGION")
+            }
+            Some("ExpiredToken" | "InvalidToken") => {
+                refused("the session token has expired or is not valid: renew it")
             }
             _ if is_denied || status.contains("403 Forbidden") => refused(
                 "the credentials were rejected: check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and their \
@@ -186,6 +196,7 @@ mod tests {
         for (changed, expected) in [
             (("AWS_SECRET_ACCESS_KEY", " "), "no credentials"),
             (("AWS_SESSION_TOKEN", "hidden\nx"), "line break"),
+            (("AWS_ACCESS_KEY_ID", "\u{201c}hidden"), "outside ASCII"),
             (("AWS_ENDPOINT_URL", "http://localhost"), "AWS_ALLOW_HTTP"),
             (("AWS_ENDPOINT_URL", "localhost:9000"), "not a valid URL"),
             (("AWS_ENDPOINT_URL", "https://id:hidden@localhost"), "not a valid URL"),
@@ -196,6 +207,24 @@ mod tests {
                 keys.into_iter().chain([changed]).map(|it| (it.0.to_owned(), it.1.to_owned()));
             let why = S3::new("bucket", "/", &variables.collect()).err().unwrap();
             assert!(why.contains(expected) && !why.contains("hidden"), "{why}");
+        }
+    }
+
+    #[test]
+    fn the_body_of_a_response_is_not_quoted() {
+        for body in
+            ["token hidden", "<Error><Code>ExpiredToken</Code><Token>hidden</Token></Error>"]
+        {
+            let source =
+                format!("Server returned non-2xx status code: 400 Bad Request: {body}").into();
+            let error = format!(
+                "{:?}",
+                BucketError::from(object_store::Error::Generic { store: "S3", source })
+            );
+            assert!(
+                !error.contains("hidden") && error.contains("Refused") == body.contains("Expired"),
+                "{error}"
+            );
         }
     }
 }

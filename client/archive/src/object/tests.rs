@@ -6,7 +6,7 @@ const GOLDEN_MARKER: &[u8] = b"\x08\x01\x12\x10\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x0
 const GOLDEN_FOLDER: &str =
     "logs/=4frders/00000000-0000-0000-0000-000000000001-00000000000000000002";
 const GOLDEN_OBJECTS: [(&str, &[u8]); 2] = [
-("00000000000000000010-00000000000000000012-00000000000000000003-446754efa78ceadaec1bc9e98b5fc067420f64b734e9fe72dfb8aa48fe97bbc2", b"\x08\x01\x12\x06Orders\x1a\x10\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01 \x02(\x030\n:\x07\x80\xd0\x95\xff\xbc1\x05B\x02P\0H\x01R\r/ab\x02\05`ababab"),
+("00000000000000000010-00000000000000000012-00000000000000000003-446754efa78ceadaec1bc9e98b5fc067420f64b734e9fe72dfb8aa48fe97bbc2", b"\x08\x01\x12\x06Orders\x1a\x10\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01 \x02(\x03\x30\n:\x07\x80\xd0\x95\xff\xbc1\x05B\x02P\0H\x01R\r/ab\x02\x00\x35`ababab"),
 ("00000000000000000012-00000000000000000014-00000000000000000003-13f9862983106f1f5c935e4d78a04c35c5e1f1b45f9315485a33e22300a0064f", b"\x08\x01\x12\x06Orders\x1a\x10\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01 \x02(\x030\x0c:\x0b\t\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01B\x02\x01\x02R\x03xyz"),
 ];
 
@@ -53,7 +53,8 @@ fn format_1_keeps_its_bytes() {
 #[test]
 fn an_object_with_the_right_hash_is_still_checked() {
     let (name, bytes) = encode(&golden_records()[0]);
-    let changes: [(fn(&mut Object), &str); 8] = [
+    type Change = fn(&mut Object);
+    let changes: [(Change, &str); 8] = [
         (|it| it.readable_from = 2, "upgrade this program"),
         (|it| it.log_id += 1, "does not match"),
         (|it| it.first += 1, "does not match"),

@@ -304,11 +304,10 @@ async fn delete(client: &Client, name: &str, yes: bool) -> Result<(), CommandErr
             }
             None => format!("positions from {first}"),
         };
-        let archived = log.cursors().await.ok().and_then(|cursors| archived_before(&cursors));
-        if let Some(archived) = archived {
+        if let Ok(Some(archived)) = archived_before(client, name, known.id).await {
             let missing = end.map(|end| end.saturating_sub(archived.max(first)));
             size += &format!(", of which {} are not archived", view::figure(missing));
-            kept = Some(folder(&log.identity(known.id)?));
+            kept = Some(folder(&log.identity(known.id)?)).filter(|_| archived > 0);
         }
         confirm(format_args!("log {name}, {size}: it will be permanently deleted"), yes)?;
         if read().await?.is_some_and(|now| now.id != known.id) {

@@ -175,6 +175,7 @@ pub(crate) async fn run_forever(archiver: &Archiver, interval: Duration) -> Infa
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot archive any log, retrying later");
+                    state.lock().1 = 0;
                     interval.min(RETRY_INTERVAL)
                 }
             };
@@ -208,7 +209,10 @@ fn describe() {
         "Time since the start of the last pass that has reached the end of all logs except failed ones, or of the process"
     );
     describe_gauge!("inkfast_archiver_interval_seconds", "The archiver's --every");
-    describe_gauge!("inkfast_archiver_logs", "Logs that have matched a pattern in the last pass");
+    describe_gauge!(
+        "inkfast_archiver_logs",
+        "Logs that have matched a pattern in the last pass; 0 if it has failed as a whole"
+    );
     describe_gauge!("inkfast_archiver_failed_logs", "Logs that have failed in the last pass");
     describe_counter!("inkfast_archiver_records_total", "Records copied to the archive");
     describe_counter!("inkfast_archiver_bytes_total", "Payload bytes copied, before compression");

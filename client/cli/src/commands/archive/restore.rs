@@ -2,16 +2,22 @@
 
 use std::fmt;
 use std::path::Path;
+use std::time::Duration;
 
 use inkfast::Error;
-use inkfast_archive::internal::Restore;
+use inkfast_archive::internal::{Restore, Target};
 use serde::Serialize;
+use tokio::time::timeout;
 
 use super::{LogArgs, with_advice};
 use crate::commands::ReplicationArgs;
+use crate::commands::start::StopSignals;
 use crate::config::{self, User};
 use crate::error::CommandError;
 use crate::output::{Output, Progress, note};
+
+/// How long a failed restore tries to mark its log.
+const ABANDON_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(clap::Args)]
 pub(crate) struct RestoreArgs {
@@ -26,6 +32,10 @@ pub(crate) struct RestoreArgs {
     /// The first position not to restore [default: the end of the archived records]
     #[arg(long, value_name = "M")]
     before: Option<u64>,
+    /// Continues after each hole in the archive. The log gets a gap there. Otherwise the restore ends at the first one, and
+    /// exits with 1
+    #[arg(long)]
+    skip_holes: bool,
     /// Lets the next writer continue at the next position. By default it leaves a gap, so that no position that the
     /// original log may have used gets another record
     #[arg(long)]
@@ -43,6 +53,7 @@ struct RestoreView {
     first: u64,
     /// The position after the last record.
     next: u64,
+    records: u64,
     /// Whether the next writer leaves a gap.
     gap: bool,
     /// Where the archive continues, if the restore has ended at a hole.
@@ -53,10 +64,12 @@ impl RestoreArgs {
     pub(super) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         let options = self.replication.log_options()?;
         let (archive, index) = self.source.index().await?;
-        let restore = Restore::plan(index, self.from, self.before).map_err(with_advice)?;
+        let restore =
+            Restore::plan(index, self.from, self.before, self.skip_holes).map_err(with_advice)?;
         let name = self.target.unwrap_or(self.source.name);
-        let (first, next, hole_end) =
-            (restore.positions.start, restore.positions.end, restore.hole_end);
+        let Restore { ranges, hole_end, .. } = &restore;
+        let (first, next, hole_end) = (ranges[0].start, ranges[ranges.len() - 1].end, *hole_end);
+        let records: u64 = ranges.iter().map(|range| range.end - range.start).sum();
 
         let client = config::connect(User::Admin, config).await?;
         let log = client.log(&name).with_options(options);
@@ -65,43 +78,61 @@ impl RestoreArgs {
                 "log {name} exists: delete it first, or choose another name with --as"
             ))
         };
+        let mut signals = StopSignals::new()?;
         let writer = match log.take_over().after(None).await {
             Err(Error::Fenced(_)) => return Err(exists()),
             writer => writer?,
         };
         let progress = Progress::bar("restoring records");
-        let size = |count| usize::try_from(count).unwrap_or(usize::MAX);
-        let report = |count| progress.set(size(count), size(next - first));
-        let restored = restore.run((&client, &log, writer), &archive, !self.no_gap, report).await;
+        let mut done = 0;
+        let report = |count| {
+            done += count;
+            progress.set(done, usize::try_from(records).unwrap_or(usize::MAX));
+        };
+        let mut target = Target { client, log, writer };
+        let advice = format!("log {name} is incomplete: delete it before you repeat the restore");
+        let restored = tokio::select! {
+            restored = restore.run(&archive, &mut target, !self.no_gap, report) => restored.map_err(|error| {
+                CommandError::Failed(format!("{error}; {advice}, with --before or --from to avoid a corrupt object"))
+            }),
+            () = signals.received() => Err(CommandError::Interrupted(format!("interrupted; {advice}"))),
+        };
         drop(progress);
-        restored.map_err(|error| {
-            CommandError::Failed(format!(
-                "{error}; log {name} is incomplete: delete it before you repeat the restore"
-            ))
-        })?;
-        if let Some(end) = hole_end {
-            note(format_args!(
-                "warning: the restore has ended at a hole; to restore the later records, pass --from {end} and \
-                 another name with --as"
-            ));
+        if restored.is_err() {
+            // A writer that starts nevertheless then reuses no position. The error says the rest.
+            let abandon = async { (target.writer.close().await, target.mark().await) };
+            drop(timeout(ABANDON_TIMEOUT, abandon).await);
+            return restored;
         }
-        Ok(self.output.print(&RestoreView {
+        self.output.print(&RestoreView {
             log: name,
             first,
             next,
+            records,
             gap: !self.no_gap,
             hole_end,
-        })?)
+        })?;
+        if let Some(end) = hole_end.filter(|end| self.before.is_none_or(|before| *end < before)) {
+            return Err(CommandError::Failed(format!(
+                "the restore has ended at a hole, and the archive continues at position {end}; to restore the rest \
+                 too, delete the log and pass --skip-holes"
+            )));
+        }
+        if self.before.is_some_and(|before| next < before) {
+            note(format_args!(
+                "warning: the archive has no records from position {next} up to --before"
+            ));
+        }
+        Ok(())
     }
 }
 
 impl fmt::Display for RestoreView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { log, first, next, .. } = self;
+        let Self { log, first, next, records, .. } = self;
         write!(
             f,
-            "log {log} restored: {} records, at the positions {first} to {}",
-            next - first,
+            "log {log} restored: {records} records, at the positions {first} to {}",
             next - 1
         )?;
         match self.gap {

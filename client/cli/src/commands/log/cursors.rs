@@ -1,10 +1,9 @@
 //! `inkfast log cursors`.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
-use inkfast::{Client, Error, Log};
-use inkfast_catalog::cursors::is_archive_cursor;
+use inkfast::{Client, Error, LedgerId, Log, Role};
+use inkfast_catalog::cursors::{Cursors, is_archive_cursor};
 use serde::Serialize;
 
 use super::view::printable;
@@ -41,9 +40,48 @@ struct CursorView {
     holds_retention: bool,
 }
 
-/// Returns the position of the slowest cursor of an archive, if there is one.
-pub(super) fn archived_before(cursors: &BTreeMap<String, u64>) -> Option<u64> {
-    cursors.iter().filter(|(name, _)| is_archive_cursor(name)).map(|(_, position)| *position).min()
+/// Returns the position before which a log is archived. Returns none unless it has an archive's cursor, or a policy that
+/// waits for one.
+pub(super) async fn archived_before(
+    client: &Client,
+    name: &str,
+    log: LedgerId,
+) -> Result<Option<u64>, Error> {
+    let catalog = client.catalog();
+    let mut cursors = Cursors {
+        positions: catalog.cursors(log).await?,
+        owners: catalog.cursor_owners(log).await?,
+    };
+    cursors.positions.retain(|name, _| is_archive_cursor(name));
+    let policy =
+        catalog.retention(name, log).await?.map(|stored| stored.policy).unwrap_or_default();
+    Ok(match policy.limits().archiver {
+        Some(archiver) => Some(cursors.archived_by(archiver).map_or(0, |(_, position)| position)),
+        None => cursors.slowest().map(|(_, position)| position),
+    })
+}
+
+/// Fails if a move would take the cursor of an archive from its archiver, whose policy would then no longer wait for it.
+async fn check_owner(client: &Client, log: &Log, cursor: &str) -> Result<(), CommandError> {
+    let (catalog, caller) = (client.catalog(), client.certificate_name());
+    if !is_archive_cursor(cursor)
+        || caller.role != Role::Client
+        || catalog.denies_by_default().await?
+    {
+        return Ok(());
+    }
+    let Some(known) = catalog.log(log.name()).await? else { return Ok(()) };
+    match catalog
+        .cursor_owners(known.value.id)
+        .await?
+        .remove(cursor)
+        .filter(|owner| *owner != caller.name)
+    {
+        Some(owner) => Err(CommandError::Failed(format!(
+            "the cursor belongs to the archiver '{owner}': pass that client's configuration with --config"
+        ))),
+        None => Ok(()),
+    }
 }
 
 impl CursorsArgs {
@@ -62,6 +100,7 @@ impl CursorsArgs {
             .inspect_err(|error| note(format_args!("warning: the lag is unknown: {error}")))
             .ok();
         if let Some((name, position)) = self.target()? {
+            check_owner(client, &log, name).await?;
             set(&log, name, position).await?;
             match before.get(name) {
                 Some(before) => {

@@ -151,7 +151,7 @@ async fn warn_of_archiver(client: &Client, log: &str, archiver: ClientName) -> R
         let other =
             archivers.first().map(|it| format!(", but the client {it} has")).unwrap_or_default();
         note(format_args!(
-            "warning: the client {archiver} has not archived log {log} yet{other}; nothing is deleted until it runs \
+            "warning: the client {archiver} has not archived log {log} yet{other}; nothing is deleted until {archiver} runs \
              `inkfast archive copy`"
         ));
     }

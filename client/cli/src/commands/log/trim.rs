@@ -7,6 +7,7 @@ use inkfast::{Client, Log};
 use inkfast_catalog::access::Right;
 use inkfast_catalog::cursors::is_archive_cursor;
 
+use super::cursors::archived_before;
 use crate::error::CommandError;
 use crate::output::{note, print_line};
 
@@ -32,7 +33,13 @@ impl Before {
     /// Trims the log, and says what is left.
     pub(super) async fn trim(self, client: &Client, log: &Log) -> Result<(), CommandError> {
         let cursors = log.needing(&[Right::Delete], log.cursors()).await?;
-        let known = client.catalog().log(log.name()).await?.map_or(0, |log| log.value.first());
+        let known = client.catalog().log(log.name()).await?.map(|known| known.value);
+        let archived = match &known {
+            Some(known) => {
+                archived_before(client, log.name(), known.id).await?.map(|it| it.max(known.first()))
+            }
+            None => None,
+        };
         let first = match self {
             Self::Position(position) => log.trim(position).await?,
             Self::Age(age) => {
@@ -49,14 +56,12 @@ impl Before {
                  {before}, or is the last one, which `inkfast log roll` ends"
             ));
         }
-        for (cursor, position) in cursors.into_iter().filter(|(_, position)| *position < first) {
-            if is_archive_cursor(&cursor) {
-                let missed = first.saturating_sub(position.max(known));
-                note(format_args!(
-                    "warning: {missed} trimmed records were not archived: the cursor {cursor:?} is at {position}"
-                ));
-                continue;
-            }
+        if let Some(archived) = archived.filter(|archived| *archived < first) {
+            note(format_args!("warning: {} trimmed records were not archived", first - archived));
+        }
+        let is_passed =
+            |(cursor, position): &(String, u64)| *position < first && !is_archive_cursor(cursor);
+        for (cursor, position) in cursors.into_iter().filter(is_passed) {
             note(format_args!(
                 "warning: the log is trimmed past the cursor {cursor:?} at {position}, so its consumer \
                  misses the records before {first}"

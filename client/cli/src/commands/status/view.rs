@@ -130,7 +130,7 @@ impl ClusterView {
             )?;
         }
         for ArchivedLog { log, lag, .. } in behind.into_iter().take(BEHIND_MAX) {
-            write!(f, "\n          {log}: {} records not archived yet", figure(*lag))?;
+            write!(f, "\n          {log}: {} positions not archived yet", figure(*lag))?;
         }
         Ok(())
     }
