@@ -117,7 +117,7 @@ fn retention_waits_for_the_archiver_and_status_says_so() {
     assert_eq!(json(&cluster, "status")["archived_logs"], behind);
     assert_eq!(json(&cluster, "log stats --interval 1s")[0]["archive_lag"], 7);
     assert_notes(&cluster, "log retain orders --age 1d", "no longer waits for the archiver");
-    assert_notes(&cluster, "log delete orders --yes", "7 are not archived");
+    assert_notes(&cluster, "log delete orders --yes", "7 positions are not archived");
 }
 
 #[test]
@@ -181,7 +181,11 @@ fn a_manual_trim_leaves_a_hole_and_a_later_log_has_its_own_folder() {
     let (cluster, _) = archived();
     write(&cluster, 300..400);
     write(&cluster, 400..500);
-    assert_notes(&cluster, "log trim orders --before 400", "100 trimmed records were not archived");
+    assert_notes(
+        &cluster,
+        "log trim orders --before 400",
+        "100 trimmed positions were not archived",
+    );
     let skipped = json!([{"log": "orders", "from": 300, "to": 400}]);
     assert_eq!(json(&cluster, "archive copy ./bucket orders")["skipped"], skipped);
 
@@ -214,7 +218,11 @@ fn a_log_that_fails_does_not_stop_the_others() {
     run(&cluster, &format!("log cursors orders --delete {cursor}")).expect_success();
     run(&cluster, &forge).expect_success();
     run(&cluster, "log retain orders --age 1d --archived-by client").expect_success();
-    assert_notes(&cluster, "log trim orders --before 100", "100 trimmed records were not archived");
+    assert_notes(
+        &cluster,
+        "log trim orders --before 100",
+        "100 trimmed positions were not archived",
+    );
     assert_fails(&cluster, "archive copy ./bucket *", "belongs to the client 'reader'");
     assert_eq!(json(&cluster, "archive list ./bucket")[1]["log"], long);
 }
@@ -242,10 +250,11 @@ fn a_restore_keeps_the_gaps_of_a_log_and_reuses_no_position() {
     };
     assert_eq!(append("gapped"), AFTER_GAP + 5);
     run(&cluster, "archive copy ./bucket gapped").expect_success();
-    assert_fails(&cluster, "archive restore ./bucket gapped --as part", "--skip-holes");
+    run(&cluster, "archive check ./bucket").expect_success();
+    run(&cluster, "archive restore ./bucket gapped --as part --before 300").expect_success();
     assert!(append("part") > AFTER_GAP + 10);
     assert_eq!(
-        json(&cluster, "archive restore ./bucket gapped --as whole --skip-holes --no-gap")["records"],
+        json(&cluster, "archive restore ./bucket gapped --as whole --no-gap")["records"],
         305
     );
     assert_fails(&cluster, "log read whole", &format!("position 300; it continues at {AFTER_GAP}"));

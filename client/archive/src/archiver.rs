@@ -23,7 +23,7 @@ mod copy;
 
 /// How many logs are checked for new records at once.
 const CHECKS_MAX: usize = 32;
-/// How many of them are copied at once. Each takes up to three times the size of an object in memory.
+/// How many of them are copied at once. Each takes up to four times the size of an object in memory.
 const COPIES_MAX: usize = 4;
 /// How far the copies may be ahead of the rate limit, or make up for a pause.
 const BURST: Duration = Duration::from_millis(20);

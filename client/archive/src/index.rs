@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use inkfast::Error;
 use inkfast::internal::LogIdentity;
+use inkfast_protocol::log::GAP;
 
 use crate::names::ObjectName;
 
@@ -90,11 +91,11 @@ impl Index {
         first..self.parts.iter().map(|part| part.positions.end).max().unwrap_or(first)
     }
 
-    /// Returns the positions between those that no object has.
+    /// Returns the positions between those that no object has, except for the gaps of the log itself.
     pub fn holes(&self) -> Vec<Range<u64>> {
         let (mut holes, mut end) = (Vec::new(), self.positions().start);
         for Part { positions, .. } in &self.parts {
-            holes.extend((end < positions.start).then_some(end..positions.start));
+            holes.extend(Some(end..positions.start).filter(|it| !it.is_empty() && !is_gap(it)));
             end = end.max(positions.end);
         }
         holes
@@ -136,6 +137,11 @@ impl Index {
         });
         Plan { parts, end: next, obstacle }
     }
+}
+
+/// Returns whether these are the positions that takeovers skip after an uncertain end.
+pub(crate) const fn is_gap(positions: &Range<u64>) -> bool {
+    (positions.end - positions.start).is_multiple_of(GAP)
 }
 
 /// Returns the first and the last position of each epoch.

@@ -14,7 +14,7 @@ use crate::proto::{Codec, Marker, Object};
 
 const FORMAT_VERSION: u32 = 1;
 /// An object ends once it has this size before compression.
-const FULL_BYTES: usize = 8 << 20;
+const FULL_BYTES: usize = 4 << 20;
 /// What a record adds to that size besides its payload.
 const RECORD_BYTES: usize = 16;
 /// The limit for an object, and for its payloads once they are decompressed.

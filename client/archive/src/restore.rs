@@ -9,7 +9,7 @@ use inkfast_protocol::log::{GAP, LogMetadata, LogTransaction};
 use inkfast_protocol::writer::CasOutcome;
 
 use crate::Archive;
-use crate::index::{Index, Plan};
+use crate::index::{Index, Plan, is_gap};
 use crate::reader::read;
 
 /// How often a change of the metadata is tried.
@@ -20,7 +20,7 @@ const POSITION_MAX: u64 = 1 << 62;
 /// A restore that has not begun.
 pub struct Restore {
     index: Index,
-    /// The positions that it copies, with a hole between each two ranges. There is at least one.
+    /// The positions that it copies, with a gap of the original log between each two ranges. There is at least one.
     pub ranges: Vec<Range<u64>>,
     /// The position at which the archive continues, if the restore ends at a hole.
     pub hole_end: Option<u64>,
@@ -38,12 +38,7 @@ pub struct Target {
 
 impl Restore {
     /// Decides what to restore: from a position or the first one, up to a position, the end or the first hole.
-    pub fn plan(
-        index: Index,
-        from: Option<u64>,
-        before: Option<u64>,
-        skips_holes: bool,
-    ) -> Result<Self, Error> {
+    pub fn plan(index: Index, from: Option<u64>, before: Option<u64>) -> Result<Self, Error> {
         let all = index.positions();
         let (mut next, before) =
             (from.unwrap_or(all.start), before.unwrap_or(all.end).min(all.end));
@@ -58,7 +53,7 @@ impl Restore {
             let Plan { end, obstacle, .. } = index.plan(next..before);
             ranges.push(next..end);
             match obstacle {
-                Some(Error::Lost { to, .. }) if next < end && skips_holes && to < before => {
+                Some(Error::Lost { to, .. }) if next < end && to < before && is_gap(&(end..to)) => {
                     next = to
                 }
                 Some(Error::Lost { to, .. }) if next < end => break Some(to),
@@ -69,17 +64,15 @@ impl Restore {
         Ok(Self { index, ranges, hole_end })
     }
 
-    /// Fills the log, and reports the size of each batch. With `leaves_gap`, the next writer skips the positions that
-    /// the original log may have used.
+    /// Fills the log, and reports the size of each batch.
     pub async fn run(
-        self,
+        &self,
         archive: &Archive,
         target: &mut Target,
-        leaves_gap: bool,
         mut report: impl FnMut(usize),
     ) -> Result<(), Error> {
         let mut end = 0;
-        for positions in self.ranges {
+        for positions in self.ranges.iter().cloned() {
             if end < positions.start {
                 target.skip(end..positions.start).await?;
             }
@@ -94,26 +87,27 @@ impl Restore {
             }
             target.writer.flush().await?;
         }
-        // The original log has continued after a gap, where the next writer would begin.
-        if leaves_gap && end + GAP <= self.index.positions().end {
-            target.skip(end..self.index.positions().end).await?;
+        target.writer.close().await.map(drop)
+    }
+
+    /// Has the next writer skip the positions that the original log may have used, and readers report that.
+    pub async fn leave_gap(&self, target: &mut Target) -> Result<(), Error> {
+        let end = target.writer.close().await?;
+        // The original log may have continued after gaps of its own, where the next writer would begin.
+        let skipped = self.index.positions().end.saturating_sub(end) / GAP * GAP;
+        if skipped > 0 {
+            target.skip(end..end + skipped).await?;
+            target.writer.close().await?;
         }
-        target.writer.close().await?;
-        if leaves_gap {
-            target.mark().await?;
-        }
-        Ok(())
+        target.amend(|log| log.restored = true).await
     }
 }
 
 impl Target {
-    /// Has the next writer leave a gap, and readers report it. The writer must not continue.
-    pub async fn mark(&self) -> Result<(), Error> {
-        self.amend(|log| log.restored = true).await
-    }
-
     /// Continues at a later position, by moving an empty last segment there.
     async fn skip(&mut self, positions: Range<u64>) -> Result<(), Error> {
+        // A restore of the metastore derives the length of a segment from the start of the next one.
+        assert!(positions.start == 0 || is_gap(&positions), "a log would skip {positions:?}");
         self.take_over().await?;
         expect(self.writer.close().await?, positions.start)?;
         self.amend(|log| {

@@ -6,10 +6,12 @@
 //!    changes the cursor's version.
 //! 4. Store an object, and read it back. Only then move the cursor, on the condition of its version.
 
-use std::mem;
+use std::pin::Pin;
 
+use futures::future::{FutureExt, try_join};
+use futures::stream::{Peekable, StreamExt};
 use inkfast::internal::LogIdentity;
-use inkfast::{Error, LogReader};
+use inkfast::{Error, LogReader, Records};
 use inkfast_catalog::cursors::archive_cursor;
 use inkfast_metastore::Version;
 use inkfast_protocol::log::{LogMetadata, VersionedLog};
@@ -122,7 +124,13 @@ impl LogCopy<'_> {
         if self.archiver.written.lock().get(self.name).copied() == progress.version {
             return Ok(());
         }
-        match self.archiver.archive.index(log.clone()).await?.positions().end {
+        let index = self.archiver.archive.index(log.clone()).await?;
+        // A lifecycle rule may have deleted all objects of a quiet log, which is no hole.
+        match if index.objects().len() == 0 {
+            progress.log.value.first()
+        } else {
+            index.positions().end
+        } {
             end if end < progress.position => self.move_cursor(progress, end).await,
             _ => Ok(()),
         }
@@ -136,22 +144,36 @@ impl LogCopy<'_> {
         progress: &mut Progress,
         end: u64,
     ) -> Result<bool, Error> {
-        let (mut records, mut object) =
-            (reader.read(progress.position..end), ObjectBuilder::default());
+        let mut records = reader.read(progress.position..end).peekable();
+        let (mut object, mut ended) = self.fill(&mut records).await;
+        // The next object is read while this one is stored.
+        while ended.is_none() && self.deadline.is_none_or(|deadline| Instant::now() < deadline) {
+            let next = self.fill(&mut records).map(Ok);
+            (_, (object, ended)) = try_join(self.store(log, progress, object), next).await?;
+        }
+        if !object.is_empty() {
+            self.store(log, progress, object).await?;
+        }
+        Ok(ended.transpose()?.is_some())
+    }
+
+    /// Reads the records of the next object. Also returns how the stream has ended, if it has.
+    async fn fill(
+        &self,
+        records: &mut Peekable<Records>,
+    ) -> (ObjectBuilder, Option<Result<(), Error>>) {
+        let (mut records, mut object) = (Pin::new(records), ObjectBuilder::default());
         loop {
-            let record = records.next().await;
-            if !matches!(&record, Some(Ok(record)) if object.accepts(record)) && !object.is_empty()
-            {
-                self.store(log, progress, mem::take(&mut object)).await?;
-                if matches!(record, Some(Ok(_)))
-                    && self.deadline.is_some_and(|it| it <= Instant::now())
-                {
-                    return Ok(false);
-                }
+            if matches!(records.as_mut().peek().await, Some(Ok(next)) if !object.accepts(next)) {
+                return (object, None);
             }
-            let Some(record) = record.transpose()? else { return Ok(true) };
-            object.push(&record);
-            self.archiver.pace(record.bytes.len()).await;
+            match records.next().await.transpose() {
+                Ok(Some(record)) => {
+                    object.push(&record);
+                    self.archiver.pace(record.bytes.len()).await;
+                }
+                ended => return (object, Some(ended.map(drop))),
+            }
         }
     }
 

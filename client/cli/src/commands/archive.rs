@@ -42,7 +42,7 @@ pub(crate) enum ArchiveCommand {
     Check(check::CheckArgs),
     /// Creates a log from its archived records, at their positions. Requires an admin certificate
     ///
-    /// The log gets a new id, new epochs and new timestamps. Start no writer before the command
+    /// Ends at the first hole, and then exits with 1. The log gets a new id, new epochs and new timestamps. Start no writer before the command
     /// has finished. If it is interrupted, delete the log and repeat it.
     Restore(restore::RestoreArgs),
 }

@@ -306,7 +306,7 @@ async fn delete(client: &Client, name: &str, yes: bool) -> Result<(), CommandErr
         };
         if let Ok(Some(archived)) = archived_before(client, name, known.id).await {
             let missing = end.map(|end| end.saturating_sub(archived.max(first)));
-            size += &format!(", of which {} are not archived", view::figure(missing));
+            size += &format!(", of which {} positions are not archived", view::figure(missing));
             kept = Some(folder(&log.identity(known.id)?)).filter(|_| archived > 0);
         }
         confirm(format_args!("log {name}, {size}: it will be permanently deleted"), yes)?;

@@ -21,7 +21,7 @@ pub(crate) struct CheckArgs {
     archive: UrlArg,
     /// Checks only the logs that have had this name
     name: Option<String>,
-    /// Exits with 0 despite holes, such as those that a manual trim or a restore leaves
+    /// Exits with 0 despite holes, such as those that a manual trim leaves
     #[arg(long)]
     allow_holes: bool,
     #[command(flatten)]

@@ -32,10 +32,6 @@ pub(crate) struct RestoreArgs {
     /// The first position not to restore [default: the end of the archived records]
     #[arg(long, value_name = "M")]
     before: Option<u64>,
-    /// Continues after each hole in the archive. The log gets a gap there. Otherwise the restore ends at the first one, and
-    /// exits with 1
-    #[arg(long)]
-    skip_holes: bool,
     /// Lets the next writer continue at the next position. By default it leaves a gap, so that no position that the
     /// original log may have used gets another record
     #[arg(long)]
@@ -64,8 +60,7 @@ impl RestoreArgs {
     pub(super) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         let options = self.replication.log_options()?;
         let (archive, index) = self.source.index().await?;
-        let restore =
-            Restore::plan(index, self.from, self.before, self.skip_holes).map_err(with_advice)?;
+        let restore = Restore::plan(index, self.from, self.before).map_err(with_advice)?;
         let name = self.target.unwrap_or(self.source.name);
         let Restore { ranges, hole_end, .. } = &restore;
         let (first, next, hole_end) = (ranges[0].start, ranges[ranges.len() - 1].end, *hole_end);
@@ -92,17 +87,27 @@ impl RestoreArgs {
         let mut target = Target { client, log, writer };
         let advice = format!("log {name} is incomplete: delete it before you repeat the restore");
         let restored = tokio::select! {
-            restored = restore.run(&archive, &mut target, !self.no_gap, report) => restored.map_err(|error| {
+            restored = restore.run(&archive, &mut target, report) => restored.map_err(|error| {
                 CommandError::Failed(format!("{error}; {advice}, with --before or --from to avoid a corrupt object"))
             }),
             () = signals.received() => Err(CommandError::Interrupted(format!("interrupted; {advice}"))),
         };
         drop(progress);
         if restored.is_err() {
-            // A writer that starts nevertheless then reuses no position. The error says the rest.
-            let abandon = async { (target.writer.close().await, target.mark().await) };
-            drop(timeout(ABANDON_TIMEOUT, abandon).await);
+            // A writer that starts nevertheless then reuses no position.
+            if !timeout(ABANDON_TIMEOUT, restore.leave_gap(&mut target))
+                .await
+                .is_ok_and(|it| it.is_ok())
+            {
+                note(format_args!(
+                    "warning: a writer of log {name} would reuse the positions of archived records"
+                ));
+            }
             return restored;
+        }
+        if !self.no_gap {
+            let failed = |error| CommandError::Failed(format!("{error}; {advice}"));
+            restore.leave_gap(&mut target).await.map_err(failed)?;
         }
         self.output.print(&RestoreView {
             log: name,
@@ -115,7 +120,7 @@ impl RestoreArgs {
         if let Some(end) = hole_end.filter(|end| self.before.is_none_or(|before| *end < before)) {
             return Err(CommandError::Failed(format!(
                 "the restore has ended at a hole, and the archive continues at position {end}; to restore the rest \
-                 too, delete the log and pass --skip-holes"
+                 as another log, pass --from {end} and --as"
             )));
         }
         if self.before.is_some_and(|before| next < before) {

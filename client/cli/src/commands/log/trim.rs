@@ -57,7 +57,7 @@ impl Before {
             ));
         }
         if let Some(archived) = archived.filter(|archived| *archived < first) {
-            note(format_args!("warning: {} trimmed records were not archived", first - archived));
+            note(format_args!("warning: {} trimmed positions were not archived", first - archived));
         }
         let is_passed =
             |(cursor, position): &(String, u64)| *position < first && !is_archive_cursor(cursor);
