@@ -266,7 +266,10 @@ def _encode_retention(retention: Retention) -> Options:
 
 def _decode_retention(result: Result) -> Retention:
     return Retention(
-        age=result.seconds("age"), bytes=result.optional("bytes"), ignores_cursors=result.flag("ignores_cursors"), archived_by=result.text("archived_by") or None
+        age=result.seconds("age"),
+        bytes=result.optional("bytes"),
+        ignores_cursors=result.flag("ignores_cursors"),
+        archived_by=result.text("archived_by") or None,
     )
 
 

@@ -109,7 +109,12 @@ class Retention:
     if TYPE_CHECKING:
 
         def __init__(
-            self, *, age: float | timedelta | None = ..., bytes: int | None = ..., ignores_cursors: bool = ..., archived_by: str | None = ...
+            self,
+            *,
+            age: float | timedelta | None = ...,
+            bytes: int | None = ...,
+            ignores_cursors: bool = ...,
+            archived_by: str | None = ...,
         ) -> None: ...
 
 

@@ -117,19 +117,24 @@ impl RestoreArgs {
             gap: !self.no_gap,
             hole_end,
         })?;
-        if let Some(end) = hole_end.filter(|end| self.before.is_none_or(|before| *end < before)) {
-            return Err(CommandError::Failed(format!(
-                "the restore has ended at a hole, and the archive continues at position {end}; to restore the rest \
-                 as another log, pass --from {end} and --as"
-            )));
-        }
-        if self.before.is_some_and(|before| next < before) {
-            note(format_args!(
-                "warning: the archive has no records from position {next} up to --before"
-            ));
-        }
-        Ok(())
+        check_end(next, hole_end, self.before)
     }
+}
+
+/// Fails if the restore has ended at a hole, and warns if the archive ends before `--before`.
+fn check_end(next: u64, hole_end: Option<u64>, before: Option<u64>) -> Result<(), CommandError> {
+    if let Some(end) = hole_end.filter(|end| before.is_none_or(|before| *end < before)) {
+        return Err(CommandError::Failed(format!(
+            "the restore has ended at a hole, and the archive continues at position {end}; to restore the rest \
+                 as another log, pass --from {end} and --as"
+        )));
+    }
+    if before.is_some_and(|before| next < before) {
+        note(format_args!(
+            "warning: the archive has no records from position {next} up to --before"
+        ));
+    }
+    Ok(())
 }
 
 impl fmt::Display for RestoreView {
