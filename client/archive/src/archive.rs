@@ -15,7 +15,7 @@ use uuid::Uuid;
 use crate::bucket::{Bucket, BucketError, Entry, open_bucket};
 use crate::index::Index;
 use crate::names::{self, LOGS, MARKER, ObjectName};
-use crate::object::{self, OBJECT_BYTES_MAX, ObjectBuilder, ObjectRecords};
+use crate::object::{self, OBJECT_BYTES_MAX, ObjectRecords};
 
 /// The environment variable with the URL.
 const URL_VARIABLE: &str = "INKFAST_ARCHIVE";
@@ -130,18 +130,9 @@ impl Archive {
 
 impl Archive {
     /// Stores an object. Returns once it was read back from the archive with this id.
-    pub(crate) async fn store(
-        &self,
-        id: Uuid,
-        log: &LogIdentity,
-        records: ObjectBuilder,
-    ) -> Result<(), Error> {
-        let owner = log.clone();
-        let (name, bytes) =
-            compute(records.payload_bytes(), move || records.finish(&owner)).await?;
-        let path = name.path(log);
-        self.put(&path, bytes.clone()).await?;
-        if self.get(&path).await? != Some(bytes) {
+    pub(crate) async fn store(&self, id: Uuid, path: &str, bytes: Bytes) -> Result<(), Error> {
+        self.put(path, bytes.clone()).await?;
+        if self.get(path).await? != Some(bytes) {
             let why =
                 format!("the archive {self} does not return the object {path} as it was written");
             return Err(Error::ArchiveUnavailable(why));
@@ -232,7 +223,7 @@ impl Archive {
 }
 
 /// Runs a function that takes time for each of these bytes.
-async fn compute<T: Send + 'static>(
+pub(crate) async fn compute<T: Send + 'static>(
     bytes: usize,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Error> {
@@ -256,8 +247,6 @@ impl fmt::Debug for Archive {
 
 #[cfg(test)]
 mod tests {
-    use inkfast::Record;
-
     use super::*;
 
     #[tokio::test]
@@ -265,13 +254,7 @@ mod tests {
         let home = tempfile::TempDir::new().unwrap();
         let archive = Archive::open(home.path().to_str().unwrap()).unwrap();
         let (id, _) = archive.init().await.unwrap();
-        let store = async || {
-            let mut records = ObjectBuilder::default();
-            records.push(&Record::new(0, 1, 0, Bytes::new()));
-            archive
-                .store(id, &LogIdentity { name: "log".to_owned(), cluster: id, id: 1 }, records)
-                .await
-        };
+        let store = async || archive.store(id, "logs/object", Bytes::new()).await;
         store().await.unwrap();
         std::fs::remove_file(home.path().join(MARKER)).unwrap();
         assert!(store().await.unwrap_err().is_retryable());

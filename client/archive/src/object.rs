@@ -77,7 +77,7 @@ impl ObjectBuilder {
         self.object.lengths.is_empty()
     }
 
-    pub(crate) const fn positions(&self) -> Range<u64> {
+    const fn positions(&self) -> Range<u64> {
         self.object.first..self.object.first + self.object.lengths.len() as u64
     }
 

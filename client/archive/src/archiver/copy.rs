@@ -8,7 +8,8 @@
 
 use std::pin::Pin;
 
-use futures::future::{FutureExt, try_join};
+use bytes::Bytes;
+use futures::future::try_join;
 use futures::stream::{Peekable, StreamExt};
 use inkfast::internal::LogIdentity;
 use inkfast::{Error, LogReader, Records};
@@ -19,6 +20,8 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::{Archiver, Copied};
+use crate::archive::compute;
+use crate::names::ObjectName;
 use crate::object::ObjectBuilder;
 
 /// How often a pass starts a log again, because the cursor was created or has changed.
@@ -40,6 +43,13 @@ struct Progress {
     /// None before the cursor is created.
     version: Option<Version>,
     position: u64,
+}
+
+/// An object that is ready to be stored.
+struct Encoded {
+    name: ObjectName,
+    bytes: Bytes,
+    payload_bytes: usize,
 }
 
 /// What to do after a read has failed.
@@ -145,49 +155,57 @@ impl LogCopy<'_> {
         end: u64,
     ) -> Result<bool, Error> {
         let mut records = reader.read(progress.position..end).peekable();
-        let (mut object, mut ended) = self.fill(&mut records).await;
-        // The next object is read while this one is stored.
+        let (mut object, mut ended) = self.fill(log, &mut records).await?;
+        // The next object is read and encoded while this one is stored.
         while ended.is_none() && self.deadline.is_none_or(|deadline| Instant::now() < deadline) {
-            let next = self.fill(&mut records).map(Ok);
+            let next = self.fill(log, &mut records);
             (_, (object, ended)) = try_join(self.store(log, progress, object), next).await?;
         }
-        if !object.is_empty() {
-            self.store(log, progress, object).await?;
-        }
+        self.store(log, progress, object).await?;
         Ok(ended.transpose()?.is_some())
     }
 
-    /// Reads the records of the next object. Also returns how the stream has ended, if it has.
+    /// Encodes the next object, unless there is no record. Also returns how the stream has ended, if it has.
     async fn fill(
         &self,
+        log: &LogIdentity,
         records: &mut Peekable<Records>,
-    ) -> (ObjectBuilder, Option<Result<(), Error>>) {
+    ) -> Result<(Option<Encoded>, Option<Result<(), Error>>), Error> {
         let (mut records, mut object) = (Pin::new(records), ObjectBuilder::default());
-        loop {
+        let ended = loop {
             if matches!(records.as_mut().peek().await, Some(Ok(next)) if !object.accepts(next)) {
-                return (object, None);
+                break None;
             }
             match records.next().await.transpose() {
                 Ok(Some(record)) => {
                     object.push(&record);
                     self.archiver.pace(record.bytes.len()).await;
                 }
-                ended => return (object, Some(ended.map(drop))),
+                ended => break Some(ended.map(drop)),
             }
+        };
+        if object.is_empty() {
+            return Ok((None, ended));
         }
+        let (log, payload_bytes) = (log.clone(), object.payload_bytes());
+        let (name, bytes) = compute(payload_bytes, move || object.finish(&log)).await?;
+        Ok((Some(Encoded { name, bytes, payload_bytes }), ended))
     }
 
     async fn store(
         &self,
         log: &LogIdentity,
         progress: &mut Progress,
-        object: ObjectBuilder,
+        object: Option<Encoded>,
     ) -> Result<(), Error> {
-        let (positions, bytes) = (object.positions(), object.payload_bytes() as u64);
-        assert_eq!(positions.start, progress.position, "an object does not begin at the cursor");
-        self.archiver.archive.store(self.archive, log, object).await?;
-        self.move_cursor(progress, positions.end).await?;
-        (self.report)(Copied::Object { records: positions.end - positions.start, bytes });
+        let Some(Encoded { name, bytes, payload_bytes }) = object else { return Ok(()) };
+        assert_eq!(name.first, progress.position, "an object does not begin at the cursor");
+        self.archiver.archive.store(self.archive, &name.path(log), bytes).await?;
+        self.move_cursor(progress, name.end).await?;
+        (self.report)(Copied::Object {
+            records: name.end - name.first,
+            bytes: payload_bytes as u64,
+        });
         Ok(())
     }
 
