@@ -137,9 +137,8 @@ impl DirectoryMetrics {
     }
 
     /// Counts entries that were read for clients, by their lengths.
-    pub(crate) fn count_read(&self, entries: impl Iterator<Item = usize>) {
-        let (_, bytes) =
-            count(&self.read_entries, &self.read_bytes, entries.map(|bytes| (1, bytes)));
+    pub(crate) fn count_read(&self, parts: impl Iterator<Item = (u16, usize)>) {
+        let (_, bytes) = count(&self.read_entries, &self.read_bytes, parts);
         self.load.read_bytes.fetch_add(bytes, Relaxed);
     }
 

@@ -36,7 +36,7 @@ pub(crate) use holdings::HOLDINGS_MAX;
 pub(crate) use inventory::STEP_ENTRIES;
 pub(crate) use ledgers::LedgerStatus;
 pub(crate) use progress::Progress;
-pub(crate) use read::{LocatedEntry, next_read};
+pub(crate) use read::{LocatedEntry, ReadOptions, ReadPart, next_read};
 
 mod commands;
 mod ends;

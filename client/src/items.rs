@@ -3,7 +3,7 @@
 use std::fmt;
 use std::ops::Bound;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream, Stream, StreamExt};
@@ -49,6 +49,28 @@ impl<T> Items<T> {
                 .is_none_or(Error::is_retryable)
                 .then_some((state, item.is_err()));
             Some((item, state))
+        }))
+    }
+
+    /// Replaces each item by several. Most of these then cost no more than a step of the iterator.
+    pub(crate) fn split<I>(mut self, split: fn(T) -> I) -> Items<I::Item>
+    where
+        T: 'static,
+        I: IntoIterator<IntoIter: Send> + 'static,
+    {
+        let mut rest: Option<I::IntoIter> = None;
+        Items::new(stream::poll_fn(move |context| {
+            loop {
+                if let Some(item) = rest.as_mut().and_then(Iterator::next) {
+                    return Poll::Ready(Some(Ok(item)));
+                }
+                rest = None;
+                match ready!(self.0.poll_next_unpin(context)) {
+                    Some(Ok(item)) => rest = Some(split(item).into_iter()),
+                    Some(Err(error)) => return Poll::Ready(Some(Err(error))),
+                    None => return Poll::Ready(None),
+                }
+            }
         }))
     }
 

@@ -12,4 +12,5 @@ mod range;
 mod reader;
 mod stripe;
 mod tail;
+mod tail_driver;
 mod witness;

@@ -79,7 +79,12 @@ fn a_metastore_member_may_read_from_a_bookie_but_not_add_or_fence() {
             let response = tokio::time::timeout(TIMEOUT, stream.receiver.next()).await;
             response.unwrap().unwrap().unwrap()
         };
-        let read = |fence| Frame::message(kind::READ, &Read { ledger, entries: vec![0], fence });
+        let read = |fence| {
+            Frame::message(
+                kind::READ,
+                &Read { ledger, entries: vec![0], fence, accepts_runs: false },
+            )
+        };
         let status = |fence| Frame::message(kind::FENCE, &Fence { ledger, fence });
         let add = OpenSession { ledger, ..OpenSession::default() };
         for change in [read(true), status(true), Frame::message(kind::OPEN_SESSION, &add)] {

@@ -1,15 +1,14 @@
 //! Read streams.
 
-use bytes::BytesMut;
-use inkfast_protocol::messages::{Read, kind};
+use inkfast_protocol::messages::{RUN_COUNT_BYTES, Read, kind};
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
-use inkfast_wire::{Frame, FrameBatch, FrameReceiver, FrameSender, Stream};
+use inkfast_wire::{FRAME_HEADER_BYTES, Frame, FrameBatch, FrameReceiver, FrameSender, Stream};
 use prost::Message;
 use tokio::sync::{SemaphorePermit, mpsc};
 
 use super::{BookieService, Served, UNSENT_BYTES_MAX, bad_request, refuse, send};
 use crate::directories::LedgerStore;
-use crate::store::{LocatedEntry, next_read};
+use crate::store::{LocatedEntry, ReadOptions, ReadPart, next_read};
 
 /// About how many bytes of entries are read from the disk at once, and then sent.
 pub(super) const READ_BYTES_MAX: usize = 1 << 20;
@@ -34,12 +33,11 @@ struct LocatedRead {
     store: LedgerStore,
     ledger: LedgerId,
     entries: Vec<LocatedEntry>,
-    /// Only a recovery fences a ledger with its reads.
-    is_recovery: bool,
+    options: ReadOptions,
 }
 
 impl BookieService {
-    /// Answers one request after the other, with a frame for each entry in the requested order.
+    /// Answers one request after the other, with the entries in the requested order.
     pub(super) async fn serve_reads(&self, first: Frame, stream: Stream) -> Served {
         let Stream { mut sender, mut receiver } = stream;
         let (ahead, mut unsent) = mpsc::channel::<Unsent<'_>>(READS_AHEAD_MAX);
@@ -73,22 +71,18 @@ impl BookieService {
         // then known without a lookup.
         let mut last_store = None;
         while let Some(frame) = request {
-            let LocatedRead { store, ledger, entries, is_recovery } =
-                match self.locate(&frame).await {
-                    Ok(located) => located,
-                    Err(refusal) => return Ok(Err(refusal)),
-                };
+            let LocatedRead { store, ledger, entries, options } = match self.locate(&frame).await {
+                Ok(located) => located,
+                Err(refusal) => return Ok(Err(refusal)),
+            };
             let store = last_store.insert(store);
             let mut entries = &entries[..];
             while !entries.is_empty() {
                 // The sending side ends before this one only with an error, which ends both.
                 let Ok(slot) = ahead.reserve().await else { return Ok(Ok(())) };
                 let (next, budget) = self.reserve_read(&mut entries, READ_BYTES_MAX).await;
-                let read = match is_recovery {
-                    true => store.read_urgently(ledger, next).await,
-                    false => store.read(ledger, next).await,
-                };
-                slot.send(Unsent { frames: respond(read), budget });
+                let parts = store.read_parts(ledger, &next, options).await;
+                slot.send(Unsent { frames: respond(parts, options), budget });
             }
             request = receiver.next().await?;
         }
@@ -104,7 +98,9 @@ impl BookieService {
         let store = self.store_to_read(ledger, request.fence).await?;
         let entries = request.entries.into_iter().map(EntryId::new).collect();
         let entries = store.locate(ledger, entries).await?;
-        Ok(LocatedRead { store, ledger, entries, is_recovery: request.fence })
+        // Only a recovery fences a ledger with its reads.
+        let options = ReadOptions { is_urgent: request.fence, keeps_runs: request.accepts_runs };
+        Ok(LocatedRead { store, ledger, entries, options })
     }
 
     /// Takes the entries of the next read, once the connection has memory budget for them. Hold the permit until
@@ -122,10 +118,14 @@ impl BookieService {
     }
 }
 
-fn respond(entries: Vec<Result<BytesMut, Refusal>>) -> FrameBatch {
+fn respond(parts: Vec<ReadPart>, options: ReadOptions) -> FrameBatch {
     let mut frames = FrameBatch::default();
-    for entry in entries {
-        match entry {
+    for ReadPart { count, bytes } in parts {
+        match bytes {
+            Ok(mut run) if options.keeps_runs => {
+                run[FRAME_HEADER_BYTES..][..RUN_COUNT_BYTES].copy_from_slice(&count.to_le_bytes());
+                frames.push_in_place(kind::RUN, run);
+            }
             Ok(entry) => frames.push_in_place(kind::ENTRY, entry),
             Err(refusal) => {
                 frames.push(kind::REFUSED, &refusal.to_message().encode_to_vec().into());

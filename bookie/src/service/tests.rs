@@ -165,7 +165,7 @@ impl Pair {
 }
 
 fn read(entries: Vec<u64>) -> Frame {
-    Frame::message(kind::READ, &Read { ledger: LEDGER, entries, fence: false })
+    Frame::message(kind::READ, &Read { ledger: LEDGER, entries, fence: false, accepts_runs: false })
 }
 
 fn tail() -> Frame {

@@ -2,6 +2,7 @@
 
 use bytes::BytesMut;
 use inkfast_protocol::gate::Stored;
+use inkfast_protocol::messages::RUN_COUNT_BYTES;
 use inkfast_protocol::{Entry, EntryId, LedgerId, Refusal};
 use inkfast_wire::FRAME_HEADER_BYTES;
 
@@ -14,6 +15,28 @@ use crate::metrics::Timer;
 
 /// An entry with its location, or with the reason why it has none.
 pub(crate) type LocatedEntry = (EntryId, Result<EntryLocation, Refusal>);
+
+/// How entries are read.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ReadOptions {
+    /// Whether a recovery reads them, which the next writer waits for.
+    pub(crate) is_urgent: bool,
+    /// Whether runs are returned as they are stored. Each part then also has free space for its count.
+    pub(crate) keeps_runs: bool,
+}
+
+/// An entry or a run, or why an entry cannot be returned.
+pub(crate) struct ReadPart {
+    /// How many of the requested entries it stands for.
+    pub(crate) count: u16,
+    pub(crate) bytes: Result<BytesMut, Refusal>,
+}
+
+impl ReadPart {
+    const fn one(bytes: Result<BytesMut, Refusal>) -> Self {
+        Self { count: 1, bytes }
+    }
+}
 
 impl Store {
     /// Returns the location of each entry, or why there is none, in the order of the ids.
@@ -64,61 +87,73 @@ impl Store {
         ledger: LedgerId,
         entries: Vec<LocatedEntry>,
     ) -> Vec<Result<BytesMut, Refusal>> {
-        let _timer = Timer::start(&self.metrics.read_seconds);
-        let stored = stored(&entries);
-        let read = self.reader.read_many(records(&stored), FRAME_HEADER_BYTES).await;
-        self.assemble(ledger, entries, &stored, read).await
+        let parts = self.read_parts(ledger, &entries, ReadOptions::default()).await;
+        parts.into_iter().map(|part| part.bytes).collect()
     }
 
-    /// Reads entries as [`read`](Self::read) does, for a recovery: the next writer waits for them.
-    pub(crate) async fn read_urgently(
+    /// Like [`read`](Self::read), but a part may have several of the entries.
+    pub(crate) async fn read_parts(
         &self,
         ledger: LedgerId,
-        entries: Vec<LocatedEntry>,
-    ) -> Vec<Result<BytesMut, Refusal>> {
+        entries: &[LocatedEntry],
+        options: ReadOptions,
+    ) -> Vec<ReadPart> {
         let _timer = Timer::start(&self.metrics.read_seconds);
-        let stored = stored(&entries);
-        let records = records(&stored);
-        let read = self.reader.read_urgently(&records, FRAME_HEADER_BYTES, |_, read| read).await;
-        self.assemble(ledger, entries, &stored, read).await
-    }
-
-    /// Returns a result for each entry, given the records that were read for the stored ones.
-    async fn assemble(
-        &self,
-        ledger: LedgerId,
-        entries: Vec<LocatedEntry>,
-        stored: &[StoredEntry],
-        records: Vec<Result<BytesMut, ReadError>>,
-    ) -> Vec<Result<BytesMut, Refusal>> {
-        let mut results = Vec::with_capacity(entries.len());
-        for (wanted, record) in stored.chunk_by(shares_record).zip(records) {
-            let emit = |entry| results.push(Ok(entry));
-            let Err(error) = record.and_then(|it| unpack(it, wanted, FRAME_HEADER_BYTES, emit))
-            else {
-                continue;
-            };
-            let mut corrupt = None;
-            for &entry in wanted {
-                let read = self.read_moved(ledger, entry, &error).await;
-                corrupt =
-                    corrupt.or_else(|| matches!(read, Err(Refusal::Corrupt(_))).then_some(entry));
-                results.push(read);
-            }
-            if let Some(entry) = corrupt {
-                self.note_corruption(ledger, entry).await;
-            }
-        }
-        self.metrics.count_read(results.iter().flatten().map(BytesMut::len));
-        if results.len() == entries.len() {
-            return results;
-        }
-        let mut results = results.into_iter();
-        let unread = || Err(Refusal::Unknown("the entry was not read".to_owned()));
-        let result = |(_, location): LocatedEntry| {
-            location.and_then(|_| results.next().unwrap_or_else(unread))
+        let headroom = FRAME_HEADER_BYTES + if options.keeps_runs { RUN_COUNT_BYTES } else { 0 };
+        let groups: Vec<_> = entries.chunk_by(is_read_together).collect();
+        let records = groups.iter().filter_map(|group| Some(group[0].1.as_ref().ok()?.record));
+        let records: Vec<_> = records.collect();
+        let records = match options.is_urgent {
+            true => self.reader.read_urgently(&records, headroom, |_, read| read).await,
+            false => self.reader.read_many(records, headroom).await,
         };
-        entries.into_iter().map(result).collect()
+        let (mut records, mut parts) = (records.into_iter(), Vec::with_capacity(groups.len()));
+        for group in groups {
+            let location = match &group[0].1 {
+                Ok(location) => *location,
+                Err(refusal) => {
+                    parts.push(ReadPart::one(Err(refusal.clone())));
+                    continue;
+                }
+            };
+            let count = u16::try_from(group.len()).expect("a record has few entries");
+            let record = match records.next().expect("each location has a result") {
+                // A reader that wants few entries of a run gets only these.
+                Ok(bytes) if options.keeps_runs && count > location.entries / 4 => {
+                    parts.push(ReadPart { count, bytes: Ok(bytes) });
+                    continue;
+                }
+                record => record,
+            };
+            let wanted: Vec<_> = group.iter().map(|(entry, _)| (*entry, location)).collect();
+            let emit = |entry| parts.push(ReadPart::one(Ok(entry)));
+            if let Err(error) = record.and_then(|it| unpack(it, &wanted, headroom, emit)) {
+                parts.extend(self.read_again(ledger, &wanted, &error, headroom).await);
+            }
+        }
+        let sizes = parts.iter().filter_map(|it| Some((it.count, it.bytes.as_ref().ok()?.len())));
+        self.metrics.count_read(sizes);
+        parts
+    }
+
+    /// Reads the entries of a record that has failed, one by one.
+    async fn read_again(
+        &self,
+        ledger: LedgerId,
+        wanted: &[StoredEntry],
+        error: &ReadError,
+        headroom: usize,
+    ) -> Vec<ReadPart> {
+        let (mut parts, mut corrupt) = (Vec::new(), None);
+        for &entry in wanted {
+            let read = self.read_moved(ledger, entry, error, headroom).await;
+            corrupt = corrupt.or_else(|| matches!(read, Err(Refusal::Corrupt(_))).then_some(entry));
+            parts.push(ReadPart::one(read));
+        }
+        if let Some(entry) = corrupt {
+            self.note_corruption(ledger, entry).await;
+        }
+        parts
     }
 
     /// Notes that an entry is corrupt, and so are the others of its run.
@@ -142,6 +177,7 @@ impl Store {
         ledger: LedgerId,
         (entry, location): StoredEntry,
         error: &ReadError,
+        headroom: usize,
     ) -> Result<BytesMut, Refusal> {
         if matches!(error, ReadError::Log(_)) {
             return Err(unreadable(error));
@@ -149,10 +185,9 @@ impl Store {
         let mut moved = None;
         match self.locate(ledger, vec![entry]).await?.pop() {
             Some((_, Ok(now))) if now != location => {
-                for record in self.reader.read_many(vec![now.record], FRAME_HEADER_BYTES).await {
+                for record in self.reader.read_many(vec![now.record], headroom).await {
                     let emit = |entry| moved = Some(entry);
-                    let read =
-                        record.and_then(|it| unpack(it, &[(entry, now)], FRAME_HEADER_BYTES, emit));
+                    let read = record.and_then(|it| unpack(it, &[(entry, now)], headroom, emit));
                     read.map_err(|error| unreadable(&error))?;
                 }
             }
@@ -178,11 +213,8 @@ pub(crate) fn next_read(entries: &[LocatedEntry], bytes_max: usize) -> (usize, u
     (count, bytes)
 }
 
-fn stored(entries: &[LocatedEntry]) -> Vec<StoredEntry> {
-    entries
-        .iter()
-        .filter_map(|(entry, location)| Some((*entry, *location.as_ref().ok()?)))
-        .collect()
+fn is_read_together(one: &LocatedEntry, next: &LocatedEntry) -> bool {
+    matches!((&one.1, &next.1), (Ok(at), Ok(next_at)) if shares_record(&(one.0, *at), &(next.0, *next_at)))
 }
 
 fn records(stored: &[StoredEntry]) -> Vec<RecordLocation> {

@@ -1,6 +1,6 @@
 //! The binary format of an entry.
 //!
-//! The writer encodes an entry, and every reader verifies these bytes. On their way to the bookies and on disk,
+//! The writer encodes an entry, and every reader verifies these bytes. On disk and between the processes,
 //! small entries share one header in a [`Run`].
 //!
 //! | offset | bytes | field |
@@ -28,9 +28,11 @@ use crate::{EntryId, LedgerId};
 
 pub use batch::EntryBatch;
 pub use run::{Run, RunBuilder, RunPart};
+pub use slice::EntrySlice;
 
 mod batch;
 mod run;
+mod slice;
 
 /// The maximum payload size of an entry, in bytes.
 pub const PAYLOAD_BYTES_MAX: usize = 16 << 20;

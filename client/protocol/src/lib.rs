@@ -135,7 +135,7 @@
 //! them.
 
 pub use entry::{
-    ENTRY_BYTES_MAX, ENTRY_HEADER_BYTES, Entry, EntryBatch, EntryError, EntryHeader,
+    ENTRY_BYTES_MAX, ENTRY_HEADER_BYTES, Entry, EntryBatch, EntryError, EntryHeader, EntrySlice,
     PAYLOAD_BYTES_MAX, Run, RunBuilder, RunPart,
 };
 pub use ids::{BookieId, EntryId, LedgerId, MetadataVersion, Tenure, Versioned, WriterId};

@@ -11,7 +11,7 @@
 //! | 3 | entry | both | an encoded [`Entry`](crate::Entry); on an add stream, from protocol version 3 on, also a [`Run`](crate::Run) |
 //! | 4 | added | bookie | fixed, [`Added`]: session number u32, first entry u64, last entry u64; optionally flags u8: 1 if a tail follows the ledger |
 //! | 5 | refused | bookie | [`Refused`]; on an add stream or a push stream it is the last frame |
-//! | 6 | read | client | [`Read`]; the bookie responds to each entry id in order, with 3 or 5 |
+//! | 6 | read | client | [`Read`]; the bookie responds to each entry id in order, with 3 or 5, or to several at once with 31 |
 //! | 7 | fence | client | [`Fence`]; the bookie responds with 8 or 5 |
 //! | 8 | fence status | bookie | [`FenceStatus`] |
 //! | 9 | confirmed | both | fixed: last add confirmed, an entry id u64 |
@@ -36,6 +36,7 @@
 //! | 28 | inspection | bookie | [`Inspection`] |
 //! | 29 | get ends | client | [`GetEnds`]; the bookie responds with 30, or with 5 if its release is too old |
 //! | 30 | ends | bookie | [`Ends`] |
+//! | 31 | run | bookie | fixed: a count u16, and then an entry or a [`Run`](crate::Run) that contains that many of the next requested entries |
 //!
 //! # Add streams
 //! An add stream multiplexes all adds from one client to one bookie. With many ledgers that each have few
@@ -176,7 +177,12 @@ pub mod kind {
     pub const GET_ENDS: u8 = 29;
     /// Reports that.
     pub const ENDS: u8 = 30;
+    /// Returns several entries of a read.
+    pub const RUN: u8 = 31;
 }
+
+/// The size of the count at the start of a [`kind::RUN`] frame.
+pub const RUN_COUNT_BYTES: usize = size_of::<u16>();
 
 /// Encodes the body of a [`kind::CONFIRMED`] or [`kind::CREDIT`] frame.
 pub const fn encode_number(number: u64) -> [u8; 8] {

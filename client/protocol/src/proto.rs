@@ -161,6 +161,9 @@ pub struct Read {
     /// Whether to fence the ledger first. A recovery must set this on every read.
     #[prost(bool, tag = "3")]
     pub fence: bool,
+    /// Whether the bookie may respond with runs. Earlier releases ignore this, and send single entries.
+    #[prost(bool, tag = "4")]
+    pub accepts_runs: bool,
 }
 /// Requests a ledger's status on the bookie. The bookie responds with FenceStatus or Refused.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -6,13 +6,13 @@ use std::ops::RangeInclusive;
 
 use crate::lost::LostEntries;
 use crate::writer::list;
-use crate::{BookieId, Entry, EntryId, LedgerMetadata, LedgerState, Refusal};
+use crate::{BookieId, EntryId, EntrySlice, LedgerMetadata, LedgerState, Refusal};
 
 /// The most bytes that the reader holds before it can deliver them. It also requests about as many
 /// bytes at a time.
 const WINDOW_BYTES_MAX: usize = 8 << 20;
 /// The most entries that are requested and not delivered.
-const WINDOW_ENTRIES_MAX: usize = 8192;
+const WINDOW_ENTRIES_MAX: usize = 16_384;
 /// Until the first entry arrives, the entries of a closed ledger are assumed to have its average size, and at
 /// least this one.
 const CLOSED_ENTRY_BYTES_MIN: usize = 64 << 10;
@@ -24,7 +24,7 @@ const OPEN_ENTRY_BYTES_GUESS: usize = 1 << 20;
 const BOOKIE_RUN_BYTES: usize = 512 << 10;
 /// The most consecutive entries that are requested from one bookie, so that several bookies work at
 /// the same time.
-const BOOKIE_RUN_ENTRIES_MAX: usize = 512;
+const BOOKIE_RUN_ENTRIES_MAX: usize = 1024;
 
 /// Reads a range of confirmed entries.
 ///
@@ -78,7 +78,7 @@ enum Slot {
         bookie: BookieId,
         refusals: Vec<(BookieId, Refusal)>,
     },
-    Received(Entry),
+    Received(EntrySlice),
     /// All bookies of the write set have refused.
     Unreadable(Vec<(BookieId, Refusal)>),
     /// The entry does not belong to the replica that is read.
@@ -88,7 +88,7 @@ enum Slot {
 impl Slot {
     fn bytes(&self) -> usize {
         match self {
-            Self::Received(copy) => copy.bytes().len(),
+            Self::Received(copy) => copy.encoded_bytes(),
             Self::Requested { .. } | Self::Unreadable(_) | Self::Skipped => 0,
         }
     }
@@ -106,7 +106,7 @@ pub enum ReaderAction {
         entry: EntryId,
     },
     /// Deliver an entry to the user.
-    Deliver(Entry),
+    Deliver(EntrySlice),
     /// All entries are delivered. This is the last action.
     Done,
     /// An entry cannot be read. This is the last action.
@@ -159,12 +159,12 @@ impl Reader {
     }
 
     /// Handles an entry that was read from any bookie and verified.
-    pub fn on_copy(&mut self, entry: Entry) {
+    pub fn on_copy(&mut self, entry: EntrySlice) {
         let Some(index) = self.index_of(entry.id()) else { return };
         if !matches!(self.window[index], Slot::Requested { .. }) {
             return;
         }
-        let bytes = entry.bytes().len();
+        let bytes = entry.encoded_bytes();
         self.largest_bytes = self.largest_bytes.max(Some(bytes));
         if self.held_bytes + bytes > self.window_bytes && index > 0 {
             // The entries are larger than expected. Drop this one and the following ones, and

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use inkfast_catalog::{Catalog, CatalogError, Registration};
 use inkfast_protocol::messages::{Fence, FenceStatus, GetLoad, Load, Refused, kind};
-use inkfast_protocol::{BookieId, Entry, EntryId, LedgerId, Refusal};
+use inkfast_protocol::{BookieId, EntryId, LedgerId, Refusal};
 use inkfast_wire::sync::Mutex;
 use inkfast_wire::{Backoff, Connection, Endpoint, Frame, Remote, Role, Stream, Target, denied};
 use prost::Message;
@@ -113,10 +113,10 @@ impl Connections {
     }
 
     /// Counts entries that were read from a bookie.
-    pub(crate) fn on_read<'a>(&self, bookie: BookieId, entries: impl Iterator<Item = &'a Entry>) {
+    pub(crate) fn on_read(&self, bookie: BookieId, sizes: impl Iterator<Item = usize>) {
         let ReadMetrics { local_bytes, remote_bytes } = &self.0.read_metrics;
         if let Some(is_near) = self.0.registry.is_near(bookie) {
-            let bytes = entries.map(|entry| entry.bytes().len() as u64).sum();
+            let bytes = sizes.sum::<usize>() as u64;
             if is_near { local_bytes } else { remote_bytes }.increment(bytes);
         }
     }

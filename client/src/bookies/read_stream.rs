@@ -3,8 +3,9 @@
 use std::collections::VecDeque;
 use std::mem;
 
-use inkfast_protocol::messages::{READ_ENTRIES_MAX, Read, kind};
-use inkfast_protocol::{BookieId, Entry, EntryId, LedgerId, Refusal};
+use bytes::Bytes;
+use inkfast_protocol::messages::{READ_ENTRIES_MAX, RUN_COUNT_BYTES, Read, kind};
+use inkfast_protocol::{BookieId, Entry, EntryId, EntrySlice, LedgerId, Refusal, Run};
 use inkfast_wire::{Frame, FrameReceiver, FrameSender};
 use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant};
@@ -26,7 +27,7 @@ pub(crate) struct ReadStream {
 pub(crate) struct ReadResponse {
     pub(crate) bookie: BookieId,
     pub(crate) entry: EntryId,
-    pub(crate) copy: Result<Entry, Refusal>,
+    pub(crate) copy: Result<EntrySlice, Refusal>,
     /// Whether the bookie did not respond. The refusal is then the client's.
     pub(crate) is_unresponsive: bool,
 }
@@ -111,7 +112,8 @@ async fn send(
 ) -> Result<(), Refusal> {
     for entries in entries.chunks(READ_ENTRIES_MAX) {
         let entries = entries.iter().map(|entry| entry.get()).collect();
-        let read = Read { ledger: stream.ledger.get(), entries, fence: stream.fence };
+        let read =
+            Read { ledger: stream.ledger.get(), entries, fence: stream.fence, accepts_runs: true };
         sender.send(&Frame::message(kind::READ, &read)).await.map_err(unreachable)?;
     }
     Ok(())
@@ -130,17 +132,106 @@ async fn receive(
         return Err(Refusal::Unknown("the bookie closed the read stream".to_owned()));
     }
     while let (Some(frame), Some(entry)) = (next.take(), outstanding.front().copied()) {
-        let copy = match frame.kind {
-            kind::ENTRY => Entry::decode_as(stream.ledger, entry, frame.body)
-                .map_err(|error| Refusal::Corrupt(error.to_string())),
-            kind::REFUSED => Err(refusal(&frame)),
-            _ => return Err(refusal(&frame)),
+        let mut respond = |entry, copy| {
+            received.push(ReadResponse {
+                bookie: stream.bookie,
+                entry,
+                copy,
+                is_unresponsive: false,
+            });
         };
-        outstanding.pop_front();
-        received.push(ReadResponse { bookie: stream.bookie, entry, copy, is_unresponsive: false });
+        match frame.kind {
+            kind::RUN => split_run(stream.ledger, &frame.body, outstanding, respond)?,
+            kind::ENTRY | kind::REFUSED => {
+                let copy = match frame.kind {
+                    kind::ENTRY => {
+                        Entry::decode_as(stream.ledger, entry, frame.body).map_err(corrupt)
+                    }
+                    _ => Err(refusal(&frame)),
+                };
+                outstanding.pop_front();
+                respond(entry, copy.map(Into::into));
+            }
+            _ => return Err(refusal(&frame)),
+        }
         if !outstanding.is_empty() {
             next = receiver.next_buffered().map_err(unreachable)?;
         }
     }
     Ok(())
+}
+
+/// Takes the entries that a frame with a run responds to. Fails if the frame does not tell which these are.
+fn split_run(
+    ledger: LedgerId,
+    body: &Bytes,
+    outstanding: &mut VecDeque<EntryId>,
+    mut respond: impl FnMut(EntryId, Result<EntrySlice, Refusal>),
+) -> Result<(), Refusal> {
+    let count = body.first_chunk().map(|count| usize::from(u16::from_le_bytes(*count)));
+    let count = count.filter(|count| (1..=outstanding.len()).contains(count));
+    let count = count.ok_or_else(|| {
+        Refusal::Unknown("the bookie sent entries that were not requested".to_owned())
+    })?;
+    let run = Run::decode(body.slice(RUN_COUNT_BYTES..)).map_err(corrupt);
+    let mut parts = run.iter().filter(|run| run.ledger() == ledger).flat_map(Run::parts);
+    for entry in outstanding.drain(..count) {
+        let found = parts.find(|part| part.header().entry == entry).map(|part| part.to_slice());
+        let wrong = || {
+            run.as_ref().err().cloned().unwrap_or_else(|| corrupt("wrong ledger id or entry id"))
+        };
+        respond(entry, found.ok_or_else(wrong));
+    }
+    Ok(())
+}
+
+fn corrupt(why: impl ToString) -> Refusal {
+    Refusal::Corrupt(why.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use inkfast_protocol::{EntryHeader, RunBuilder};
+
+    use super::*;
+
+    #[test]
+    fn a_run_returns_only_the_entries_that_it_has_and_that_were_requested() {
+        let [ledger, other] = [7, 8].map(|id| LedgerId::new(id).unwrap());
+        let mut builder = RunBuilder::default();
+        for id in 10..14 {
+            let header = EntryHeader {
+                ledger,
+                entry: EntryId::new(id),
+                last_add_confirmed: None,
+                length: id,
+                written_at_ms: 0,
+            };
+            builder
+                .push(header, &[u8::try_from(id).unwrap()], |_| panic!("the entries are one run"));
+        }
+        let run = builder.finish().unwrap();
+        let split = |ledger, count: u16, run: &[u8], ids: &[u64]| {
+            let (mut outstanding, mut found) =
+                (ids.iter().copied().map(EntryId::new).collect(), Vec::new());
+            let body = [&count.to_le_bytes(), run].concat().into();
+            let note = |_, copy: Result<EntrySlice, _>| {
+                found.push(copy.ok().map(|it| it.into_payload()[0]))
+            };
+            split_run(ledger, &body, &mut outstanding, note)
+                .ok()
+                .map(|()| (found, outstanding.len()))
+        };
+        let bytes = run.bytes();
+        assert_eq!(split(ledger, 2, bytes, &[11, 13, 14]), Some((vec![Some(11), Some(13)], 1)));
+        assert_eq!(split(ledger, 2, bytes, &[13, 14]), Some((vec![Some(13), None], 0)));
+        assert_eq!(split(other, 1, bytes, &[10]), Some((vec![None], 0)));
+        assert_eq!(
+            split(ledger, 1, &[&bytes[..bytes.len() - 1], &[0]].concat(), &[10]),
+            Some((vec![None], 0))
+        );
+        assert_eq!([0, 2].map(|count| split(ledger, count, bytes, &[10])), [None, None]);
+        let slices = run.parts().map(|part| part.to_slice()).collect();
+        assert!(EntrySlice::into_entries(slices).eq(run.entries()));
+    }
 }

@@ -1,7 +1,6 @@
 //! The seam to the crate `inkfast-archive`, which has the records that were trimmed.
 
 use std::ops::Range;
-use std::vec;
 
 use futures::stream::{BoxStream, TryStreamExt};
 use inkfast_protocol::LedgerId;
@@ -37,7 +36,6 @@ pub struct LogIdentity {
 /// A read from an archive in progress.
 pub(super) struct ArchivedRecords {
     batches: Batches,
-    batch: vec::IntoIter<Record>,
     /// The first position that the bookies have.
     first: u64,
 }
@@ -58,17 +56,14 @@ impl Log {
 
 impl ArchivedRecords {
     pub(super) fn new(batches: Batches, first: u64) -> Self {
-        Self { first, batches, batch: Vec::new().into_iter() }
+        Self { batches, first }
     }
 
-    pub(super) async fn next(&mut self, runtime: &ClientRuntime) -> Result<Option<Record>, Error> {
-        while self.batch.len() == 0
-            && let Some(batch) =
-                runtime.run(self.batches.try_next()).await.map_err(|it| self.limited(it))?
-        {
-            self.batch = batch.into_iter();
-        }
-        Ok(self.batch.next())
+    pub(super) async fn next(
+        &mut self,
+        runtime: &ClientRuntime,
+    ) -> Result<Option<Vec<Record>>, Error> {
+        runtime.run(self.batches.try_next()).await.map_err(|error| self.limited(error))
     }
 
     /// Lets a reader resume on the bookies if the archive continues only later, or not at all.

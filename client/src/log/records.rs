@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::TryFutureExt;
 use inkfast_catalog::METASTORE_BACKOFF;
 use inkfast_protocol::log::{GAP, Segment, VersionedLog, check_name};
-use inkfast_protocol::{Entry, EntryId, LedgerId, MetadataVersion};
+use inkfast_protocol::{EntryId, EntrySlice, LedgerId, MetadataVersion};
 use tokio::time::sleep;
 
 use super::Log;
@@ -71,13 +71,13 @@ struct Scan {
 /// A segment that is being read.
 struct OpenedSegment {
     segment: Segment,
-    entries: Items<Entry>,
+    entries: Items<Vec<EntrySlice>>,
 }
 
 /// How far a segment can be read.
 enum Readable {
     /// There are entries.
-    Entries(Items<Entry>),
+    Entries(Items<Vec<EntrySlice>>),
     /// All records were read that the segment will ever have, up to this position.
     Ended(u64),
     /// There is nothing more to read at the moment.
@@ -105,20 +105,24 @@ impl Scan {
             segment: None,
             archived: None,
         };
-        Items::resuming(scan, |mut scan, has_failed| async move {
-            let record = scan.next(has_failed).await;
-            (scan, record)
-        })
+        let batches = Items::resuming(scan, |mut scan, has_failed| async move {
+            let batch = scan.next(has_failed).await;
+            if let Ok(Some([.., last])) = batch.as_ref().map(Option::as_deref) {
+                scan.next = Next::At(last.position + 1);
+            }
+            (scan, batch)
+        });
+        batches.split(Vec::into_iter)
     }
 
-    async fn next(&mut self, has_failed: bool) -> Result<Option<Record>, Error> {
+    async fn next(&mut self, has_failed: bool) -> Result<Option<Vec<Record>>, Error> {
         loop {
             // After an error, the archive is listed again.
             if let Some(mut archived) = self.archived.take()
-                && let Some(record) = archived.next(self.chain.log.client.runtime()).await?
+                && let Some(batch) = archived.next(self.chain.log.client.runtime()).await?
             {
-                (self.next, self.archived) = (Next::At(record.position + 1), Some(archived));
-                return Ok(Some(record));
+                self.archived = Some(archived);
+                return Ok(Some(batch));
             }
             let Some(OpenedSegment { segment, entries }) = &mut self.segment else {
                 let runtime = self.chain.log.client.runtime().clone();
@@ -128,11 +132,13 @@ impl Scan {
                 continue;
             };
             match entries.next().await {
-                Some(Ok(entry)) => {
-                    let position = segment.first + entry.id().get();
-                    self.next = Next::At(position + 1);
-                    let (epoch, time_ms) = (segment.epoch.get(), entry.header().written_at_ms);
-                    return Ok(Some(Record::new(position, epoch, time_ms, entry.payload())));
+                Some(Ok(entries)) => {
+                    let record = |entry: EntrySlice| {
+                        let (position, time_ms) =
+                            (segment.first + entry.id().get(), entry.header().written_at_ms);
+                        Record::new(position, segment.epoch.get(), time_ms, entry.into_payload())
+                    };
+                    return Ok(Some(entries.into_iter().map(record).collect()));
                 }
                 // It was trimmed, or the log was deleted.
                 Some(Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_))) => {
@@ -297,8 +303,10 @@ async fn entries(
     let (count, is_closed) = reader.known_count();
     let last = EntryId::new(end.map_or(count, |end| count.min(end - segment.first))).previous();
     Ok(match last.filter(|last| last.get() >= from) {
-        _ if end.is_none() && !is_closed => Readable::Entries(reader.tail(EntryId::new(from))),
-        Some(last) => Readable::Entries(reader.read(EntryId::new(from)..=last)),
+        _ if end.is_none() && !is_closed => {
+            Readable::Entries(reader.tail_batches(EntryId::new(from)))
+        }
+        Some(last) => Readable::Entries(reader.read_batches(EntryId::new(from)..=last)),
         None if is_closed => Readable::Ended(segment.first + count),
         None => Readable::Nothing,
     })

@@ -1,7 +1,7 @@
 //! Passes entries from the reading task to the caller's stream.
 
-use futures::stream::{self, StreamExt};
-use inkfast_protocol::{Entry, EntryId};
+use futures::stream;
+use inkfast_protocol::{EntryId, EntrySlice};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -10,7 +10,7 @@ use crate::items::RESUME_DELAY;
 use crate::runtime::ClientRuntime;
 use crate::{Error, Items};
 
-type Batch = Vec<Result<Entry, Error>>;
+type Batch = Result<Vec<EntrySlice>, Error>;
 
 /// Takes one batch at a time. The next one waits until the user has taken this one.
 pub(super) type Delivery = mpsc::Sender<Batch>;
@@ -21,7 +21,7 @@ pub(super) fn spawn<F: Future<Output = Result<(), Error>> + Send>(
     runtime: &ClientRuntime,
     first: EntryId,
     read: impl FnOnce(EntryId, Delivery) -> F + Clone + Send + 'static,
-) -> Items<Entry> {
+) -> Items<Vec<EntrySlice>> {
     let running = start(runtime, first, false, read.clone());
     let state = (runtime.clone(), read, first, Some(running));
     let batches = stream::unfold(Some(state), async |state| {
@@ -30,19 +30,18 @@ pub(super) fn spawn<F: Future<Output = Result<(), Error>> + Send>(
             running.unwrap_or_else(|| start(&runtime, next, true, read.clone()));
         let Some(batch) = delivered.recv().await else {
             // A task that ended with its runtime has not read everything.
-            return task
-                .await
-                .is_err()
-                .then(|| (vec![Err(Error::RuntimeEnded { begun: false })], None));
+            return task.await.is_err().then(|| (Err(Error::RuntimeEnded { begun: false }), None));
         };
-        let state = match batch.last() {
-            Some(Err(error)) => error.is_retryable().then_some((runtime, read, next, None)),
-            Some(Ok(last)) => Some((runtime, read, last.id().next(), Some((delivered, task)))),
-            None => Some((runtime, read, next, Some((delivered, task)))),
+        let state = match &batch {
+            Err(error) => error.is_retryable().then_some((runtime, read, next, None)),
+            Ok(entries) => {
+                let next = entries.last().map_or(next, |last| last.id().next());
+                Some((runtime, read, next, Some((delivered, task))))
+            }
         };
         Some((batch, state))
     });
-    Items::new(batches.flat_map(stream::iter))
+    Items::new(batches)
 }
 
 fn start<F: Future<Output = Result<(), Error>> + Send>(
@@ -62,7 +61,7 @@ fn start<F: Future<Output = Result<(), Error>> + Send>(
         };
         if let Err(error) = ended {
             // The stream may be dropped by now.
-            let _ = delivery.send(vec![Err(error)]).await;
+            let _ = delivery.send(Err(error)).await;
         }
     });
     (delivered, task)
@@ -78,10 +77,11 @@ mod tests {
     async fn an_error_waits_until_the_batch_before_it_is_taken() {
         let mut entries =
             spawn(&ClientRuntime::current(), EntryId::FIRST, |_, delivery: Delivery| async move {
-                delivery.send(Vec::new()).await.unwrap();
+                delivery.send(Ok(Vec::new())).await.unwrap();
                 Err(Error::Closed("the reader".to_owned()))
             });
         yield_now().await;
+        assert!(matches!(entries.next().await, Some(Ok(_))));
         assert!(matches!(entries.next().await, Some(Err(Error::Closed(_)))));
     }
 }

@@ -6,7 +6,7 @@ use std::ops::{Bound, Range, RangeBounds, RangeInclusive};
 use std::time::Duration;
 
 use inkfast_protocol::reader::{Preferences, Reader, ReaderAction};
-use inkfast_protocol::{BookieId, Entry, EntryId, LedgerId, Versioned};
+use inkfast_protocol::{BookieId, Entry, EntryId, EntrySlice, LedgerId, Versioned};
 use inkfast_wire::Backoff;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
@@ -21,7 +21,7 @@ use crate::{Error, Items};
 
 /// How many requests may wait for one stream: more than the protocol's reader has entries under
 /// way.
-const REQUESTS_MAX: usize = 8192;
+const REQUESTS_MAX: usize = 16_384;
 /// How many batches of responses may wait for the driver. Then the streams stop reading from their
 /// bookies.
 const RESPONSES_MAX: usize = 16;
@@ -46,6 +46,14 @@ impl LedgerReader {
     /// While too many bookies or the metastore are unreachable, the read is retried until no new entry has
     /// arrived for [`Deadlines::quorum`](crate::Deadlines::quorum) (30 s by default).
     pub fn read(&self, entries: impl RangeBounds<EntryId>) -> Items<Entry> {
+        self.read_batches(entries).split(EntrySlice::into_entries)
+    }
+
+    /// Like [`read`](Self::read), without a copy of each entry.
+    pub(crate) fn read_batches(
+        &self,
+        entries: impl RangeBounds<EntryId>,
+    ) -> Items<Vec<EntrySlice>> {
         let number = |bound: Bound<&EntryId>| bound.map(|entry| entry.get());
         let first = match bounds(number(entries.start_bound()), number(entries.end_bound())) {
             Ok((first, _)) => first.map_or(EntryId::FIRST, EntryId::new),
@@ -127,7 +135,7 @@ async fn try_read(
         let ensembles = metadata.fragments.iter().flat_map(|fragment| &fragment.ensemble);
         avoided.extend(reader.connections.registry().down(&ensembles.copied().collect()));
         let near = reader.connections.registry().near(&metadata);
-        let window_bytes = place.map(|_| REPLICA_WINDOW_BYTES);
+        let window_bytes = place.map(|_| REPLICA_WINDOW_BYTES).or(reader.window_bytes);
         let preferences = Preferences { unresponsive: avoided, near, window_bytes, place };
         let state = Reader::with(metadata.clone(), *next..=until, preferences);
         let mut driver = RangeDriver::new(&reader.connections, ledger, patience);
@@ -219,7 +227,7 @@ impl<'a> RangeDriver<'a> {
                     ReaderAction::Read { bookie, entry } => {
                         requests.entry(bookie).or_default().push(entry);
                     }
-                    ReaderAction::Deliver(entry) => ready.push(Ok(entry)),
+                    ReaderAction::Deliver(entry) => ready.push(entry),
                     ReaderAction::Done => ended = Some(Ok(())),
                     ReaderAction::Fail(lost) => {
                         ended = Some(Err(Error::Unreadable { ledger, lost }));
@@ -248,7 +256,7 @@ impl<'a> RangeDriver<'a> {
                 if let Some(first) = responses.first() {
                     let copies =
                         responses.iter().filter_map(|response| response.copy.as_ref().ok());
-                    self.connections.on_read(first.bookie, copies);
+                    self.connections.on_read(first.bookie, copies.map(EntrySlice::encoded_bytes));
                 }
                 responses.into_iter().for_each(|response| on_response(&mut reader, response));
             }
@@ -281,20 +289,20 @@ impl<'a> RangeDriver<'a> {
     /// Answers are received meanwhile. If they stayed in the connection, they would fill its flow
     /// control window, which other readers share. After too many bytes the requests are cancelled,
     /// and made again later.
-    async fn deliver(&mut self, entries: Vec<Result<Entry, Error>>, delivery: &Delivery) {
+    async fn deliver(&mut self, entries: Vec<EntrySlice>, delivery: &Delivery) {
         let mut untaken_bytes = 0;
         loop {
             tokio::select! {
                 permit = delivery.reserve() => {
                     // It fails if the user has dropped the stream, which ends this task.
                     if let Ok(permit) = permit {
-                        permit.send(entries);
+                        permit.send(Ok(entries));
                     }
                     return;
                 }
                 Some(responses) = self.responses.recv() => {
                     let copies = responses.iter().flat_map(|response| &response.copy);
-                    untaken_bytes += copies.map(|copy| copy.bytes().len()).sum::<usize>();
+                    untaken_bytes += copies.map(EntrySlice::encoded_bytes).sum::<usize>();
                     self.received.push(responses);
                     if untaken_bytes > UNTAKEN_BYTES_MAX {
                         self.cancel_requests();

@@ -1,6 +1,7 @@
 //! Entries that share a record.
 
-use inkfast_protocol::RunBuilder;
+use inkfast_protocol::messages::RUN_COUNT_BYTES;
+use inkfast_protocol::{Run, RunBuilder};
 
 use super::*;
 use crate::store::maintenance::compaction::FreeSpace;
@@ -42,6 +43,24 @@ impl World {
         self.disk.open("index.redb").unwrap().read_at(0, &mut header).unwrap();
         header[12]
     }
+}
+
+#[tokio::test]
+async fn a_run_is_returned_as_it_is_stored_unless_few_of_its_entries_are_requested() {
+    let world = World::new().await;
+    world.add_run(&writer(1), 7, 0..10).await;
+    world.add_run(&writer(1), 7, 10..30).await;
+    let ids = (2..12).chain([40]).map(EntryId::new).collect();
+    let located = world.store.locate(ledger(7), ids).await.unwrap();
+    let options = ReadOptions { keeps_runs: true, is_urgent: false };
+    let parts =
+        world.store.read_parts(ledger(7), &located, options).await.into_iter().map(|part| {
+            let headroom = FRAME_HEADER_BYTES + RUN_COUNT_BYTES;
+            let run = part.bytes.map(|it| Run::decode(it.freeze().slice(headroom..)).unwrap());
+            (part.count, run.map(|run| run.first().get()..=run.last().get()))
+        });
+    let expected = [(8, Ok(0..=9)), (1, Ok(10..=10)), (1, Ok(11..=11)), (1, Err(Refusal::Absent))];
+    assert_eq!(Vec::from_iter(parts), expected);
 }
 
 #[tokio::test]

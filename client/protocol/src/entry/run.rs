@@ -11,7 +11,7 @@ use std::fmt;
 
 use bytes::{Bytes, BytesMut};
 
-use super::{ENTRY_HEADER_BYTES, Entry, EntryError, EntryHeader, VERSION};
+use super::{ENTRY_HEADER_BYTES, Entry, EntryError, EntryHeader, EntrySlice, VERSION};
 use crate::{EntryId, LedgerId};
 
 pub use builder::RunBuilder;
@@ -167,6 +167,18 @@ impl RunPart<'_> {
             // It may have header fields of a later version.
             1 => buffer.extend_from_slice(&self.run.bytes),
             _ => self.header.write_entry(self.payload, buffer),
+        }
+    }
+
+    /// Returns the entry without copying it.
+    pub fn to_slice(&self) -> EntrySlice {
+        match self.run.count {
+            1 => self.to_entry(&mut BytesMut::new()).into(),
+            _ => EntrySlice {
+                header: self.header,
+                header_bytes: 0,
+                bytes: self.run.bytes.slice_ref(self.payload),
+            },
         }
     }
 

@@ -72,7 +72,7 @@ impl goldenscript::Runner for Runner {
             Input::Copy { entry: id, to, bytes } => {
                 let payload = vec![b'x'; bytes.unwrap_or(1)];
                 for id in *id..=to.unwrap_or(*id) {
-                    self.reader()?.on_copy(entry(id, None, 0, &payload));
+                    self.reader()?.on_copy(entry(id, None, 0, &payload).into());
                 }
             }
             Input::Refused { entry, by, why } => {
