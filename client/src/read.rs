@@ -12,5 +12,4 @@ mod range;
 mod reader;
 mod stripe;
 mod tail;
-mod tail_driver;
 mod witness;

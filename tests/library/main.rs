@@ -11,6 +11,7 @@ use inkfast_testing::Cluster;
 use inkfast_wire::{Endpoint, Identity, Net, Role};
 use uuid::Uuid;
 
+mod archive;
 mod batches;
 mod connect;
 mod consumers;

@@ -9,7 +9,6 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem;
-use std::ops::RangeInclusive;
 
 use crate::reader::UnreadableEntry;
 use crate::{BookieId, Entry, EntryId, LedgerMetadata, LedgerState, Refusal};
@@ -20,10 +19,6 @@ mod actions;
 
 /// Identifies a push stream. Later streams of the same tail have higher ids.
 pub type StreamId = u64;
-
-/// A tail that is this many entries behind has a backlog, if they are smaller than this.
-const BACKLOG_ENTRIES_MIN: u64 = 16_384;
-const BACKLOG_ENTRY_BYTES_MAX: usize = 2 << 10;
 
 /// Follows one ledger.
 ///
@@ -39,8 +34,6 @@ pub struct Tail {
     next: EntryId,
     /// The highest entry that is known to be confirmed. For a closed ledger, its last entry.
     confirmed: Option<EntryId>,
-    /// Whether the entry that was delivered last is small.
-    has_small_entries: bool,
     stripes: Vec<Stripe>,
     last_stream: StreamId,
     /// The bookies that could not be reached or were too slow. They are asked last, until they push
@@ -113,7 +106,6 @@ impl Tail {
             next: from,
             confirmed: confirmed_by(&metadata),
             stripes: (0..stripes).map(new_stripe).collect(),
-            has_small_entries: false,
             last_stream: 0,
             unresponsive: BTreeSet::new(),
             near,
@@ -285,14 +277,6 @@ impl Tail {
         (is_confirmed && !self.ended).then_some(self.next)
     }
 
-    /// Returns the confirmed entries that are not delivered, if they are many and small. A range read gets these in runs,
-    /// and so is faster than the stripes.
-    pub fn backlog(&self) -> Option<RangeInclusive<EntryId>> {
-        let (first, last) = self.awaited_entry().zip(self.confirmed)?;
-        (self.has_small_entries && last.get() - first.get() >= BACKLOG_ENTRIES_MIN)
-            .then_some(first..=last)
-    }
-
     /// Returns the bookies of which one must report its last add confirmed, because only near bookies push. These may
     /// lag unnoticed while the writer continues without them.
     pub fn witnesses(&self) -> Vec<BookieId> {
@@ -335,7 +319,6 @@ impl Tail {
         while self.confirmed >= Some(self.next) {
             let stripe = self.stripe_of(self.next);
             let Some(entry) = self.stripes[stripe].held.pop_front() else { return };
-            self.has_small_entries = entry.bytes().len() <= BACKLOG_ENTRY_BYTES_MAX;
             self.actions.push_back(TailAction::Deliver(entry));
             self.next = self.next.next();
         }

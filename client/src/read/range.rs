@@ -135,7 +135,7 @@ async fn try_read(
         let ensembles = metadata.fragments.iter().flat_map(|fragment| &fragment.ensemble);
         avoided.extend(reader.connections.registry().down(&ensembles.copied().collect()));
         let near = reader.connections.registry().near(&metadata);
-        let window_bytes = place.map(|_| REPLICA_WINDOW_BYTES).or(reader.window_bytes);
+        let window_bytes = place.map(|_| REPLICA_WINDOW_BYTES);
         let preferences = Preferences { unresponsive: avoided, near, window_bytes, place };
         let state = Reader::with(metadata.clone(), *next..=until, preferences);
         let mut driver = RangeDriver::new(&reader.connections, ledger, patience);

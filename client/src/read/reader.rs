@@ -39,8 +39,6 @@ pub struct LedgerReader {
     pub(super) hedging_delay: Duration,
     /// Restricts range reads to the replica at a place, which this bookie is missing.
     pub(super) replica: Option<(usize, BookieId)>,
-    /// Replaces the read-ahead of range reads.
-    pub(super) window_bytes: Option<usize>,
     known: Arc<Mutex<Known>>,
 }
 
@@ -70,15 +68,7 @@ impl LedgerReader {
     ) -> Self {
         let known = Arc::new(Mutex::new(Known { metadata, confirmed: None, written: None }));
         let patience = connections.deadlines().quorum;
-        Self {
-            connections,
-            catalog,
-            patience,
-            hedging_delay: HEDGING_DELAY,
-            replica: None,
-            window_bytes: None,
-            known,
-        }
+        Self { connections, catalog, patience, hedging_delay: HEDGING_DELAY, replica: None, known }
     }
 
     /// Makes range reads return only what a bookie needs for a place: its share of the entries that are not lost.

@@ -1,8 +1,5 @@
 //! A fence, an ensemble change or a power loss cuts a burst of entries, which travel and are stored in runs.
 
-use std::ops::Range;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::TryStreamExt;
@@ -69,7 +66,7 @@ fn a_corrupt_run_of_an_open_ledger_is_repaired_after_one_read() {
             scenario.cluster.start(damaged);
             scenario.run_for(10);
             others.into_iter().for_each(|bookie| scenario.cut(reader, bookie, true));
-            let mut read = |entries: Range<u64>| {
+            let mut read = |entries: std::ops::Range<u64>| {
                 let client = scenario.client(reader);
                 let read = scenario.begin(reader, async move {
                     let entries = EntryId::new(entries.start)..EntryId::new(entries.end);
@@ -80,63 +77,6 @@ fn a_corrupt_run_of_an_open_ledger_is_repaired_after_one_read() {
             // It is retried until the only bookie that it can reach has repaired the entry.
             assert_eq!(read(20..21).unwrap(), 1);
             assert_eq!(read(0..50).unwrap(), 50);
-        },
-    );
-}
-
-/// The tail switches to a range read for its backlog, and back to the stripes for the entries after it.
-#[test]
-fn a_tail_catches_up_across_an_ensemble_change_and_the_loss_of_a_bookie() {
-    simulate(
-        "regressions::runs::a_tail_catches_up_across_an_ensemble_change_and_the_loss_of_a_bookie",
-        || {
-            const BACKLOG: u64 = 24_000;
-            let (mut scenario, [writer, reader]) = Scenario::start(5);
-            let client = scenario.client(writer);
-            let created = scenario
-                .begin(writer, async move { client.log("orders").take_over().await.unwrap() });
-            let log = Arc::new(scenario.finish(created));
-            let ledger = LedgerId::new(log.epoch()).unwrap();
-            let [first, second, third] = scenario.ensemble(writer, ledger);
-            let append = |scenario: &mut Scenario, positions: Range<u64>| {
-                let log = Arc::clone(&log);
-                let appended = scenario.begin(writer, async move {
-                    for position in positions {
-                        drop(log.append(position.to_string()).await.unwrap());
-                    }
-                    log.flush().await.unwrap()
-                });
-                scenario.finish(appended)
-            };
-            append(&mut scenario, 0..BACKLOG / 2);
-            scenario.cluster.kill(first, None);
-            append(&mut scenario, BACKLOG / 2..BACKLOG);
-            scenario.run_for(5);
-            for bookie in [second, third] {
-                scenario
-                    .cluster
-                    .change_link(bookie, reader, |it| it.bytes_per_second = Some(100 << 10));
-            }
-            let (log, read) = (scenario.client(reader).log("orders"), Arc::new(AtomicU64::new(0)));
-            let count = Arc::clone(&read);
-            let tail = scenario.begin(reader, async move {
-                let mut records = log.tail(0);
-                for position in 0..BACKLOG + 10 {
-                    let record = records.next().await.unwrap().unwrap();
-                    assert_eq!(
-                        (record.position, record.bytes),
-                        (position, position.to_string().into())
-                    );
-                    count.store(position, Ordering::Relaxed);
-                }
-            });
-            while read.load(Ordering::Relaxed) < 2000 {
-                scenario.cluster.run_for(Duration::from_millis(1));
-            }
-            assert!(read.load(Ordering::Relaxed) < BACKLOG / 2);
-            scenario.cluster.kill(second, None);
-            append(&mut scenario, BACKLOG..BACKLOG + 10);
-            scenario.finish(tail);
         },
     );
 }
