@@ -241,7 +241,7 @@ class Driver:
         return [position]
 
     async def do_cursor_set(self, log, name, position):
-        await resolve(self.log(log).cursor(name).set(int(position), self.versions[log, name]))
+        await resolve(self.log(log).cursor(name).set(int(position), self.versions.get((log, name), 0)))
 
     async def do_cursor_delete(self, log, name):
         await resolve(self.log(log).cursor(name).delete())

@@ -252,7 +252,11 @@ fn a_restore_keeps_the_gaps_of_a_log_and_reuses_no_position() {
     run(&cluster, "archive copy ./bucket gapped").expect_success();
     run(&cluster, "archive check ./bucket").expect_success();
     run(&cluster, "archive restore ./bucket gapped --as part --before 300").expect_success();
+    assert_fails(&cluster, "log seal part --yes", "take it over first");
     assert!(append("part") > AFTER_GAP + 10);
+    run(&cluster, "archive copy ./bucket part").expect_success();
+    run(&cluster, "archive restore ./bucket part --as start --before 300").expect_success();
+    assert_eq!(append("start"), 305 + (3 << 32));
     assert_eq!(
         json(&cluster, "archive restore ./bucket gapped --as whole --no-gap")["records"],
         305

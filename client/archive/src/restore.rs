@@ -92,17 +92,22 @@ impl Restore {
 
     /// Has the next writer skip the positions that the original log may have used, and readers report that.
     pub async fn leave_gap(&self, target: &mut Target) -> Result<(), Error> {
-        // This needs no bookie, and so succeeds even if the restore has failed for lack of them.
-        target.amend(|log| log.restored = true).await?;
+        // The first gap needs no bookie, so it is left even if the restore has failed for lack of them.
+        let mark = |log: &mut LogMetadata| log.restored = true;
+        target.amend(mark).await?;
         let end = target.writer.close().await?;
         // The original log may have continued after gaps of its own, where the next writer would begin.
         let skipped = self.index.positions().end.saturating_sub(end) / GAP * GAP;
-        if skipped > 0 {
-            // The takeover in `skip` leaves the first gap.
-            target.skip(end + GAP..end + GAP + skipped).await?;
-            target.writer.close().await?;
+        if skipped == 0 {
+            return Ok(());
         }
-        Ok(())
+        // This takeover skips one gap, and removes the mark.
+        target.take_over().await?;
+        if skipped > GAP {
+            target.skip(end + GAP..end + skipped).await?;
+        }
+        target.writer.close().await?;
+        target.amend(mark).await
     }
 }
 

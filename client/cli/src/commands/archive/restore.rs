@@ -100,7 +100,7 @@ impl RestoreArgs {
                 .is_ok_and(|it| it.is_ok())
             {
                 note(format_args!(
-                    "warning: a writer of log {name} would reuse the positions of archived records"
+                    "warning: a writer of log {name} might reuse the positions of archived records"
                 ));
             }
             return restored;
