@@ -19,7 +19,7 @@ use crate::bookies::{Connections, denial};
 use crate::items::bounds;
 use crate::{Error, Items};
 
-/// How many requests may wait for one stream: more than the protocol's reader has entries under
+/// How many requests may wait for one stream: as many as the protocol's reader has entries under
 /// way.
 const REQUESTS_MAX: usize = 16_384;
 /// How many batches of responses may wait for the driver. Then the streams stop reading from their
