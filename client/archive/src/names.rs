@@ -2,16 +2,15 @@
 //!
 //! ```text
 //! archive                                                            the marker
-//! logs/<name>/<cluster id>-<log id>/<first>-<end>-<epoch>-<SHA-256>  an object
+//! logs/<name>/<cluster id>-<log id>/<first>-<end>-<epoch>-<BLAKE3>   an object
 //! ```
 //!
 //! Numbers have 20 digits. In `<name>`, each byte other than `a-z0-9_-` is `=` and two hexadecimal digits. A longer name
-//! than 180 bytes is cut there, and `=-` and the SHA-256 of the log's name follow.
+//! than 180 bytes is cut there, and `=-` and the BLAKE3 hash of the log's name follow.
 
 use std::fmt::{self, Write};
 
 use inkfast::internal::LogIdentity;
-use ring::digest::{SHA256, digest};
 use uuid::Uuid;
 
 pub(crate) const MARKER: &str = "archive";
@@ -57,9 +56,9 @@ impl fmt::Display for ObjectName {
     }
 }
 
-/// Returns the SHA-256 in hexadecimal digits.
+/// Returns the BLAKE3 hash in hexadecimal digits.
 pub(crate) fn hash(bytes: &[u8]) -> String {
-    digest(&SHA256, bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    blake3::hash(bytes).to_string()
 }
 
 /// Returns the path of the folder with a log's objects.
