@@ -1,12 +1,15 @@
-//! Restoring a log from an archive.
+//! Races of the archiver and of a restore from the archive.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use inkfast::Client;
 use inkfast_archive::Archive;
-use inkfast_archive::internal::{Archiver, Restore, Target};
+use inkfast_archive::internal::{Archiver, Copied, Restore, Target};
 use inkfast_protocol::log::GAP;
 use tempfile::TempDir;
+use tokio::runtime::Handle;
+use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
 
 use crate::{TIMEOUT, append, retry, start};
@@ -43,4 +46,31 @@ async fn a_restore_that_has_lost_its_bookies_leaves_a_gap() {
     (0..2).for_each(|bookie| cluster.resume_bookie(bookie));
     let writer = retry(|| target.log.take_over()).await;
     assert!(writer.append("new").await.unwrap().await.unwrap() >= GAP);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_archiver_returns_to_a_cursor_that_was_moved_back_during_its_pass() {
+    let ((cluster, client), home) = (start(3).await, TempDir::new().unwrap());
+    // Each epoch gets an object.
+    for _ in 0..2 {
+        let writer = client.log("orders").take_over().await.unwrap();
+        append(&writer, 3).await;
+        writer.close().await.unwrap();
+    }
+    let admin = Client::connect(cluster.admin_config()).await.unwrap();
+    let id = admin.catalog().log("orders").await.unwrap().unwrap().value.id;
+    let archive = Archive::open(home.path().to_str().unwrap()).unwrap();
+    archive.init().await.unwrap();
+    let copied = AtomicU64::new(0);
+    let report = |event: Copied<'_>| {
+        if let Copied::Object { records, .. } = event
+            && copied.fetch_add(records, Ordering::Relaxed) == 0
+        {
+            let rewind = admin.catalog().rewind_archives(id, 0);
+            block_in_place(|| Handle::current().block_on(rewind)).unwrap();
+        }
+    };
+    let archiver = Archiver::new(client, archive, vec!["*".parse().unwrap()], 0).unwrap();
+    assert!(archiver.pass(None, &report).await.unwrap().failed.is_empty());
+    assert_eq!(copied.into_inner(), 3 + 6);
 }

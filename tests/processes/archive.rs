@@ -263,4 +263,8 @@ fn a_restore_keeps_the_gaps_of_a_log_and_reuses_no_position() {
     );
     assert_fails(&cluster, "log read whole", &format!("position 300; it continues at {AFTER_GAP}"));
     assert_prints(&cluster, &format!("log read whole --from {AFTER_GAP}"), 0..5);
+    // The archive has records of an earlier log of this name after the first gap.
+    run(&cluster, "log delete gapped --yes").expect_success();
+    run(&cluster, "archive restore ./bucket orders --as gapped").expect_success();
+    assert_eq!(append("gapped"), 305 + (2 << 32));
 }

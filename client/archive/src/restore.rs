@@ -1,6 +1,7 @@
 //! Creates a log from its archived records, at their positions.
 
 use std::ops::Range;
+use std::pin::pin;
 
 use futures::stream::TryStreamExt;
 use inkfast::{Client, Error, Log, LogWriter, Record};
@@ -24,6 +25,8 @@ pub struct Restore {
     pub ranges: Vec<Range<u64>>,
     /// The position at which the archive continues, if the restore ends at a hole.
     pub hole_end: Option<u64>,
+    /// The end of the archived positions that the next writer must not use.
+    used_end: u64,
 }
 
 /// The new log, and its writer. The client must be an admin.
@@ -61,33 +64,52 @@ impl Restore {
                 None => break None,
             }
         };
-        Ok(Self { index, ranges, hole_end })
+        Ok(Self { index, ranges, hole_end, used_end: all.end })
     }
 
-    /// Fills the log, and reports the size of each batch.
+    /// Extends the [gap](Self::leave_gap) beyond the archived positions of all logs that have had a name.
+    pub async fn avoid_positions_of(&mut self, archive: &Archive, name: &str) -> Result<(), Error> {
+        for log in archive.logs(Some(name)).await? {
+            let end = archive.index(log).await?.positions().end;
+            self.used_end = self.used_end.max(end.min(POSITION_MAX));
+        }
+        Ok(())
+    }
+
+    /// Fills the log, and reports the size of each batch. Returns false if `stop` has interrupted that.
+    ///
+    /// Do not cancel the future: the target would not know the log's epoch and end, so no gap could be left.
     pub async fn run(
         &self,
         archive: &Archive,
         target: &mut Target,
         mut report: impl FnMut(usize),
-    ) -> Result<(), Error> {
-        let mut end = 0;
+        stop: impl Future,
+    ) -> Result<bool, Error> {
+        let (mut end, mut stop) = (0, pin!(stop));
         for positions in self.ranges.iter().cloned() {
             if end < positions.start {
                 target.skip(end..positions.start).await?;
             }
             end = positions.end;
             let mut batches = read(archive, self.index.clone(), positions);
-            while let Some(batch) = batches.try_next().await? {
-                report(batch.len());
-                for Record { position, bytes, .. } in batch {
-                    // A failure also fails the later appends, and the flush.
-                    expect(target.writer.append(bytes).await?.position(), position)?;
+            let copy = async {
+                while let Some(batch) = batches.try_next().await? {
+                    report(batch.len());
+                    for Record { position, bytes, .. } in batch {
+                        // A failure also fails the later appends, and the flush.
+                        expect(target.writer.append(bytes).await?.position(), position)?;
+                    }
                 }
-            }
-            target.writer.flush().await?;
+                target.writer.flush().await
+            };
+            tokio::select! {
+                biased;
+                _ = &mut stop => return Ok(false),
+                copied = copy => copied?,
+            };
         }
-        target.writer.close().await.map(drop)
+        target.writer.close().await.map(|_| true)
     }
 
     /// Has the next writer skip the positions that the original log may have used, and readers report that.
@@ -97,7 +119,8 @@ impl Restore {
         target.amend(mark).await?;
         let end = target.writer.close().await?;
         // The original log may have continued after gaps of its own, where the next writer would begin.
-        let skipped = self.index.positions().end.saturating_sub(end) / GAP * GAP;
+        // Half a gap or more is left for its records that are not archived.
+        let skipped = (self.used_end + GAP / 2).saturating_sub(end) / GAP * GAP;
         if skipped == 0 {
             return Ok(());
         }

@@ -33,14 +33,14 @@ impl Https {
         let mut roots = RootCertStore::empty();
         match bundle {
             Some(file) => {
-                roots.add_parsable_certificates(
-                    CertificateDer::pem_file_iter(file)?.collect::<Result<Vec<_>, _>>()?,
-                );
+                let pem = std::fs::read(file)?;
+                let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
+                roots.add_parsable_certificates(found.map_err(|_| "the file is not valid PEM")?);
             }
             None => roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
         }
         if roots.is_empty() {
-            return Err("the file has no certificate".into());
+            return Err("the file has no certificate in PEM format (BEGIN CERTIFICATE)".into());
         }
         let config =
             ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));

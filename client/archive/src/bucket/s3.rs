@@ -57,8 +57,9 @@ impl S3 {
                 builder = builder.with_config(key, value);
             }
         }
-        let https =
-            Https::new(get("AWS_CA_BUNDLE")).map_err(|error| format!("AWS_CA_BUNDLE: {error}"))?;
+        let bundle = get("AWS_CA_BUNDLE");
+        let https = Https::new(bundle)
+            .map_err(|error| format!("AWS_CA_BUNDLE={}: {error}", bundle.unwrap_or_default()))?;
         let retry = RetryConfig {
             max_retries: RETRIES_MAX,
             retry_timeout: RETRY_TIMEOUT,
@@ -180,9 +181,23 @@ impl From<object_store::Error> for BucketError {
                  permissions for the bucket",
             ),
             Some(code) => Self::Unavailable(format!("{status} ({code})")),
-            None => Self::Unavailable(format!("{status}; check AWS_ENDPOINT_URL and AWS_REGION")),
+            None => Self::Unavailable(format!("{status}; {}", connection_advice(status))),
         }
     }
+}
+
+/// Returns what to do about an error without a response.
+fn connection_advice(error: &str) -> &'static str {
+    let by_cause = [
+        (
+            "UnknownIssuer",
+            "set AWS_CA_BUNDLE to a PEM file with the CA of the server's certificate",
+        ),
+        ("CaUsedAsEndEntity", "the server needs a certificate that is not a CA's (CA:FALSE)"),
+        ("InvalidContentType", "the server does not use TLS on this port: check AWS_ENDPOINT_URL"),
+    ];
+    let found = by_cause.into_iter().find(|(cause, _)| error.contains(cause));
+    found.map_or("check AWS_ENDPOINT_URL and AWS_REGION", |(_, advice)| advice)
 }
 
 #[cfg(test)]
@@ -207,6 +222,17 @@ mod tests {
                 keys.into_iter().chain([changed]).map(|it| (it.0.to_owned(), it.1.to_owned()));
             let why = S3::new("bucket", "/", &variables.collect()).err().unwrap();
             assert!(why.contains(expected) && !why.contains("hidden"), "{why}");
+        }
+    }
+
+    #[test]
+    fn errors_of_tls_get_their_own_advice() {
+        use rustls::{CertificateError, Error, InvalidMessage};
+        for (error, expected) in [
+            (Error::from(CertificateError::UnknownIssuer), "AWS_CA_BUNDLE"),
+            (Error::from(InvalidMessage::InvalidContentType), "does not use TLS"),
+        ] {
+            assert!(connection_advice(&error.to_string()).contains(expected), "{error}");
         }
     }
 

@@ -60,7 +60,10 @@ impl RestoreArgs {
     pub(super) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         let options = self.replication.log_options()?;
         let (archive, index) = self.source.index().await?;
-        let restore = Restore::plan(index, self.from, self.before).map_err(with_advice)?;
+        let mut restore = Restore::plan(index, self.from, self.before).map_err(with_advice)?;
+        for name in self.target.iter().chain([&self.source.name]) {
+            restore.avoid_positions_of(&archive, name).await?;
+        }
         let name = self.target.unwrap_or(self.source.name);
         let Restore { ranges, hole_end, .. } = &restore;
         let (first, next, hole_end) = (ranges[0].start, ranges[ranges.len() - 1].end, *hole_end);
@@ -86,11 +89,15 @@ impl RestoreArgs {
         };
         let mut target = Target { client, log, writer };
         let advice = format!("log {name} is incomplete: delete it before you repeat the restore");
-        let restored = tokio::select! {
-            restored = restore.run(&archive, &mut target, report) => restored.map_err(|error| {
-                CommandError::Failed(format!("{error}; {advice}, with --before or --from to avoid a corrupt object"))
-            }),
-            () = signals.received() => Err(CommandError::Interrupted(format!("interrupted; {advice}"))),
+        let restored = match restore.run(&archive, &mut target, report, signals.received()).await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(CommandError::Interrupted(format!("interrupted; {advice}"))),
+            Err(error @ Error::Invalid(_)) if error.to_string().contains("is corrupt") => {
+                Err(CommandError::Failed(format!(
+                    "{error}; {advice}, with --before or --from to avoid that object"
+                )))
+            }
+            Err(error) => Err(CommandError::Failed(format!("{error}; {advice}"))),
         };
         drop(progress);
         if restored.is_err() {
