@@ -269,7 +269,7 @@ fn on_event(recovery: &mut Recovery, event: Event) {
             recovery.on_fence_refused(round, place, refusal);
         }
         Event::Read { round, place, response: ReadResponse { entry, copy, .. } } => match copy {
-            Ok(copy) => recovery.on_copy(round, copy.into()),
+            Ok(copy) => copy.entries().for_each(|entry| recovery.on_copy(round, entry)),
             Err(refusal) => recovery.on_read_refused(round, place, entry, refusal),
         },
         Event::Written { target: WriteTarget { round, place, tenure }, entries } => {

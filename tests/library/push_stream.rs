@@ -92,7 +92,7 @@ impl AddStream {
 }
 
 fn tail(credit: u64) -> OpenTail {
-    OpenTail { ledger: LEDGER, from: 0, to: None, stripes: 1, stripe: 0, credit }
+    OpenTail { ledger: LEDGER, stripes: 1, credit, ..OpenTail::default() }
 }
 
 fn number(kind: u8, number: u64) -> Frame {

@@ -35,8 +35,8 @@ pub(crate) fn index_of(locations: &[(EntryId, EntryLocation)], entry: EntryId) -
     // Most lists have consecutive ids, and most reads are near the end.
     let from_end = usize::try_from(locations.last()?.0.get().checked_sub(entry.get())?).ok()?;
     let guess = (locations.len() - 1).saturating_sub(from_end);
-    if locations[guess].0 == entry {
-        return Some(guess);
+    if locations[guess].0 >= entry {
+        return (locations[guess].0 == entry).then_some(guess);
     }
     Some(guess + locations[guess..].binary_search_by_key(&entry, |(id, _)| *id).ok()?)
 }

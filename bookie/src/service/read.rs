@@ -1,5 +1,6 @@
 //! Read streams.
 
+use bytes::BytesMut;
 use inkfast_protocol::messages::{RUN_COUNT_BYTES, Read, kind};
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
 use inkfast_wire::{FRAME_HEADER_BYTES, Frame, FrameBatch, FrameReceiver, FrameSender, Stream};
@@ -12,6 +13,8 @@ use crate::store::{LocatedEntry, ReadOptions, ReadPart, next_read};
 
 /// About how many bytes of entries are read from the disk at once, and then sent.
 pub(super) const READ_BYTES_MAX: usize = 1 << 20;
+/// About how many entries are located at once.
+pub(super) const LOCATED_MAX: usize = 4096;
 /// How many reads may be finished while the entries of an earlier one are sent.
 const READS_AHEAD_MAX: usize = 1;
 
@@ -31,7 +34,6 @@ impl Unsent<'_> {
 /// A request whose entries were looked up.
 struct LocatedRead {
     store: LedgerStore,
-    ledger: LedgerId,
     entries: Vec<LocatedEntry>,
     options: ReadOptions,
 }
@@ -70,8 +72,13 @@ impl BookieService {
         // Held between requests: the next one is most likely for the same ledger, whose store is
         // then known without a lookup.
         let mut last_store = None;
-        while let Some(frame) = request {
-            let LocatedRead { store, ledger, entries, options } = match self.locate(&frame).await {
+        while let Some(frame) = request.take() {
+            let (ledger, mut read) = match parse(&frame) {
+                Ok(parsed) => parsed,
+                Err(refusal) => return Ok(Err(refusal)),
+            };
+            request = extend(&mut read, receiver)?;
+            let LocatedRead { store, entries, options } = match self.locate(ledger, read).await {
                 Ok(located) => located,
                 Err(refusal) => return Ok(Err(refusal)),
             };
@@ -84,23 +91,20 @@ impl BookieService {
                 let parts = store.read_parts(ledger, &next, options).await;
                 slot.send(Unsent { frames: respond(parts, options), budget });
             }
-            request = receiver.next().await?;
+            if request.is_none() {
+                request = receiver.next().await?;
+            }
         }
         Ok(Ok(()))
     }
 
-    async fn locate(&self, request: &Frame) -> Result<LocatedRead, Refusal> {
-        if request.kind != kind::READ {
-            return Err(bad_request("a read stream accepts only read requests"));
-        }
-        let request: Read = request.decode().map_err(|error| bad_request(error.to_string()))?;
-        let ledger = request.parse()?;
+    async fn locate(&self, ledger: LedgerId, request: Read) -> Result<LocatedRead, Refusal> {
         let store = self.store_to_read(ledger, request.fence).await?;
         let entries = request.entries.into_iter().map(EntryId::new).collect();
         let entries = store.locate(ledger, entries).await?;
         // Only a recovery fences a ledger with its reads.
         let options = ReadOptions { is_urgent: request.fence, keeps_runs: request.accepts_runs };
-        Ok(LocatedRead { store, ledger, entries, options })
+        Ok(LocatedRead { store, entries, options })
     }
 
     /// Takes the entries of the next read, once the connection has memory budget for them. Hold the permit until
@@ -118,19 +122,56 @@ impl BookieService {
     }
 }
 
+fn parse(request: &Frame) -> Result<(LedgerId, Read), Refusal> {
+    if request.kind != kind::READ {
+        return Err(bad_request("a read stream accepts only read requests"));
+    }
+    let request: Read = request.decode().map_err(|error| bad_request(error.to_string()))?;
+    Ok((request.parse()?, request))
+}
+
+/// Adds the entries of the like requests that have arrived behind one, so that a run which spans two of them is sent
+/// once. Returns the frame after them, if it was taken.
+fn extend(
+    read: &mut Read,
+    receiver: &mut FrameReceiver,
+) -> Result<Option<Frame>, inkfast_wire::Error> {
+    let options = |read: &Read| (read.ledger, read.fence, read.accepts_runs);
+    while read.entries.len() < LOCATED_MAX
+        && let Some(frame) = receiver.next_buffered()?
+    {
+        match parse(&frame) {
+            Ok((_, next)) if options(&next) == options(read) => read.entries.extend(next.entries),
+            _ => return Ok(Some(frame)),
+        }
+    }
+    Ok(None)
+}
+
 fn respond(parts: Vec<ReadPart>, options: ReadOptions) -> FrameBatch {
     let mut frames = FrameBatch::default();
     for ReadPart { count, bytes } in parts {
         match bytes {
-            Ok(mut run) if options.keeps_runs => {
-                run[FRAME_HEADER_BYTES..][..RUN_COUNT_BYTES].copy_from_slice(&count.to_le_bytes());
-                frames.push_in_place(kind::RUN, run);
-            }
-            Ok(entry) => frames.push_in_place(kind::ENTRY, entry),
+            Ok(bytes) => _ = push_entries(&mut frames, count, bytes, options),
             Err(refusal) => {
                 frames.push(kind::REFUSED, &refusal.to_message().encode_to_vec().into());
             }
         }
     }
     frames
+}
+
+/// Adds the frame of a [`ReadPart`], and returns the size of its entry or run.
+pub(super) fn push_entries(
+    frames: &mut FrameBatch,
+    count: u16,
+    mut bytes: BytesMut,
+    options: ReadOptions,
+) -> usize {
+    let size = bytes.len() - options.headroom();
+    if options.keeps_runs {
+        bytes[FRAME_HEADER_BYTES..][..RUN_COUNT_BYTES].copy_from_slice(&count.to_le_bytes());
+    }
+    frames.push_in_place(if options.keeps_runs { kind::RUN } else { kind::ENTRY }, bytes);
+    size
 }

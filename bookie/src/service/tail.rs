@@ -4,17 +4,15 @@
 use inkfast_catalog::access::Right;
 use inkfast_protocol::messages::{Missing, OpenTail, decode_number, encode_number, kind};
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
-use inkfast_wire::{FRAME_HEADER_BYTES, Frame, FrameBatch, FrameSender, Stream};
+use inkfast_wire::{Frame, FrameBatch, FrameSender, Stream};
 use prost::Message;
 use tokio::sync::watch;
 
-use super::read::{READ_BYTES_MAX, Unsent};
+use super::read::{LOCATED_MAX, READ_BYTES_MAX, Unsent, push_entries};
 use super::{BookieService, Served, bad_request, refuse};
 use crate::directories::LedgerStore;
-use crate::store::{Progress, Store};
+use crate::store::{Progress, ReadOptions, ReadPart, Store};
 
-/// The most entries that are located at once.
-const LOCATED_MAX: u64 = 256;
 /// The assumed size of an entry until one was read.
 const ENTRY_BYTES_GUESS: u64 = 16 << 10;
 
@@ -33,6 +31,7 @@ struct Tail {
     spent_bytes: u64,
     /// The size of the entry that was pushed last.
     entry_bytes: u64,
+    options: ReadOptions,
 }
 
 impl BookieService {
@@ -126,29 +125,27 @@ impl BookieService {
         if due.is_empty() {
             return Ok(Unsent { frames, budget: None });
         }
-        let located = store.locate(tail.ledger, due.clone()).await?;
+        let located = store.locate(tail.ledger, due).await?;
         let bytes_max = usize::try_from(tail.read_bytes()).unwrap_or(READ_BYTES_MAX);
         let (next, budget) = self.reserve_read(&mut &located[..], bytes_max).await;
-        let entries = store.read(tail.ledger, next).await;
-        for (id, entry) in due.into_iter().zip(entries) {
+        for ReadPart { count, bytes } in store.read_parts(tail.ledger, &next, tail.options).await {
             if tail.credit() == 0 {
                 break;
             }
-            let body_bytes = match entry {
-                Ok(entry) => {
-                    let body_bytes = entry.len() - FRAME_HEADER_BYTES;
-                    tail.entry_bytes = body_bytes as u64;
-                    frames.push_in_place(kind::ENTRY, entry);
-                    body_bytes
+            let spent_bytes = match bytes {
+                Ok(bytes) => {
+                    let size = push_entries(&mut frames, count, bytes, tail.options) as u64;
+                    tail.entry_bytes = size / u64::from(count);
+                    size
                 }
                 Err(refusal) => {
-                    let missing = Missing { entry: id.get(), refused: refusal.to_message() };
+                    let missing = Missing { entry: tail.next, refused: refusal.to_message() };
                     let body = missing.encode_to_vec().into();
                     frames.push(kind::MISSING, &body);
-                    body.len()
+                    body.len() as u64
                 }
             };
-            tail.advance(body_bytes as u64);
+            tail.advance(count, spent_bytes);
         }
         Ok(Unsent { frames, budget })
     }
@@ -158,7 +155,7 @@ impl Tail {
     fn new(request: &Frame) -> Result<Self, Refusal> {
         let request: OpenTail = request.decode().map_err(|error| bad_request(error.to_string()))?;
         let ledger = request.parse()?;
-        let OpenTail { from, to, stripes, stripe, credit, .. } = request;
+        let OpenTail { from, to, stripes, stripe, credit, accepts_runs, .. } = request;
         let stripes = u64::from(stripes);
         // The first entry of the stripe that is not below `from`.
         let next = from.saturating_add((u64::from(stripe) + stripes - from % stripes) % stripes);
@@ -171,6 +168,7 @@ impl Tail {
             granted_bytes: credit,
             spent_bytes: 0,
             entry_bytes: ENTRY_BYTES_GUESS,
+            options: ReadOptions { is_urgent: false, keeps_runs: accepts_runs && stripes == 1 },
         })
     }
 
@@ -204,15 +202,15 @@ impl Tail {
         let pushable = progress.confirmed.min(progress.durable).map(EntryId::get);
         let last = self.end.or(pushable).filter(|_| self.credit() > 0);
         let Some(last) = last else { return Vec::new() };
-        let count = (self.read_bytes() / self.entry_bytes.max(1) + 1).min(LOCATED_MAX);
+        let count = (self.read_bytes() / self.entry_bytes.max(1) + 1).min(LOCATED_MAX as u64);
         let ids = (0..count).map_while(|n| self.next.checked_add(n.checked_mul(self.stripes)?));
         ids.take_while(|id| *id <= last).map(EntryId::new).collect()
     }
 
-    /// Advances to the next entry after one was put into a frame.
-    fn advance(&mut self, body_bytes: u64) {
-        self.spent_bytes = self.spent_bytes.saturating_add(body_bytes);
-        self.next = self.next.saturating_add(self.stripes);
+    /// Advances after some entries were put into a frame.
+    fn advance(&mut self, count: u16, bytes: u64) {
+        self.spent_bytes = self.spent_bytes.saturating_add(bytes);
+        self.next = self.next.saturating_add(u64::from(count) * self.stripes);
     }
 
     /// Returns about how many bytes are read at once.
@@ -236,9 +234,10 @@ mod tests {
     #[test]
     fn about_as_many_entries_are_located_as_are_read_at_once() {
         let credit = 2 * READ_BYTES_MAX as u64;
-        let open = OpenTail { ledger: 7, from: 0, to: Some(9999), stripes: 1, stripe: 0, credit };
+        let open =
+            OpenTail { ledger: 7, to: Some(9999), stripes: 1, credit, ..OpenTail::default() };
         let mut tail = Tail::new(&Frame::message(kind::OPEN_TAIL, &open)).unwrap();
-        for (entry_bytes, expected) in [(1 << 20, 2), (100 << 10, 11), (100, 256), (0, 256)] {
+        for (entry_bytes, expected) in [(1 << 20, 2), (100 << 10, 11), (100, 4096), (0, 4096)] {
             tail.entry_bytes = entry_bytes;
             assert_eq!(tail.due(Progress::default()).len(), expected, "of {entry_bytes} bytes");
         }

@@ -170,7 +170,7 @@ fn read(entries: Vec<u64>) -> Frame {
 
 fn tail() -> Frame {
     let credit = 100 * ENTRY_BYTES as u64;
-    let tail = OpenTail { ledger: LEDGER, from: 0, to: Some(9), stripes: 1, stripe: 0, credit };
+    let tail = OpenTail { ledger: LEDGER, to: Some(9), stripes: 1, credit, ..OpenTail::default() };
     Frame::message(kind::OPEN_TAIL, &tail)
 }
 

@@ -25,6 +25,13 @@ pub(crate) struct ReadOptions {
     pub(crate) keeps_runs: bool,
 }
 
+impl ReadOptions {
+    /// Returns the free space before each part.
+    pub(crate) const fn headroom(self) -> usize {
+        FRAME_HEADER_BYTES + if self.keeps_runs { RUN_COUNT_BYTES } else { 0 }
+    }
+}
+
 /// An entry or a run, or why an entry cannot be returned.
 pub(crate) struct ReadPart {
     /// How many of the requested entries it stands for.
@@ -99,7 +106,7 @@ impl Store {
         options: ReadOptions,
     ) -> Vec<ReadPart> {
         let _timer = Timer::start(&self.metrics.read_seconds);
-        let headroom = FRAME_HEADER_BYTES + if options.keeps_runs { RUN_COUNT_BYTES } else { 0 };
+        let headroom = options.headroom();
         let groups: Vec<_> = entries.chunk_by(is_read_together).collect();
         let records = groups.iter().filter_map(|group| Some(group[0].1.as_ref().ok()?.record));
         let records: Vec<_> = records.collect();

@@ -27,12 +27,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::{EntryId, LedgerId};
 
 pub use batch::EntryBatch;
-pub use run::{Run, RunBuilder, RunPart};
-pub use slice::EntrySlice;
+pub use run::{Run, RunBuilder, RunPart, RunSlice};
 
 mod batch;
 mod run;
-mod slice;
 
 /// The maximum payload size of an entry, in bytes.
 pub const PAYLOAD_BYTES_MAX: usize = 16 << 20;

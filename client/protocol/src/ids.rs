@@ -1,6 +1,7 @@
 //! Ids of ledgers, entries, bookies and writers, and version counters.
 
 use std::fmt;
+use std::ops::Range;
 use std::str::FromStr;
 
 use uuid::Uuid;
@@ -90,6 +91,11 @@ impl EntryId {
             Some(id) => Some(Self(id)),
             None => None,
         }
+    }
+
+    /// Returns the ids in a range, in ascending order.
+    pub fn each(ids: Range<Self>) -> impl Iterator<Item = Self> + Clone {
+        (ids.start.0..ids.end.0).map(Self)
     }
 
     /// Returns the id after `last`, or the first id if `last` is `None`.

@@ -135,8 +135,8 @@
 //! them.
 
 pub use entry::{
-    ENTRY_BYTES_MAX, ENTRY_HEADER_BYTES, Entry, EntryBatch, EntryError, EntryHeader, EntrySlice,
-    PAYLOAD_BYTES_MAX, Run, RunBuilder, RunPart,
+    ENTRY_BYTES_MAX, ENTRY_HEADER_BYTES, Entry, EntryBatch, EntryError, EntryHeader,
+    PAYLOAD_BYTES_MAX, Run, RunBuilder, RunPart, RunSlice,
 };
 pub use ids::{BookieId, EntryId, LedgerId, MetadataVersion, Tenure, Versioned, WriterId};
 pub use metadata::{ForcedEnd, Fragment, LedgerMetadata, LedgerState, MetadataError};

@@ -15,7 +15,7 @@
 //! | 7 | fence | client | [`Fence`]; the bookie responds with 8 or 5 |
 //! | 8 | fence status | bookie | [`FenceStatus`] |
 //! | 9 | confirmed | both | fixed: last add confirmed, an entry id u64 |
-//! | 10 | open tail | client | [`OpenTail`]; the bookie sends 3, 9 and 12 until either side closes the stream |
+//! | 10 | open tail | client | [`OpenTail`]; the bookie sends 3 or 31, 9 and 12 until either side closes the stream |
 //! | 11 | credit | client | fixed: additional bytes u64 that the bookie may push |
 //! | 12 | missing | bookie | [`Missing`] |
 //! | 13 | close session | client | fixed: session number u32; the client sends nothing more in this session |
@@ -36,7 +36,7 @@
 //! | 28 | inspection | bookie | [`Inspection`] |
 //! | 29 | get ends | client | [`GetEnds`]; the bookie responds with 30, or with 5 if its release is too old |
 //! | 30 | ends | bookie | [`Ends`] |
-//! | 31 | run | bookie | fixed: a count u16, and then an entry or a [`Run`](crate::Run) that contains that many of the next requested entries |
+//! | 31 | run | bookie | fixed: a count u16, and then an entry or a [`Run`](crate::Run) that contains that many of the next requested or due entries |
 //!
 //! # Add streams
 //! An add stream multiplexes all adds from one client to one bookie. With many ledgers that each have few
@@ -73,7 +73,7 @@
 //! with the next entry. It should have every entry up to the requested last one or, if none was requested,
 //! every entry below the highest one on its disk.
 //!
-//! Frames 3 and 12 consume credit equal to their body size; frame 9 is free. The bookie sends them only
+//! Frames 3 and 12 consume credit equal to their body size, and frame 31 that of its whole run; frame 9 is free. The bookie sends them only
 //! while it has credit left, so the last one may overdraw it. The bookie closes the stream after the last
 //! entry.
 
@@ -81,6 +81,8 @@ use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
 use crate::{LedgerId, Refusal};
+
+use bytes::Bytes;
 
 pub use crate::proto::{
     CheckReplicas, DirectoryLoad, Ends, Fence, FenceStatus, FragmentDescriptor, GetEnds, GetLoad,
@@ -177,12 +179,18 @@ pub mod kind {
     pub const GET_ENDS: u8 = 29;
     /// Reports that.
     pub const ENDS: u8 = 30;
-    /// Returns several entries of a read.
+    /// Returns several entries of a read or a tail.
     pub const RUN: u8 = 31;
 }
 
 /// The size of the count at the start of a [`kind::RUN`] frame.
 pub const RUN_COUNT_BYTES: usize = size_of::<u16>();
+
+/// Splits the body of a [`kind::RUN`] frame into the number of entries that it returns, and its run.
+pub fn decode_run(body: &Bytes) -> Option<(usize, Bytes)> {
+    let count = u16::from_le_bytes(*body.first_chunk()?);
+    (count > 0).then(|| (count.into(), body.slice(RUN_COUNT_BYTES..)))
+}
 
 /// Encodes the body of a [`kind::CONFIRMED`] or [`kind::CREDIT`] frame.
 pub const fn encode_number(number: u64) -> [u8; 8] {

@@ -165,6 +165,12 @@ impl LedgerMetadata {
         &self.fragments[after.saturating_sub(1)]
     }
 
+    /// Returns the first entry of the fragment that follows the one of an entry, if there is one.
+    pub fn next_fragment_after(&self, entry: EntryId) -> Option<EntryId> {
+        let after = self.fragments.partition_point(|fragment| fragment.first <= entry);
+        self.fragments.get(after).map(|next| next.first)
+    }
+
     /// Returns the payload size of a fragment in bytes. For the last fragment, it is 0 until the ledger is
     /// closed.
     pub fn payload_bytes(&self, fragment: &Fragment) -> u64 {

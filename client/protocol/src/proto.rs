@@ -220,6 +220,9 @@ pub struct OpenTail {
     /// The initial flow control credit: how many bytes the bookie may push before the client grants more.
     #[prost(uint64, tag = "6")]
     pub credit: u64,
+    /// Whether the bookie may push RUN frames if there is one stripe. Each uses the credit of its whole run.
+    #[prost(bool, tag = "7")]
+    pub accepts_runs: bool,
 }
 /// Reports an entry of a tail that the bookie cannot push. The tail continues after it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -60,6 +60,11 @@ impl Replication {
         self.ack_quorum
     }
 
+    /// Returns whether each bookie of the ensemble stores only some of the entries: E > Qw.
+    pub const fn is_striped(&self) -> bool {
+        self.ensemble > self.write_quorum
+    }
+
     /// Returns the places whose bookies store an entry, starting at place `entry` mod E.
     pub fn write_set(&self, entry: u64) -> impl Iterator<Item = usize> + use<> {
         let ensemble = self.ensemble;

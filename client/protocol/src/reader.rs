@@ -2,17 +2,17 @@
 
 use std::collections::VecDeque;
 use std::mem;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use crate::lost::LostEntries;
 use crate::writer::list;
-use crate::{BookieId, EntryId, EntrySlice, LedgerMetadata, LedgerState, Refusal};
+use crate::{BookieId, EntryId, LedgerMetadata, LedgerState, Refusal, RunSlice};
 
 /// The most bytes that the reader holds before it can deliver them. It also requests about as many
 /// bytes at a time.
 const WINDOW_BYTES_MAX: usize = 8 << 20;
 /// The most entries that are requested and not delivered.
-const WINDOW_ENTRIES_MAX: usize = 16_384;
+const WINDOW_ENTRIES_MAX: usize = 32_768;
 /// Until the first entry arrives, the entries of a closed ledger are assumed to have its average size, and at
 /// least this one.
 const CLOSED_ENTRY_BYTES_MIN: usize = 64 << 10;
@@ -24,7 +24,9 @@ const OPEN_ENTRY_BYTES_GUESS: usize = 1 << 20;
 const BOOKIE_RUN_BYTES: usize = 512 << 10;
 /// The most consecutive entries that are requested from one bookie, so that several bookies work at
 /// the same time.
-const BOOKIE_RUN_ENTRIES_MAX: usize = 1024;
+const BOOKIE_RUN_ENTRIES_MAX: usize = 4096;
+/// The size of an entry limits the window until at least this many further entries have arrived.
+const SIZE_MEMORY_ENTRIES: usize = 1024;
 
 /// Reads a range of confirmed entries.
 ///
@@ -45,8 +47,7 @@ pub struct Reader {
     unresponsive: Vec<BookieId>,
     /// The bookies that are tried first, unless they are unresponsive.
     near: Vec<BookieId>,
-    /// The size of the largest entry so far.
-    largest_bytes: Option<usize>,
+    sizes: RecentSizes,
     /// The bytes of all entries that arrived and are not delivered yet.
     held_bytes: usize,
     /// The limit of the held bytes, and of the requested ones.
@@ -74,18 +75,20 @@ pub struct Preferences {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Slot {
     /// The bookie.
-    Requested {
-        bookie: BookieId,
-        refusals: Vec<(BookieId, Refusal)>,
-    },
-    Received(EntrySlice),
+    Requested { bookie: BookieId, refusals: Vec<(BookieId, Refusal)> },
+    /// The entry, and those that have arrived with it.
+    Received(RunSlice),
     /// All bookies of the write set have refused.
     Unreadable(Vec<(BookieId, Refusal)>),
-    /// The entry does not belong to the replica that is read.
+    /// The entry is delivered with an earlier one, or does not belong to the replica that is read.
     Skipped,
 }
 
 impl Slot {
+    const fn is_requested(&self) -> bool {
+        matches!(self, Self::Requested { .. })
+    }
+
     fn bytes(&self) -> usize {
         match self {
             Self::Received(copy) => copy.encoded_bytes(),
@@ -94,19 +97,43 @@ impl Slot {
     }
 }
 
+/// The size of the largest among the latest entries.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct RecentSizes {
+    /// The largest size in the previous period.
+    previous: Option<usize>,
+    current: Option<usize>,
+    /// The number of entries in the current period.
+    count: usize,
+}
+
+impl RecentSizes {
+    fn note(&mut self, entries: &RunSlice) {
+        if self.count >= SIZE_MEMORY_ENTRIES {
+            *self = Self { previous: self.current, ..Self::default() };
+        }
+        self.current = self.current.max(Some(entries.encoded_bytes().div_ceil(entries.count())));
+        self.count += entries.count();
+    }
+
+    fn largest(&self) -> Option<usize> {
+        self.previous.max(self.current)
+    }
+}
+
 /// An action that the reader's caller must execute.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ReaderAction {
-    /// Read an entry from a bookie, and call [`Reader::on_copy`], [`Reader::on_refused`] or
-    /// [`Reader::on_unresponsive`].
+    /// Read entries from a bookie, and call [`Reader::on_copy`], [`Reader::on_refused`] or
+    /// [`Reader::on_unresponsive`] for all of them.
     Read {
         /// The bookie.
         bookie: BookieId,
-        /// The entry.
-        entry: EntryId,
+        /// The entries.
+        entries: Range<EntryId>,
     },
-    /// Deliver an entry to the user.
-    Deliver(EntrySlice),
+    /// Deliver entries to the user.
+    Deliver(RunSlice),
     /// All entries are delivered. This is the last action.
     Done,
     /// An entry cannot be read. This is the last action.
@@ -148,7 +175,7 @@ impl Reader {
             window: VecDeque::new(),
             unresponsive,
             near,
-            largest_bytes: None,
+            sizes: RecentSizes::default(),
             held_bytes: 0,
             window_bytes: window_bytes.unwrap_or(WINDOW_BYTES_MAX),
             ended: false,
@@ -158,23 +185,23 @@ impl Reader {
         reader
     }
 
-    /// Handles an entry that was read from any bookie and verified.
-    pub fn on_copy(&mut self, entry: EntrySlice) {
-        let Some(index) = self.index_of(entry.id()) else { return };
-        if !matches!(self.window[index], Slot::Requested { .. }) {
-            return;
+    /// Handles entries that were read from any bookie and verified.
+    pub fn on_copy(&mut self, entries: RunSlice) {
+        let mut rest = Some(entries);
+        while let Some(entries) = rest {
+            // The entries are taken in parts, because some may have arrived before, or are not requested anymore.
+            let is_requested =
+                |id| self.index_of(id).is_some_and(|it| self.window[it].is_requested());
+            let is_wanted = is_requested(entries.ids().start);
+            let other = EntryId::each(entries.ids()).find(|id| is_requested(*id) != is_wanted);
+            let end = other.unwrap_or_else(|| entries.ids().end);
+            let part;
+            (part, rest) = entries.split_at(end);
+            if let Some(index) = self.index_of(part.ids().start).filter(|_| is_wanted) {
+                self.receive(index, part);
+                self.advance();
+            }
         }
-        let bytes = entry.encoded_bytes();
-        self.largest_bytes = self.largest_bytes.max(Some(bytes));
-        if self.held_bytes + bytes > self.window_bytes && index > 0 {
-            // The entries are larger than expected. Drop this one and the following ones, and
-            // request them again when there is room.
-            self.drop_from(index);
-        } else {
-            self.held_bytes += bytes;
-            self.window[index] = Slot::Received(entry);
-        }
-        self.advance();
     }
 
     /// Handles a bookie's refusal to return an entry.
@@ -185,7 +212,7 @@ impl Reader {
         {
             let mut refusals = mem::take(refusals);
             refusals.push((bookie, refusal));
-            self.window[index] = self.request(entry, refusals);
+            self.window[index] = self.request(entry..entry.next(), refusals);
             self.advance();
         }
     }
@@ -201,8 +228,7 @@ impl Reader {
     /// Signals that all outstanding requests were cancelled. The missing entries are requested again, with a
     /// window based on the entry sizes seen so far.
     pub fn on_requests_cancelled(&mut self) {
-        let is_requested = |slot: &Slot| matches!(slot, Slot::Requested { .. });
-        if let Some(first) = self.window.iter().position(is_requested) {
+        if let Some(first) = self.window.iter().position(Slot::is_requested) {
             self.actions.retain(|action| !matches!(action, ReaderAction::Read { .. }));
             self.drop_from(first);
             self.advance();
@@ -218,6 +244,21 @@ impl Reader {
     fn index_of(&self, entry: EntryId) -> Option<usize> {
         let index = usize::try_from(entry.get().checked_sub(self.lowest.get())?).ok()?;
         (index < self.window.len()).then_some(index)
+    }
+
+    /// Puts requested entries into the window, at the index of the first one.
+    fn receive(&mut self, index: usize, entries: RunSlice) {
+        self.sizes.note(&entries);
+        if self.held_bytes + entries.encoded_bytes() > self.window_bytes && index > 0 {
+            // The entries are larger than expected. Drop these and the following ones, and
+            // request them again when there is room.
+            return self.drop_from(index);
+        }
+        self.held_bytes += entries.encoded_bytes();
+        self.window
+            .range_mut(index + 1..index + entries.count())
+            .for_each(|it| *it = Slot::Skipped);
+        self.window[index] = Slot::Received(entries);
     }
 
     /// Drops all slots from an index on.
@@ -236,8 +277,7 @@ impl Reader {
     }
 
     fn step(&mut self) {
-        let has_response = |slot: &mut Slot| !matches!(slot, Slot::Requested { .. });
-        while let Some(lowest) = self.window.pop_front_if(has_response) {
+        while let Some(lowest) = self.window.pop_front_if(|slot| !slot.is_requested()) {
             self.held_bytes -= lowest.bytes();
             match lowest {
                 Slot::Received(copy) => self.actions.push_back(ReaderAction::Deliver(copy)),
@@ -252,26 +292,43 @@ impl Reader {
             }
             self.lowest = self.lowest.next();
         }
-        let largest_bytes = self.largest_bytes.unwrap_or_else(|| self.guess_entry_bytes());
+        let largest_bytes = self.sizes.largest().unwrap_or_else(|| self.guess_entry_bytes());
         let window_entries = (self.window_bytes / largest_bytes).clamp(1, WINDOW_ENTRIES_MAX);
         // Request many entries at a time, once a quarter of the window is free: a request for each
         // single entry would be expensive.
-        if self.window.len() <= window_entries * 3 / 4 {
-            let mut next = EntryId::new(self.lowest.get() + self.window.len() as u64);
-            while self.window.len() < window_entries && next <= self.last && !self.ended {
-                let slot = if self.is_skipped(next) {
-                    Slot::Skipped
-                } else {
-                    self.request(next, Vec::new())
-                };
-                self.window.push_back(slot);
-                next = next.next();
-            }
+        if self.window.len() <= window_entries * 3 / 4 && !self.ended {
+            self.fill_window(window_entries);
         }
         if self.window.is_empty() && !self.ended {
             self.ended = true;
             self.actions.push_back(ReaderAction::Done);
         }
+    }
+
+    fn fill_window(&mut self, entries: usize) {
+        let [mut next, full] = [self.window.len(), entries]
+            .map(|count| EntryId::new(self.lowest.get().saturating_add(count as u64)));
+        let end = full.min(self.last.next());
+        while next < end {
+            let ids = next..self.end_of_request(next).min(end);
+            let slot = match self.is_skipped(next) {
+                true => Slot::Skipped,
+                false => self.request(ids.clone(), Vec::new()),
+            };
+            next = ids.end;
+            self.window.extend(EntryId::each(ids).map(|_| slot.clone()));
+        }
+    }
+
+    /// Returns the end of the entries from this one on that are requested from the same bookies.
+    fn end_of_request(&self, first: EntryId) -> EntryId {
+        let has_holes = self.replica.as_ref().is_some_and(|(_, lost)| !lost.is_empty());
+        if has_holes || self.metadata.replication.is_striped() {
+            return first.next();
+        }
+        let turn = self.turn_entries();
+        let end_of_turn = EntryId::new((first.get() - first.get() % turn).saturating_add(turn));
+        self.metadata.next_fragment_after(first).map_or(end_of_turn, |next| next.min(end_of_turn))
     }
 
     fn is_skipped(&self, entry: EntryId) -> bool {
@@ -289,8 +346,9 @@ impl Reader {
         average.max(CLOSED_ENTRY_BYTES_MIN)
     }
 
-    /// Requests an entry from the next bookie of its write set.
-    fn request(&mut self, entry: EntryId, refusals: Vec<(BookieId, Refusal)>) -> Slot {
+    /// Requests entries from the next bookie of their write set.
+    fn request(&mut self, ids: Range<EntryId>, refusals: Vec<(BookieId, Refusal)>) -> Slot {
+        let entry = ids.start;
         let ensemble = &self.metadata.fragment_of(entry).ensemble;
         let preferred = self.preferred_place(entry);
         let wrapped = |place: usize| if place < preferred { ensemble.len() } else { 0 };
@@ -304,7 +362,7 @@ impl Reader {
         });
         match next.map(|(_, bookie)| bookie) {
             Some(bookie) => {
-                self.actions.push_back(ReaderAction::Read { bookie, entry });
+                self.actions.push_back(ReaderAction::Read { bookie, entries: ids });
                 Slot::Requested { bookie, refusals }
             }
             None => Slot::Unreadable(refusals),
@@ -314,9 +372,14 @@ impl Reader {
     /// Returns the place that should return an entry, if it is in the entry's write set; otherwise
     /// the next place takes its turn. The places take turns to spread the load.
     fn preferred_place(&self, entry: EntryId) -> usize {
-        let entries = self.largest_bytes.map_or(1, |bytes| BOOKIE_RUN_BYTES / bytes);
-        let turn = entry.get() / entries.clamp(1, BOOKIE_RUN_ENTRIES_MAX) as u64;
+        let turn = entry.get() / self.turn_entries();
         // The remainder is below the ensemble's size, so it fits.
         usize::try_from(turn % self.metadata.replication.ensemble() as u64).unwrap_or(0)
+    }
+
+    /// Returns how many consecutive entries are requested from one place.
+    fn turn_entries(&self) -> u64 {
+        let entries = self.sizes.largest().map_or(1, |bytes| BOOKIE_RUN_BYTES / bytes);
+        entries.clamp(1, BOOKIE_RUN_ENTRIES_MAX) as u64
     }
 }

@@ -3,15 +3,16 @@
 //!
 //! The ledger is divided into E *stripes*. Stripe r consists of the entries whose write set starts at place
 //! r. One bookie of that write set pushes the stripe, preferably not the first: the others also store the
-//! next entry, and so learn sooner that this one is confirmed.
+//! next entry, and so learn sooner that this one is confirmed. If E = Qw, the ledger may be a single stripe instead, so
+//! that its runs are pushed whole.
 //!
-//! Every bookie reports its last add confirmed. The highest value applies to all stripes.
+//! Every bookie that pushes reports its last add confirmed. The highest value applies to all stripes.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 
 use crate::reader::UnreadableEntry;
-use crate::{BookieId, Entry, EntryId, LedgerMetadata, LedgerState, Refusal};
+use crate::{BookieId, EntryId, LedgerMetadata, LedgerState, Refusal, RunSlice};
 
 pub use actions::{TailAction, TailError};
 
@@ -54,7 +55,7 @@ struct Stripe {
     /// The next entry to receive.
     next: EntryId,
     /// The received entries that are not delivered yet.
-    held: VecDeque<Entry>,
+    held: VecDeque<RunSlice>,
     source: StripeSource,
     /// The bookies that have failed to push the next entry since the last backoff.
     tried: BTreeSet<BookieId>,
@@ -83,14 +84,22 @@ enum StripeSource {
 
 impl Tail {
     /// Starts following a ledger at entry `from`, which need not exist yet. If the ledger is closed and ends
-    /// before that entry, the tail finishes immediately.
-    pub fn new(metadata: LedgerMetadata, from: EntryId) -> Self {
-        Self::with_near(metadata, from, Vec::new())
-    }
-
-    /// Like [`new`](Self::new), but prefers the bookies in `near`.
-    pub fn with_near(metadata: LedgerMetadata, from: EntryId, near: Vec<BookieId>) -> Self {
-        let stripes = metadata.replication.ensemble() as u64;
+    /// before that entry, the tail finishes immediately. Bookies in `near` are preferred.
+    ///
+    /// # Panics
+    /// Unless there are E stripes, or one and E = Qw.
+    pub fn new(
+        metadata: LedgerMetadata,
+        from: EntryId,
+        stripes: usize,
+        near: Vec<BookieId>,
+    ) -> Self {
+        let replication = metadata.replication;
+        assert!(
+            stripes == replication.ensemble() || (stripes == 1 && !replication.is_striped()),
+            "no bookie would have all entries of a stripe"
+        );
+        let stripes = stripes as u64;
         let new_stripe = |stripe: u64| Stripe {
             // The stripe's lowest entry that is not below `from`.
             next: EntryId::new(
@@ -120,18 +129,18 @@ impl Tail {
         tail
     }
 
-    /// Handles a verified entry that a stream has pushed.
-    pub fn on_entry(&mut self, stream: StreamId, entry: Entry) {
+    /// Handles verified entries that a stream has pushed.
+    pub fn on_entries(&mut self, stream: StreamId, entries: RunSlice) {
         let Some((stripe, bookie)) = self.source_of(stream) else { return };
-        if entry.id() != self.stripes[stripe].next {
-            return self.on_failed(stream, &format!("pushed entry {} out of order", entry.id()));
+        let (ids, stripes) = (entries.ids(), self.stripes.len() as u64);
+        if ids.start != self.stripes[stripe].next || (stripes > 1 && entries.count() > 1) {
+            return self.on_failed(stream, &format!("pushed entry {} out of order", ids.start));
         }
         self.unresponsive.remove(&bookie);
-        self.note_confirmed(entry.header().last_add_confirmed);
-        let stripes = self.stripes.len() as u64;
+        self.note_confirmed(entries.run().last_add_confirmed());
         let Stripe { next, held, tried, refusals, overdue, .. } = &mut self.stripes[stripe];
-        *next = EntryId::new(next.get().saturating_add(stripes));
-        held.push_back(entry);
+        *next = EntryId::new(ids.end.get().saturating_add(stripes - 1));
+        held.push_back(entries);
         tried.clear();
         refusals.clear();
         *overdue = false;
@@ -277,18 +286,30 @@ impl Tail {
         (is_confirmed && !self.ended).then_some(self.next)
     }
 
-    /// Returns the bookies of which one must report its last add confirmed, because only near bookies push. These may
-    /// lag unnoticed while the writer continues without them.
+    /// Returns the bookies of which one must report its last add confirmed, because only near bookies push, or a
+    /// single one. These may lag unnoticed while the writer continues without them.
     pub fn witnesses(&self) -> Vec<BookieId> {
-        let is_far = |stripe: &Stripe| matches!(stripe.source, StripeSource::Stream { bookie, .. } if !self.near.contains(&bookie));
-        if self.near.is_empty()
-            || self.metadata.entry_count().is_some()
-            || self.stripes.iter().any(is_far)
-        {
+        let is_suspect = |bookie: &BookieId| match &self.stripes[..] {
+            _ if self.is_pushed_from_near() => self.near.contains(bookie),
+            [Stripe { source: StripeSource::Stream { bookie: only, .. }, .. }] => bookie == only,
+            _ => true,
+        };
+        if self.metadata.entry_count().is_some() {
             return Vec::new();
         }
         let ensemble = self.metadata.last_fragment().ensemble.iter();
-        ensemble.filter(|bookie| !self.near.contains(bookie)).copied().collect()
+        let mut others: Vec<_> = ensemble.filter(|bookie| !is_suspect(bookie)).copied().collect();
+        others.sort_by_key(|bookie| self.unresponsive.contains(bookie));
+        others
+    }
+
+    /// Returns whether only near bookies push, although the ensemble has others.
+    pub fn is_pushed_from_near(&self) -> bool {
+        let is_far = |bookie: &BookieId| !self.near.contains(bookie);
+        let has_far_source = |stripe: &Stripe| matches!(&stripe.source, StripeSource::Stream { bookie, .. } if is_far(bookie));
+        !self.near.is_empty()
+            && !self.stripes.iter().any(has_far_source)
+            && self.metadata.last_fragment().ensemble.iter().any(is_far)
     }
 
     /// Returns the stripe of an entry.
@@ -316,11 +337,15 @@ impl Tail {
 
     /// Delivers the received entries in order, as far as they are confirmed.
     fn deliver(&mut self) {
-        while self.confirmed >= Some(self.next) {
+        let confirmed_end = EntryId::after(self.confirmed);
+        while self.next < confirmed_end {
             let stripe = self.stripe_of(self.next);
-            let Some(entry) = self.stripes[stripe].held.pop_front() else { return };
-            self.actions.push_back(TailAction::Deliver(entry));
-            self.next = self.next.next();
+            let held = &mut self.stripes[stripe].held;
+            let Some(entries) = held.pop_front() else { return };
+            let (entries, unconfirmed) = entries.split_at(confirmed_end);
+            unconfirmed.into_iter().for_each(|rest| held.push_front(rest));
+            self.next = entries.ids().end;
+            self.actions.push_back(TailAction::Deliver(entries));
         }
         if self.is_beyond_end(self.next) {
             self.end(TailAction::Done);
@@ -349,9 +374,14 @@ impl Tail {
         let from = self.stripes[stripe].next;
         let tried = &self.stripes[stripe].tried;
         // The first bookie of the write set does not store the next entry, so it is the last one to
-        // learn that this entry is confirmed.
-        let informed_last = self.write_set(from).next();
-        let untried = self.write_set(from).filter(|bookie| !tried.contains(bookie));
+        // learn that this entry is confirmed. Single stripes are spread over the bookies by their ledger's id.
+        let (ensemble, replication) =
+            (&self.metadata.fragment_of(from).ensemble, self.metadata.replication);
+        let is_single = self.stripes.len() == 1;
+        let rotation = if is_single { self.metadata.ledger.get() } else { from.get() };
+        let mut write_set = replication.write_set(rotation).map(|place| ensemble[place]).peekable();
+        let informed_last = write_set.peek().copied().filter(|_| !is_single);
+        let untried = write_set.filter(|bookie| !tried.contains(bookie));
         let best = untried.min_by_key(|bookie| {
             let is_far = !self.near.contains(bookie);
             (self.unresponsive.contains(bookie), is_far, Some(*bookie) == informed_last)
@@ -432,9 +462,7 @@ impl Tail {
 
     /// Returns the last entry of an entry's fragment, if the fragment has an end.
     fn end_of_fragment(&self, entry: EntryId) -> Option<EntryId> {
-        let fragments = &self.metadata.fragments;
-        let after = fragments.partition_point(|fragment| fragment.first <= entry);
-        let before_next = fragments.get(after).and_then(|next| next.first.previous());
+        let before_next = self.metadata.next_fragment_after(entry).and_then(EntryId::previous);
         match self.metadata.state {
             LedgerState::Closed { last: Some(last), .. } => {
                 Some(before_next.map_or(last, |end| end.min(last)))

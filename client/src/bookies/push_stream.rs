@@ -1,12 +1,16 @@
 //! A stream on which one bookie pushes one stripe of a ledger to a tail.
 
-use inkfast_protocol::messages::{Missing, OpenTail, decode_number, encode_number, kind};
+use bytes::Bytes;
+use inkfast_protocol::messages::{
+    Missing, OpenTail, decode_number, decode_run, encode_number, kind,
+};
 use inkfast_protocol::tail::StreamId;
-use inkfast_protocol::{BookieId, Entry, EntryId, Refusal};
+use inkfast_protocol::{BookieId, EntryId, LedgerId, Refusal, Run, RunSlice};
 use inkfast_wire::{Frame, FrameReceiver, FrameSender};
 use tokio::sync::{mpsc, watch};
 
 use super::connections::{Connections, refusal, unreachable};
+use super::read_stream::slice_of;
 
 /// The most events that are returned together.
 const EVENTS_MAX: usize = 64;
@@ -26,8 +30,8 @@ pub(crate) struct PushEvents {
 }
 
 pub(crate) enum PushEvent {
-    /// The stripe's next entry. Its checksum holds.
-    Entry(Entry),
+    /// The stripe's next entries. Their checksum holds.
+    Entries(RunSlice),
     /// Every entry up to this one is confirmed.
     Confirmed(EntryId),
     /// The bookie has no intact replica of the stripe's next entry.
@@ -67,7 +71,7 @@ async fn follow(
     let open = Frame::message(kind::OPEN_TAIL, &request);
     connections.within(deadline, async { sender.send(&open).await.map_err(unreachable) }).await?;
     let mut sent_credit = request.credit;
-    let mut stripe = StripeDecoder::new(&request);
+    let mut stripe = StripeDecoder::new(&request)?;
     loop {
         tokio::select! {
             frame = receiver.next() => {
@@ -99,14 +103,14 @@ async fn send_credit(sender: &mut FrameSender, bytes: u64) -> Result<(), Refusal
 
 /// Decodes the frames of a stripe, whose entries must come in order and without a gap.
 struct StripeDecoder {
-    ledger: u64,
+    ledger: LedgerId,
     next: u64,
     stripes: u64,
 }
 
 impl StripeDecoder {
-    fn new(request: &OpenTail) -> Self {
-        Self { ledger: request.ledger, next: request.from, stripes: request.stripes.into() }
+    fn new(request: &OpenTail) -> Result<Self, Refusal> {
+        Ok(Self { ledger: request.parse()?, next: request.from, stripes: request.stripes.into() })
     }
 
     /// Decodes a frame and all frames that have arrived behind it.
@@ -133,19 +137,10 @@ impl StripeDecoder {
 
     fn decode(&mut self, frame: &Frame) -> Result<PushEvent, Refusal> {
         match frame.kind {
-            kind::ENTRY => {
-                let corrupt = match Entry::decode(frame.body.clone()) {
-                    Ok(entry) if entry.header().ledger.get() == self.ledger => {
-                        self.expect(entry.id())?;
-                        return Ok(PushEvent::Entry(entry));
-                    }
-                    Ok(_) => "the entry belongs to another ledger".to_owned(),
-                    Err(error) => error.to_string(),
-                };
-                // Its id cannot be trusted. By the order of the stripe it is the next entry.
-                let entry = EntryId::new(self.next);
-                self.expect(entry)?;
-                Ok(PushEvent::Missing(entry, Refusal::Corrupt(corrupt)))
+            kind::ENTRY => Ok(self.decode_entries(1, frame.body.clone())),
+            kind::RUN => {
+                let (count, run) = decode_run(&frame.body).ok_or_else(|| refusal(frame))?;
+                Ok(self.decode_entries(count as u64, run))
             }
             kind::CONFIRMED => match decode_number(&frame.body).map(EntryId::new) {
                 Some(confirmed) if confirmed <= EntryId::MAX => Ok(PushEvent::Confirmed(confirmed)),
@@ -157,6 +152,16 @@ impl StripeDecoder {
                 Ok(PushEvent::Missing(EntryId::new(entry), Refusal::from_message(refused)))
             }
             _ => Err(refusal(frame)),
+        }
+    }
+
+    /// Takes the next entries of the stripe from a run. If it lacks them, the first one counts as corrupt.
+    fn decode_entries(&mut self, count: u64, run: Bytes) -> PushEvent {
+        let [first, end] = [self.next, self.next.saturating_add(count)].map(EntryId::new);
+        self.next = self.next.saturating_add(count * self.stripes);
+        match slice_of(&Run::decode(run), self.ledger, first..end) {
+            Ok(entries) => PushEvent::Entries(entries),
+            Err(refusal) => PushEvent::Missing(first, refusal),
         }
     }
 
@@ -173,7 +178,7 @@ impl StripeDecoder {
 
 #[cfg(test)]
 mod tests {
-    use inkfast_protocol::{EntryHeader, LedgerId};
+    use inkfast_protocol::{Entry, EntryHeader};
 
     use super::*;
 
@@ -189,25 +194,20 @@ mod tests {
     }
 
     #[test]
-    fn a_corrupt_copy_is_missing() {
-        let request = OpenTail { ledger: 7, from: 2, to: None, stripes: 3, stripe: 2, credit: 0 };
-        let mut corrupt = entry_bytes(7, 2);
+    fn a_copy_that_is_corrupt_or_is_another_entry_is_missing() {
+        let request = OpenTail { ledger: 7, from: 2, stripes: 3, stripe: 2, ..OpenTail::default() };
+        let mut corrupt = entry_bytes(7, 5);
         corrupt[30] ^= 1;
-        for body in [corrupt, entry_bytes(8, 2)] {
-            let frame = Frame { kind: kind::ENTRY, body: body.into() };
-            let event = StripeDecoder::new(&request).decode(&frame);
+        let too_short = [&[2, 0], &entry_bytes(7, 5)[..]].concat();
+        let wrong = [corrupt, entry_bytes(8, 5), entry_bytes(7, 2)].map(|it| (kind::ENTRY, it));
+        for (kind, body) in wrong.into_iter().chain([(kind::RUN, too_short)]) {
+            let mut stripe = StripeDecoder::new(&request).unwrap();
+            let first = stripe.decode(&Frame { kind: kind::ENTRY, body: entry_bytes(7, 2).into() });
+            assert!(matches!(first, Ok(PushEvent::Entries(_))));
+            let event = stripe.decode(&Frame { kind, body: body.into() });
             let Ok(PushEvent::Missing(entry, refusal)) = event else { panic!("a wrong event") };
-            assert_eq!(entry, EntryId::new(2));
+            assert_eq!(entry, EntryId::new(5));
             assert!(matches!(refusal, Refusal::Corrupt(_)), "{refusal}");
         }
-    }
-
-    #[test]
-    fn an_entry_out_of_order_ends_the_stream() {
-        let request = OpenTail { ledger: 7, from: 2, to: None, stripes: 3, stripe: 2, credit: 0 };
-        let mut stripe = StripeDecoder::new(&request);
-        let frame = Frame { kind: kind::ENTRY, body: entry_bytes(7, 2).into() };
-        assert!(matches!(stripe.decode(&frame), Ok(PushEvent::Entry(_))));
-        assert!(stripe.decode(&frame).is_err());
     }
 }

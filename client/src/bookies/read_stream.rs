@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 use std::mem;
+use std::ops::Range;
 
 use bytes::Bytes;
-use inkfast_protocol::messages::{READ_ENTRIES_MAX, RUN_COUNT_BYTES, Read, kind};
-use inkfast_protocol::{BookieId, Entry, EntryId, EntrySlice, LedgerId, Refusal, Run};
+use inkfast_protocol::messages::{READ_ENTRIES_MAX, Read, decode_run, kind};
+use inkfast_protocol::{BookieId, Entry, EntryError, EntryId, LedgerId, Refusal, Run, RunSlice};
 use inkfast_wire::{Frame, FrameReceiver, FrameSender};
 use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant};
@@ -23,11 +24,12 @@ pub(crate) struct ReadStream {
     pub(crate) deadline: Duration,
 }
 
-/// The response to a request for one entry.
+/// A copy of one or more requested entries, or the refusal of one.
 pub(crate) struct ReadResponse {
     pub(crate) bookie: BookieId,
+    /// The first of them.
     pub(crate) entry: EntryId,
-    pub(crate) copy: Result<EntrySlice, Refusal>,
+    pub(crate) copy: Result<RunSlice, Refusal>,
     /// Whether the bookie did not respond. The refusal is then the client's.
     pub(crate) is_unresponsive: bool,
 }
@@ -166,23 +168,32 @@ fn split_run(
     ledger: LedgerId,
     body: &Bytes,
     outstanding: &mut VecDeque<EntryId>,
-    mut respond: impl FnMut(EntryId, Result<EntrySlice, Refusal>),
+    mut respond: impl FnMut(EntryId, Result<RunSlice, Refusal>),
 ) -> Result<(), Refusal> {
-    let count = body.first_chunk().map(|count| usize::from(u16::from_le_bytes(*count)));
-    let count = count.filter(|count| (1..=outstanding.len()).contains(count));
-    let count = count.ok_or_else(|| {
+    let decoded = decode_run(body).filter(|(count, _)| *count <= outstanding.len());
+    let (count, run) = decoded.ok_or_else(|| {
         Refusal::Unknown("the bookie sent entries that were not requested".to_owned())
     })?;
-    let run = Run::decode(body.slice(RUN_COUNT_BYTES..)).map_err(corrupt);
-    let mut parts = run.iter().filter(|run| run.ledger() == ledger).flat_map(Run::parts);
-    for entry in outstanding.drain(..count) {
-        let found = parts.find(|part| part.header().entry == entry).map(|part| part.to_slice());
-        let wrong = || {
-            run.as_ref().err().cloned().unwrap_or_else(|| corrupt("wrong ledger id or entry id"))
-        };
-        respond(entry, found.ok_or_else(wrong));
+    let run = Run::decode(run);
+    for ids in outstanding.make_contiguous()[..count].chunk_by(|one, next| one.next() == *next) {
+        match slice_of(&run, ledger, ids[0]..ids[ids.len() - 1].next()) {
+            Ok(entries) => respond(ids[0], Ok(entries)),
+            Err(refusal) => ids.iter().for_each(|id| respond(*id, Err(refusal.clone()))),
+        }
     }
+    outstanding.drain(..count);
     Ok(())
+}
+
+/// Returns the expected entries of a run that was received, or why that is corrupt.
+pub(super) fn slice_of(
+    run: &Result<Run, EntryError>,
+    ledger: LedgerId,
+    ids: Range<EntryId>,
+) -> Result<RunSlice, Refusal> {
+    let run = run.as_ref().map_err(corrupt)?;
+    let entries = run.slice(ids).filter(|_| run.ledger() == ledger);
+    entries.ok_or_else(|| corrupt("wrong ledger id or entry id"))
 }
 
 fn corrupt(why: impl ToString) -> Refusal {
@@ -215,8 +226,9 @@ mod tests {
             let (mut outstanding, mut found) =
                 (ids.iter().copied().map(EntryId::new).collect(), Vec::new());
             let body = [&count.to_le_bytes(), run].concat().into();
-            let note = |_, copy: Result<EntrySlice, _>| {
-                found.push(copy.ok().map(|it| it.into_payload()[0]))
+            let note = |_, copy: Result<RunSlice, _>| match copy {
+                Ok(copy) => found.extend(copy.parts().map(|it| Some(it.payload()[0]))),
+                Err(_) => found.push(None),
             };
             split_run(ledger, &body, &mut outstanding, note)
                 .ok()
@@ -224,14 +236,15 @@ mod tests {
         };
         let bytes = run.bytes();
         assert_eq!(split(ledger, 2, bytes, &[11, 13, 14]), Some((vec![Some(11), Some(13)], 1)));
-        assert_eq!(split(ledger, 2, bytes, &[13, 14]), Some((vec![Some(13), None], 0)));
+        assert_eq!(split(ledger, 2, bytes, &[11, 12]), Some((vec![Some(11), Some(12)], 0)));
+        assert_eq!(split(ledger, 2, bytes, &[13, 14]), Some((vec![None, None], 0)));
         assert_eq!(split(other, 1, bytes, &[10]), Some((vec![None], 0)));
         assert_eq!(
             split(ledger, 1, &[&bytes[..bytes.len() - 1], &[0]].concat(), &[10]),
             Some((vec![None], 0))
         );
         assert_eq!([0, 2].map(|count| split(ledger, count, bytes, &[10])), [None, None]);
-        let slices = run.parts().map(|part| part.to_slice()).collect();
-        assert!(EntrySlice::into_entries(slices).eq(run.entries()));
+        let inner = run.slice(EntryId::new(11)..EntryId::new(13)).unwrap();
+        assert!(inner.entries().eq(run.entries().skip(1).take(2)));
     }
 }

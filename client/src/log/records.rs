@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::TryFutureExt;
 use inkfast_catalog::METASTORE_BACKOFF;
 use inkfast_protocol::log::{GAP, Segment, VersionedLog, check_name};
-use inkfast_protocol::{EntryId, EntrySlice, LedgerId, MetadataVersion};
+use inkfast_protocol::{EntryHeader, EntryId, LedgerId, MetadataVersion, RunPart, RunSlice};
 use tokio::time::sleep;
 
 use super::Log;
@@ -71,13 +71,13 @@ struct Scan {
 /// A segment that is being read.
 struct OpenedSegment {
     segment: Segment,
-    entries: Items<Vec<EntrySlice>>,
+    entries: Items<Vec<RunSlice>>,
 }
 
 /// How far a segment can be read.
 enum Readable {
     /// There are entries.
-    Entries(Items<Vec<EntrySlice>>),
+    Entries(Items<Vec<RunSlice>>),
     /// All records were read that the segment will ever have, up to this position.
     Ended(u64),
     /// There is nothing more to read at the moment.
@@ -133,12 +133,14 @@ impl Scan {
             };
             match entries.next().await {
                 Some(Ok(entries)) => {
-                    let record = |entry: EntrySlice| {
-                        let (position, time_ms) =
-                            (segment.first + entry.id().get(), entry.header().written_at_ms);
-                        Record::new(position, segment.epoch.get(), time_ms, entry.into_payload())
+                    let record = |part: RunPart<'_>| {
+                        let EntryHeader { entry, written_at_ms, .. } = *part.header();
+                        let position = segment.first + entry.get();
+                        Record::new(position, segment.epoch.get(), written_at_ms, part.payload())
                     };
-                    return Ok(Some(entries.into_iter().map(record).collect()));
+                    let mut records = Vec::with_capacity(entries.iter().map(RunSlice::count).sum());
+                    entries.iter().for_each(|run| records.extend(run.parts().map(record)));
+                    return Ok(Some(records));
                 }
                 // It was trimmed, or the log was deleted.
                 Some(Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_))) => {
@@ -303,10 +305,8 @@ async fn entries(
     let (count, is_closed) = reader.known_count();
     let last = EntryId::new(end.map_or(count, |end| count.min(end - segment.first))).previous();
     Ok(match last.filter(|last| last.get() >= from) {
-        _ if end.is_none() && !is_closed => {
-            Readable::Entries(reader.tail_batches(EntryId::new(from)))
-        }
-        Some(last) => Readable::Entries(reader.read_batches(EntryId::new(from)..=last)),
+        _ if end.is_none() && !is_closed => Readable::Entries(reader.tail_runs(EntryId::new(from))),
+        Some(last) => Readable::Entries(reader.read_runs(EntryId::new(from)..=last)),
         None if is_closed => Readable::Ended(segment.first + count),
         None => Readable::Nothing,
     })

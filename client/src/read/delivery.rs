@@ -1,7 +1,9 @@
 //! Passes entries from the reading task to the caller's stream.
 
+use std::iter;
+
 use futures::stream;
-use inkfast_protocol::{EntryId, EntrySlice};
+use inkfast_protocol::{Entry, EntryId, RunSlice};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -10,7 +12,10 @@ use crate::items::RESUME_DELAY;
 use crate::runtime::ClientRuntime;
 use crate::{Error, Items};
 
-type Batch = Result<Vec<EntrySlice>, Error>;
+/// So many entries are unpacked at once, which then stay in the CPU cache.
+const GROUP_ENTRIES: usize = 64;
+
+type Batch = Result<Vec<RunSlice>, Error>;
 
 /// Takes one batch at a time. The next one waits until the user has taken this one.
 pub(super) type Delivery = mpsc::Sender<Batch>;
@@ -21,7 +26,7 @@ pub(super) fn spawn<F: Future<Output = Result<(), Error>> + Send>(
     runtime: &ClientRuntime,
     first: EntryId,
     read: impl FnOnce(EntryId, Delivery) -> F + Clone + Send + 'static,
-) -> Items<Vec<EntrySlice>> {
+) -> Items<Vec<RunSlice>> {
     let running = start(runtime, first, false, read.clone());
     let state = (runtime.clone(), read, first, Some(running));
     let batches = stream::unfold(Some(state), async |state| {
@@ -35,13 +40,33 @@ pub(super) fn spawn<F: Future<Output = Result<(), Error>> + Send>(
         let state = match &batch {
             Err(error) => error.is_retryable().then_some((runtime, read, next, None)),
             Ok(entries) => {
-                let next = entries.last().map_or(next, |last| last.id().next());
+                let next = entries.last().map_or(next, |last| last.ids().end);
                 Some((runtime, read, next, Some((delivered, task))))
             }
         };
         Some((batch, state))
     });
-    Items::new(batches)
+    Items::new(batches).split(groups)
+}
+
+/// Divides a batch into groups of about [`GROUP_ENTRIES`].
+fn groups(batch: Vec<RunSlice>) -> impl Iterator<Item = Vec<RunSlice>> {
+    let mut runs = batch.into_iter();
+    iter::from_fn(move || {
+        let (mut group, mut count) = (Vec::new(), 0);
+        while count < GROUP_ENTRIES
+            && let Some(run) = runs.next()
+        {
+            count += run.count();
+            group.push(run);
+        }
+        (count > 0).then_some(group)
+    })
+}
+
+/// Encodes each entry separately.
+pub(super) fn unpack(groups: Items<Vec<RunSlice>>) -> Items<Entry> {
+    groups.split(|runs| Vec::from_iter(runs.iter().flat_map(RunSlice::entries)))
 }
 
 fn start<F: Future<Output = Result<(), Error>> + Send>(
@@ -69,15 +94,24 @@ fn start<F: Future<Output = Result<(), Error>> + Send>(
 
 #[cfg(test)]
 mod tests {
+    use inkfast_protocol::{EntryHeader, LedgerId};
     use tokio::task::yield_now;
 
     use super::*;
+
+    const HEADER: EntryHeader = EntryHeader {
+        ledger: LedgerId::new(1).unwrap(),
+        entry: EntryId::FIRST,
+        last_add_confirmed: None,
+        length: 0,
+        written_at_ms: 0,
+    };
 
     #[tokio::test]
     async fn an_error_waits_until_the_batch_before_it_is_taken() {
         let mut entries =
             spawn(&ClientRuntime::current(), EntryId::FIRST, |_, delivery: Delivery| async move {
-                delivery.send(Ok(Vec::new())).await.unwrap();
+                delivery.send(Ok(vec![Entry::encode(HEADER, b"").into()])).await.unwrap();
                 Err(Error::Closed("the reader".to_owned()))
             });
         yield_now().await;

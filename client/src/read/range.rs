@@ -6,7 +6,7 @@ use std::ops::{Bound, Range, RangeBounds, RangeInclusive};
 use std::time::Duration;
 
 use inkfast_protocol::reader::{Preferences, Reader, ReaderAction};
-use inkfast_protocol::{BookieId, Entry, EntryId, EntrySlice, LedgerId, Versioned};
+use inkfast_protocol::{BookieId, Entry, EntryId, LedgerId, RunSlice, Versioned};
 use inkfast_wire::Backoff;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
@@ -21,7 +21,7 @@ use crate::{Error, Items};
 
 /// How many requests may wait for one stream: as many as the protocol's reader has entries under
 /// way.
-const REQUESTS_MAX: usize = 16_384;
+const REQUESTS_MAX: usize = 32_768;
 /// How many batches of responses may wait for the driver. Then the streams stop reading from their
 /// bookies.
 const RESPONSES_MAX: usize = 16;
@@ -46,14 +46,11 @@ impl LedgerReader {
     /// While too many bookies or the metastore are unreachable, the read is retried until no new entry has
     /// arrived for [`Deadlines::quorum`](crate::Deadlines::quorum) (30 s by default).
     pub fn read(&self, entries: impl RangeBounds<EntryId>) -> Items<Entry> {
-        self.read_batches(entries).split(EntrySlice::into_entries)
+        delivery::unpack(self.read_runs(entries))
     }
 
     /// Like [`read`](Self::read), without a copy of each entry.
-    pub(crate) fn read_batches(
-        &self,
-        entries: impl RangeBounds<EntryId>,
-    ) -> Items<Vec<EntrySlice>> {
+    pub(crate) fn read_runs(&self, entries: impl RangeBounds<EntryId>) -> Items<Vec<RunSlice>> {
         let number = |bound: Bound<&EntryId>| bound.map(|entry| entry.get());
         let first = match bounds(number(entries.start_bound()), number(entries.end_bound())) {
             Ok((first, _)) => first.map_or(EntryId::FIRST, EntryId::new),
@@ -224,10 +221,10 @@ impl<'a> RangeDriver<'a> {
             let mut requests = BTreeMap::<_, Vec<_>>::new();
             while let Some(action) = reader.next_action() {
                 match action {
-                    ReaderAction::Read { bookie, entry } => {
-                        requests.entry(bookie).or_default().push(entry);
+                    ReaderAction::Read { bookie, entries } => {
+                        requests.entry(bookie).or_default().extend(EntryId::each(entries));
                     }
-                    ReaderAction::Deliver(entry) => ready.push(entry),
+                    ReaderAction::Deliver(entries) => ready.push(entries),
                     ReaderAction::Done => ended = Some(Ok(())),
                     ReaderAction::Fail(lost) => {
                         ended = Some(Err(Error::Unreadable { ledger, lost }));
@@ -256,7 +253,7 @@ impl<'a> RangeDriver<'a> {
                 if let Some(first) = responses.first() {
                     let copies =
                         responses.iter().filter_map(|response| response.copy.as_ref().ok());
-                    self.connections.on_read(first.bookie, copies.map(EntrySlice::encoded_bytes));
+                    self.connections.on_read(first.bookie, copies.map(RunSlice::encoded_bytes));
                 }
                 responses.into_iter().for_each(|response| on_response(&mut reader, response));
             }
@@ -289,7 +286,7 @@ impl<'a> RangeDriver<'a> {
     /// Answers are received meanwhile. If they stayed in the connection, they would fill its flow
     /// control window, which other readers share. After too many bytes the requests are cancelled,
     /// and made again later.
-    async fn deliver(&mut self, entries: Vec<EntrySlice>, delivery: &Delivery) {
+    async fn deliver(&mut self, entries: Vec<RunSlice>, delivery: &Delivery) {
         let mut untaken_bytes = 0;
         loop {
             tokio::select! {
@@ -302,7 +299,7 @@ impl<'a> RangeDriver<'a> {
                 }
                 Some(responses) = self.responses.recv() => {
                     let copies = responses.iter().flat_map(|response| &response.copy);
-                    untaken_bytes += copies.map(EntrySlice::encoded_bytes).sum::<usize>();
+                    untaken_bytes += copies.map(RunSlice::encoded_bytes).sum::<usize>();
                     self.received.push(responses);
                     if untaken_bytes > UNTAKEN_BYTES_MAX {
                         self.cancel_requests();
@@ -435,6 +432,6 @@ mod tests {
         driver.request(test_bookie::BOOKIE, vec![EntryId::FIRST]);
         let responses = timeout(Duration::from_secs(30), driver.responses.recv()).await;
         let responses = responses.expect("the entry is requested").unwrap();
-        assert_eq!(responses[0].copy.as_ref().unwrap().id(), EntryId::FIRST);
+        assert_eq!(responses[0].copy.as_ref().unwrap().ids().start, EntryId::FIRST);
     }
 }

@@ -8,7 +8,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::OpenTail;
 use inkfast_protocol::tail::{Tail, TailAction, TailError};
-use inkfast_protocol::{BookieId, Entry, EntryId, EntrySlice, LedgerId, MetadataVersion};
+use inkfast_protocol::{BookieId, Entry, EntryId, LedgerId, MetadataVersion, RunSlice};
 use inkfast_wire::Backoff;
 use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant, sleep_until};
@@ -53,8 +53,8 @@ impl LedgerReader {
     /// confirmed, it waits, even if all bookies and the metastore are unreachable.
     ///
     /// The bookies push the entries. If one fails, is slow or is missing an entry, another takes over. The
-    /// stream buffers at most 4 MiB, or 64 KiB per bookie of the ensemble if that is more, plus one entry per
-    /// bookie.
+    /// stream buffers at most 4 MiB, or 64 KiB per bookie of the ensemble if that is more, plus one entry or
+    /// run per bookie.
     ///
     /// ```
     /// use futures::TryStreamExt;
@@ -78,11 +78,11 @@ impl LedgerReader {
     /// # }
     /// ```
     pub fn tail(&self, from: EntryId) -> Items<Entry> {
-        self.tail_batches(from).split(EntrySlice::into_entries)
+        delivery::unpack(self.tail_runs(from))
     }
 
-    /// Like [`tail`](Self::tail), in the batches of a range read.
-    pub(crate) fn tail_batches(&self, from: EntryId) -> Items<Vec<EntrySlice>> {
+    /// Like [`tail`](Self::tail), without a copy of each entry.
+    pub(crate) fn tail_runs(&self, from: EntryId) -> Items<Vec<RunSlice>> {
         let reader = self.clone();
         delivery::spawn(self.connections.runtime(), from, move |from, delivery| async move {
             let has_losses = || !reader.metadata().lost_entries().is_empty();
@@ -119,7 +119,7 @@ struct TailDriver {
     /// Whether the metastore is being asked to confirm a bookie's denial.
     is_confirming_denial: bool,
     /// Entries that the user has not taken yet.
-    ready: VecDeque<Entry>,
+    ready: VecDeque<RunSlice>,
     retry_at: Option<Instant>,
     backoff: Backoff,
     awaited: Option<Awaited>,
@@ -157,13 +157,19 @@ impl TailDriver {
         let near = reader.connections.registry().near(&metadata);
         let (event, events) = mpsc::channel(EVENTS_MAX);
         let lateness = reader.connections.deadlines().read;
-        let stripes = (0..metadata.replication.ensemble()).map(|_| Stripe::new(lateness));
+        let replication = metadata.replication;
+        // A single stripe has one witness, so it needs a writer that cannot continue without both bookies.
+        let is_single =
+            !replication.is_striped() && replication.write_quorum() <= replication.ack_quorum() + 1;
+        let count = if is_single { 1 } else { replication.ensemble() };
+        let tail = Tail::new(metadata, from, count, near);
+        let stripes = (0..count).map(|_| Stripe::new(lateness));
         Self {
             metadata_watch: MetadataWatch::start(reader.catalog.clone(), ledger, version),
             stripes: stripes.collect(),
             near_at: Instant::now() + NEAR_INTERVAL,
             witness: Witness::default(),
-            tail: Tail::with_near(metadata, from, near),
+            tail,
             reader,
             ledger,
             version,
@@ -233,12 +239,13 @@ impl TailDriver {
                         stripes: number(self.stripes.len()),
                         stripe: number(stripe),
                         credit: 0,
+                        accepts_runs: true,
                     };
                     self.open_stream(stripe, PushStream { id: stream, bookie, request });
                 }
-                TailAction::Deliver(entry) => {
-                    self.reader.note_confirmed(Some(entry.id()));
-                    self.ready.push_back(entry);
+                TailAction::Deliver(entries) => {
+                    self.reader.note_confirmed(entries.ids().end.previous());
+                    self.ready.push_back(entries);
                 }
                 TailAction::ReadMetadata => {
                     self.is_reading_metadata = true;
@@ -289,7 +296,7 @@ impl TailDriver {
         }
         if let Some((_, bookie)) = self.tail.source_of(stream) {
             let entries = events.iter().filter_map(|event| match event {
-                PushEvent::Entry(entry) => Some(entry.bytes().len()),
+                PushEvent::Entries(entries) => Some(entries.encoded_bytes()),
                 _ => None,
             });
             self.reader.connections.on_read(bookie, entries);
@@ -297,13 +304,13 @@ impl TailDriver {
         for event in events {
             // Events of a stream that was replaced do not count.
             let Some((stripe, bookie)) = self.tail.source_of(stream) else { return };
-            if matches!(event, PushEvent::Entry(_) | PushEvent::Confirmed(_)) {
+            if matches!(event, PushEvent::Entries(_) | PushEvent::Confirmed(_)) {
                 self.quiet_since = Instant::now();
             }
             match event {
-                PushEvent::Entry(entry) => {
-                    self.stripes[stripe].on_pushed(as_credit(entry.bytes().len()));
-                    self.tail.on_entry(stream, entry);
+                PushEvent::Entries(entries) => {
+                    self.stripes[stripe].on_pushed(credit_of(&entries));
+                    self.tail.on_entries(stream, entries);
                 }
                 PushEvent::Confirmed(confirmed) => self.tail.on_confirmed(confirmed),
                 PushEvent::Missing(entry, refusal) => {
@@ -443,18 +450,17 @@ impl TailDriver {
         self.awaited = entry.map(|entry| {
             let stripe = self.tail.stripe_of(entry);
             // A near bookie was not chosen for its speed.
-            let most = if self.witness.is_needed() { HEDGING_DELAY } else { Duration::MAX };
+            let most = if self.tail.is_pushed_from_near() { HEDGING_DELAY } else { Duration::MAX };
             let late_at = now + self.stripes[stripe].lateness().min(most);
             Awaited { entry, stripe, since: now, late_at, overdue_at: now + OVERDUE }
         });
     }
 
     /// Takes the next batch for the user, and lets the bookies push as much again.
-    fn take_batch(&mut self) -> Vec<EntrySlice> {
+    fn take_batch(&mut self) -> Vec<RunSlice> {
         let batch = next_batch(&mut self.ready);
-        for entry in &batch {
-            self.stripes[self.tail.stripe_of(entry.id())]
-                .on_taken(as_credit(entry.encoded_bytes()));
+        for entries in &batch {
+            self.stripes[self.tail.stripe_of(entries.ids().start)].on_taken(credit_of(entries));
         }
         let limit = self.stripe_credit();
         self.stripes.iter_mut().for_each(|stripe| stripe.grant(limit));
@@ -468,18 +474,18 @@ impl TailDriver {
     }
 }
 
-fn next_batch(ready: &mut VecDeque<Entry>) -> Vec<EntrySlice> {
+fn next_batch(ready: &mut VecDeque<RunSlice>) -> Vec<RunSlice> {
     let mut batch = Vec::new();
     let mut bytes = 0;
     while bytes < DELIVERED_BYTES
-        && let Some(entry) = ready.pop_front()
+        && let Some(entries) = ready.pop_front()
     {
-        bytes += as_credit(entry.bytes().len());
-        batch.push(entry.into());
+        bytes += credit_of(&entries);
+        batch.push(entries);
     }
     batch
 }
 
-fn as_credit(bytes: usize) -> i64 {
-    i64::try_from(bytes).unwrap_or(i64::MAX)
+fn credit_of(entries: &RunSlice) -> i64 {
+    i64::try_from(entries.run().bytes().len()).unwrap_or(i64::MAX)
 }

@@ -1,7 +1,7 @@
-//! The second opinion of a tail that reads from its own rack.
+//! The second opinion of a tail that reads from a single bookie, or from its own rack.
 //!
-//! If all stripes came from one bookie, nothing would tell the tail that this one lags. So a bookie in another rack
-//! reports its last add confirmed, on a push stream without credit.
+//! Nothing would tell such a tail that its source lags. So another bookie reports its last add confirmed, on a push
+//! stream without credit.
 
 use inkfast_protocol::messages::OpenTail;
 use inkfast_protocol::tail::StreamId;
@@ -26,11 +26,6 @@ pub(super) struct Witness {
 }
 
 impl Witness {
-    /// Returns whether only near bookies push, although there are others.
-    pub(super) const fn is_needed(&self) -> bool {
-        !self.bookies.is_empty()
-    }
-
     /// Sets the bookies that may be asked. The first one is, as long as it responds.
     pub(super) fn choose_from(
         &mut self,

@@ -158,7 +158,7 @@ async fn last_copy(
 ) -> Result<Option<Entry>, Refusal> {
     let mut found = Ok(None);
     let note = |response: ReadResponse| match response.copy {
-        Ok(entry) if found.is_ok() => found = Ok(Some(entry.into())),
+        Ok(copy) if found.is_ok() => found = Ok(copy.entries().last()),
         Err(refusal) if response.is_unresponsive || !refusal.is_missing() => found = Err(refusal),
         _ => {}
     };

@@ -71,7 +71,7 @@ impl Search<'_> {
             let asked = unread.iter().filter(|(_, holders)| holders.contains(&bookie));
             let asked = asked.map(|(entry, _)| *entry).collect();
             let note = |ReadResponse { entry, copy, is_unresponsive, .. }| match copy {
-                Ok(_) => drop(unread.remove(&entry)),
+                Ok(copy) => copy.parts().for_each(|it| drop(unread.remove(&it.header().entry))),
                 Err(refusal) if refusal.is_missing() && !is_unresponsive => {
                     unread.entry(entry).and_modify(|holders| holders.retain(|it| *it != bookie));
                 }
@@ -86,7 +86,7 @@ impl Search<'_> {
     }
 }
 
-/// Reads entries from one bookie, and passes on the response for each.
+/// Reads entries from one bookie, and passes on each response.
 pub(super) async fn read(
     connections: &Connections,
     bookie: BookieId,

@@ -158,3 +158,29 @@ fn a_near_tail_keeps_up_while_its_bookie_lags() {
         assert!(!late.is_empty() && late.iter().all(|it| it.as_millis() < 200), "{late:?}");
     });
 }
+
+#[test]
+fn a_tail_leaves_its_only_source_if_that_lags() {
+    simulate("regressions::placement::a_tail_leaves_its_only_source_if_that_lags", || {
+        let (mut scenario, machine, _) = start(&[(None, None); 3]);
+        let client = scenario.client(machine);
+        let disks = [1, 2, 3].map(|bookie| scenario.cluster.machine(bookie).disks.clone());
+        let delays = scenario.finish(scenario.begin(machine, async move {
+            let writer = client.log("orders").take_over().await.unwrap();
+            let (mut tail, mut delays) = (client.log("orders").tail(0), Vec::new());
+            for slow in disks {
+                for is_slow in [false, true] {
+                    slow.set_slowness(is_slow.then_some(20_000));
+                    writer.append("record").await.unwrap().await.unwrap();
+                    let confirmed_at = Instant::now();
+                    tail.try_next().await.unwrap().unwrap();
+                    delays.push(confirmed_at.elapsed().as_millis());
+                }
+                slow.set_slowness(None);
+                sleep(Duration::from_secs(60)).await;
+            }
+            delays
+        }));
+        assert!((500..2500).contains(delays.iter().max().unwrap()), "{delays:?}");
+    });
+}

@@ -11,12 +11,14 @@ use std::fmt;
 
 use bytes::{Bytes, BytesMut};
 
-use super::{ENTRY_HEADER_BYTES, Entry, EntryError, EntryHeader, EntrySlice, VERSION};
+use super::{ENTRY_HEADER_BYTES, Entry, EntryError, EntryHeader, VERSION};
 use crate::{EntryId, LedgerId};
 
 pub use builder::RunBuilder;
+pub use slice::RunSlice;
 
 mod builder;
+mod slice;
 
 const RUN_VERSION: u8 = 2;
 const SIZE_BYTES: usize = size_of::<u16>();
@@ -170,16 +172,9 @@ impl RunPart<'_> {
         }
     }
 
-    /// Returns the entry without copying it.
-    pub fn to_slice(&self) -> EntrySlice {
-        match self.run.count {
-            1 => self.to_entry(&mut BytesMut::new()).into(),
-            _ => EntrySlice {
-                header: self.header,
-                header_bytes: 0,
-                bytes: self.run.bytes.slice_ref(self.payload),
-            },
-        }
+    /// Returns the payload without copying it.
+    pub fn payload(&self) -> Bytes {
+        self.run.bytes.slice_ref(self.payload)
     }
 
     fn to_entry(&self, buffer: &mut BytesMut) -> Entry {

@@ -4,7 +4,7 @@ use super::StreamId;
 #[cfg(doc)]
 use super::Tail;
 use crate::reader::UnreadableEntry;
-use crate::{BookieId, Entry, EntryId};
+use crate::{BookieId, EntryId, RunSlice};
 
 /// An action that the tail's caller must execute.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -15,15 +15,15 @@ pub enum TailAction {
         stream: StreamId,
         /// The bookie that pushes the entries.
         bookie: BookieId,
-        /// The stripe, below E.
+        /// The stripe.
         stripe: usize,
         /// The first entry to push.
         from: EntryId,
         /// The last entry to push, or `None` while the fragment can still grow. All entries up to it are confirmed.
         to: Option<EntryId>,
     },
-    /// Deliver an entry to the user.
-    Deliver(Entry),
+    /// Deliver entries to the user.
+    Deliver(RunSlice),
     /// Read the metadata, and call [`Tail::on_metadata`]. The read must begin after this action.
     ReadMetadata,
     /// Call [`Tail::on_retry`] after a backoff.

@@ -3,7 +3,9 @@
 
 use std::str::FromStr;
 
-use inkfast_protocol::{BookieId, EntryId, Fragment, LedgerMetadata, LedgerState, Refusal};
+use inkfast_protocol::{
+    BookieId, EntryId, Fragment, LedgerMetadata, LedgerState, Refusal, RunSlice,
+};
 
 use crate::fixtures::bookie;
 
@@ -92,4 +94,10 @@ pub(crate) fn describe(metadata: &LedgerMetadata) -> String {
 fn fragment(fragment: &Fragment) -> String {
     let ensemble: Vec<_> = fragment.ensemble.iter().map(with_short_names).collect();
     format!("{}:[{}]", fragment.first, ensemble.join(" "))
+}
+
+/// Formats the delivery of entries.
+pub(crate) fn delivery(entries: &RunSlice) -> String {
+    let ids: Vec<_> = entries.entries().map(|entry| entry.id().to_string()).collect();
+    format!("deliver {}\n", ids.join(" "))
 }

@@ -7,8 +7,8 @@ use goldenscript::{Command, Context};
 use inkfast_protocol::EntryId;
 use inkfast_protocol::reader::{Reader, ReaderAction};
 
-use crate::fixtures::entry;
-use crate::format::{BookieArg, RefusalArg, with_short_names};
+use crate::fixtures::{entry, run};
+use crate::format::{BookieArg, RefusalArg, delivery, with_short_names};
 use crate::metastore::{Metastore, Response};
 
 /// The most read requests that are printed one by one.
@@ -38,6 +38,8 @@ pub(crate) enum Input {
         #[arg(key)]
         bytes: Option<usize>,
     },
+    /// A run arrives, with the entries from the first to the last.
+    Run(u64, u64),
     /// A bookie refuses to return an entry.
     Refused {
         entry: u64,
@@ -75,6 +77,7 @@ impl goldenscript::Runner for Runner {
                     self.reader()?.on_copy(entry(id, None, 0, &payload).into());
                 }
             }
+            Input::Run(first, last) => self.reader()?.on_copy(run(*first, *last)),
             Input::Refused { entry, by, why } => {
                 self.reader()?.on_refused(by.0, EntryId::new(*entry), why.0.clone());
             }
@@ -102,8 +105,10 @@ impl Runner {
         let mut rest = String::new();
         while let Some(action) = self.reader.as_mut().and_then(Reader::next_action) {
             match action {
-                ReaderAction::Read { bookie, entry } => reads.push((bookie, entry)),
-                ReaderAction::Deliver(entry) => rest += &format!("deliver {}\n", entry.id()),
+                ReaderAction::Read { bookie, entries } => {
+                    reads.extend(EntryId::each(entries).map(|id| (bookie, id)));
+                }
+                ReaderAction::Deliver(entries) => rest += &delivery(&entries),
                 ReaderAction::Done => rest += "done\n",
                 ReaderAction::Fail(lost) => rest += &format!("fail: {}\n", with_short_names(&lost)),
             }

@@ -8,8 +8,8 @@ use goldenscript::{Command, Context};
 use inkfast_protocol::EntryId;
 use inkfast_protocol::tail::{StreamId, Tail, TailAction};
 
-use crate::fixtures::entry;
-use crate::format::{RefusalArg, entry_or_none, with_short_names};
+use crate::fixtures::{entry, run};
+use crate::format::{RefusalArg, delivery, entry_or_none, with_short_names};
 use crate::metastore::{Metastore, Response};
 
 #[derive(Default)]
@@ -25,6 +25,8 @@ pub(crate) enum Input {
     /// Starts to follow the ledger from an entry on.
     Tail {
         from: u64,
+        #[arg(key)]
+        stripes: Option<usize>,
     },
     /// An entry is pushed, or all entries up to another one, each on the stream of its stripe.
     Push {
@@ -36,6 +38,10 @@ pub(crate) enum Input {
         #[arg(key)]
         on: Option<StreamId>,
     },
+    /// A run is pushed, with the entries from the first to the last.
+    Run(u64, u64),
+    /// Prints the bookies that may report the last add confirmed.
+    Witnesses,
     /// A bookie reports an entry as confirmed.
     Confirmed(u64),
     /// A bookie cannot push an entry.
@@ -64,18 +70,27 @@ impl goldenscript::Runner for Runner {
 
     fn run(&mut self, input: &Input, _: &Context) -> Result<String, Box<dyn Error>> {
         match input {
-            Input::Tail { from } => {
+            Input::Tail { from, stripes } => {
                 let metadata = self.metastore.metadata.clone();
-                self.tail = Some(Tail::new(metadata, EntryId::new(*from)));
+                let stripes = stripes.unwrap_or_else(|| metadata.replication.ensemble());
+                self.tail = Some(Tail::new(metadata, EntryId::new(*from), stripes, Vec::new()));
             }
             Input::Push { entry: id, to, lac, on } => {
                 let mut out = String::new();
                 for id in *id..=to.unwrap_or(*id) {
                     let stream = on.map_or_else(|| self.stream_of(id), Ok)?;
-                    self.tail()?.on_entry(stream, entry(id, *lac, 0, b"x"));
+                    self.tail()?.on_entries(stream, entry(id, *lac, 0, b"x").into());
                     out += &self.actions();
                 }
                 return Ok(out);
+            }
+            Input::Run(first, last) => {
+                let stream = self.stream_of(*first)?;
+                self.tail()?.on_entries(stream, run(*first, *last));
+            }
+            Input::Witnesses => {
+                let names: Vec<_> = self.tail()?.witnesses().iter().map(with_short_names).collect();
+                return Ok(format!("witnesses: [{}]", names.join(" ")));
             }
             Input::Confirmed(entry) => self.tail()?.on_confirmed(EntryId::new(*entry)),
             Input::Missing { entry, why } => {
@@ -111,8 +126,7 @@ impl Runner {
     }
 
     fn stream_of(&self, entry: u64) -> Result<StreamId, String> {
-        let stripes = self.metastore.metadata.replication.ensemble() as u64;
-        let stripe = usize::try_from(entry % stripes).map_err(|error| error.to_string())?;
+        let stripe = self.tail.as_ref().map_or(0, |tail| tail.stripe_of(EntryId::new(entry)));
         self.streams.get(&stripe).copied().ok_or_else(|| format!("stripe {stripe} has no stream"))
     }
 
@@ -126,7 +140,7 @@ impl Runner {
                     let to = to.map_or_else(String::new, |to| format!(" to {to}"));
                     format!("stream {stream}: {bookie} pushes stripe {stripe} from {from}{to}\n")
                 }
-                TailAction::Deliver(entry) => format!("deliver {}\n", entry.id()),
+                TailAction::Deliver(entries) => delivery(&entries),
                 TailAction::ReadMetadata => "read the metadata\n".to_owned(),
                 TailAction::Retry => "retry later\n".to_owned(),
                 TailAction::Done => "done\n".to_owned(),

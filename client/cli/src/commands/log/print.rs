@@ -10,6 +10,9 @@ use serde::Serialize;
 use super::time_ms;
 use crate::error::CommandError;
 
+/// The capacity of a pipe.
+const BUFFER_BYTES: usize = 64 << 10;
+
 #[derive(clap::Args)]
 pub(crate) struct FormatArgs {
     /// Prints the position, epoch and timestamp (Unix time in milliseconds) before each record
@@ -68,7 +71,12 @@ impl<'a> RecordView<'a> {
 
 impl Printer {
     pub(crate) fn new(&FormatArgs { headers, json, commands }: &FormatArgs) -> Self {
-        Self { output: BufWriter::new(io::stdout().lock()), headers, json, commands }
+        Self {
+            output: BufWriter::with_capacity(BUFFER_BYTES, io::stdout().lock()),
+            headers,
+            json,
+            commands,
+        }
     }
 
     pub(crate) fn print(&mut self, record: &Record) -> Result<(), CommandError> {

@@ -1,73 +1,86 @@
-//! An entry as a reader receives it.
+//! The unit of reads: those entries of a run that a reader has asked for.
 
 use std::fmt;
+use std::ops::Range;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::BytesMut;
 
-use super::{ENTRY_HEADER_BYTES, Entry, EntryHeader};
-use crate::EntryId;
+use super::{Run, RunPart};
+use crate::{ENTRY_HEADER_BYTES, Entry, EntryId};
 
-/// An entry whose checksum, or that of its [`Run`](super::Run), was verified. It shares the memory of that run.
+/// One or more consecutive entries of a [`Run`]. It shares the memory of that run.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub struct EntrySlice {
-    pub(super) header: EntryHeader,
-    /// The size of the encoded header in front of the payload. An entry of a run has none.
-    pub(super) header_bytes: usize,
-    pub(super) bytes: Bytes,
+pub struct RunSlice {
+    run: Run,
+    ids: Range<EntryId>,
 }
 
-impl EntrySlice {
-    /// Returns the entry's header.
-    pub const fn header(&self) -> &EntryHeader {
-        &self.header
+impl Run {
+    /// Returns some of the entries. Returns none if the range is empty, or if the run lacks any of it.
+    pub fn slice(&self, ids: Range<EntryId>) -> Option<RunSlice> {
+        let is_within = self.first() <= ids.start && ids.end <= self.last().next();
+        (is_within && !ids.is_empty()).then(|| RunSlice { run: self.clone(), ids })
+    }
+}
+
+impl RunSlice {
+    /// Returns the whole run, which may have further entries.
+    pub const fn run(&self) -> &Run {
+        &self.run
     }
 
-    /// Returns the entry's id.
-    pub const fn id(&self) -> EntryId {
-        self.header.entry
+    /// Returns the ids of the entries.
+    pub const fn ids(&self) -> Range<EntryId> {
+        self.ids.start..self.ids.end
     }
 
-    /// Returns the size of the entry if it is encoded separately.
-    pub const fn encoded_bytes(&self) -> usize {
-        self.bytes.len() + if self.header_bytes == 0 { ENTRY_HEADER_BYTES } else { 0 }
+    /// Returns the number of entries.
+    pub fn count(&self) -> usize {
+        distance(self.ids.start, self.ids.end)
     }
 
-    /// Returns the payload without copying it.
-    pub fn into_payload(mut self) -> Bytes {
-        self.bytes.advance(self.header_bytes);
-        self.bytes
-    }
-
-    /// Encodes several entries, with one allocation for all that were part of a run.
-    pub fn into_entries(slices: Vec<Self>) -> impl Iterator<Item = Entry> {
-        let packed = slices.iter().filter(|slice| slice.header_bytes == 0);
-        let mut buffer = BytesMut::with_capacity(packed.map(Self::encoded_bytes).sum());
-        slices.into_iter().map(move |slice| slice.encode_in(&mut buffer))
-    }
-
-    fn encode_in(self, buffer: &mut BytesMut) -> Entry {
-        match self {
-            Self { header, header_bytes: 0, bytes } => Entry::encode_in(buffer, header, &bytes),
-            Self { header, header_bytes, bytes } => Entry { header, header_bytes, bytes },
+    /// Returns the entries' share of the size of the run.
+    pub fn encoded_bytes(&self) -> usize {
+        match (self.run.bytes().len(), usize::from(self.run.count())) {
+            (bytes, count) if count == self.count() => bytes,
+            (bytes, count) => (bytes * self.count()).div_ceil(count),
         }
     }
-}
 
-impl From<Entry> for EntrySlice {
-    fn from(Entry { header, header_bytes, bytes }: Entry) -> Self {
-        Self { header, header_bytes, bytes }
+    /// Returns the entries before an id, which must not be the first one, and the others if there are any.
+    pub fn split_at(mut self, id: EntryId) -> (Self, Option<Self>) {
+        assert!(self.ids.start < id, "a slice of a run would be empty");
+        let rest = self.run.slice(id..self.ids.end);
+        self.ids.end = self.ids.end.min(id);
+        (self, rest)
+    }
+
+    /// Returns the entries in ascending order, without unpacking them.
+    pub fn parts(&self) -> impl Iterator<Item = RunPart<'_>> {
+        self.run.parts().skip(distance(self.run.first(), self.ids.start)).take(self.count())
+    }
+
+    /// Unpacks the entries, in ascending order.
+    pub fn entries(&self) -> impl Iterator<Item = Entry> {
+        let bytes = self.encoded_bytes() + self.count() * ENTRY_HEADER_BYTES;
+        let mut buffer = BytesMut::with_capacity(if self.run.count() > 1 { bytes } else { 0 });
+        self.parts().map(move |part| part.to_entry(&mut buffer))
     }
 }
 
-impl From<EntrySlice> for Entry {
-    fn from(slice: EntrySlice) -> Self {
-        let bytes = if slice.header_bytes == 0 { slice.encoded_bytes() } else { 0 };
-        slice.encode_in(&mut BytesMut::with_capacity(bytes))
+impl From<Entry> for RunSlice {
+    fn from(entry: Entry) -> Self {
+        Self { ids: entry.id()..entry.id().next(), run: entry.into() }
     }
 }
 
-impl fmt::Debug for EntrySlice {
+impl fmt::Debug for RunSlice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "entry {} of ledger {}", self.header.entry, self.header.ledger)
+        let Range { start, end } = self.ids;
+        write!(f, "entries {start}..{end} of ledger {}", self.run.ledger())
     }
+}
+
+fn distance(from: EntryId, to: EntryId) -> usize {
+    usize::try_from(to.get() - from.get()).expect("a run has few entries")
 }
