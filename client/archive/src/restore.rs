@@ -78,7 +78,7 @@ impl Restore {
 
     /// Fills the log, and reports the size of each batch. Returns false if `stop` has interrupted that.
     ///
-    /// Do not cancel the future: the target would not know the log's epoch and end, so no gap could be left.
+    /// If the future is cancelled instead, the target may not know the log's epoch and end, and leaving a gap fails.
     pub async fn run(
         &self,
         archive: &Archive,

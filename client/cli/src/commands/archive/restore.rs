@@ -5,9 +5,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use inkfast::Error;
+use inkfast_archive::Archive;
 use inkfast_archive::internal::{Restore, Target};
 use serde::Serialize;
-use tokio::time::timeout;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
 
 use super::{LogArgs, with_advice};
 use crate::commands::ReplicationArgs;
@@ -89,7 +91,7 @@ impl RestoreArgs {
         };
         let mut target = Target { client, log, writer };
         let advice = format!("log {name} is incomplete: delete it before you repeat the restore");
-        let restored = match restore.run(&archive, &mut target, report, signals.received()).await {
+        let restored = match fill(&restore, &archive, &mut target, report, &mut signals).await {
             Ok(true) => Ok(()),
             Ok(false) => Err(CommandError::Interrupted(format!("interrupted; {advice}"))),
             Err(error @ Error::Invalid(_)) if error.to_string().contains("is corrupt") => {
@@ -125,6 +127,26 @@ impl RestoreArgs {
             hole_end,
         })?;
         check_end(next, hole_end, self.before)
+    }
+}
+
+/// Runs a restore. After a signal, that has a short time to finish a change of the log. Returns whether it is complete.
+async fn fill(
+    restore: &Restore,
+    archive: &Archive,
+    target: &mut Target,
+    report: impl FnMut(usize),
+    signals: &mut StopSignals,
+) -> Result<bool, Error> {
+    let (stop, stopped) = oneshot::channel::<()>();
+    let abandon = async {
+        signals.received().await;
+        drop(stop);
+        sleep(ABANDON_TIMEOUT).await;
+    };
+    tokio::select! {
+        is_complete = restore.run(archive, target, report, stopped) => is_complete,
+        () = abandon => Ok(false),
     }
 }
 
