@@ -1,6 +1,7 @@
 //! Groups of bookies, and reads in the client's rack.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt;
@@ -97,7 +98,7 @@ fn reads_and_tails_stay_in_their_rack_while_it_responds() {
             let tail = scenario.begin(machine, async move {
                 log.tail(0).try_collect::<Vec<_>>().await.unwrap().len()
             });
-            let writer = std::sync::Arc::new(writer);
+            let writer = Arc::new(writer);
             // Returns the racks that have served a busy tail and a read.
             let serving = |scenario: &mut Scenario| {
                 let (writer, near, ids) = (writer.clone(), near.clone(), ids.clone());
@@ -162,25 +163,30 @@ fn a_near_tail_keeps_up_while_its_bookie_lags() {
 #[test]
 fn a_tail_leaves_its_only_source_if_that_lags() {
     simulate("regressions::placement::a_tail_leaves_its_only_source_if_that_lags", || {
-        let (mut scenario, machine, _) = start(&[(None, None); 3]);
-        let client = scenario.client(machine);
-        let disks = [1, 2, 3].map(|bookie| scenario.cluster.machine(bookie).disks.clone());
-        let delays = scenario.finish(scenario.begin(machine, async move {
-            let writer = client.log("orders").take_over().await.unwrap();
-            let (mut tail, mut delays) = (client.log("orders").tail(0), Vec::new());
-            for slow in disks {
-                for is_slow in [false, true] {
-                    slow.set_slowness(is_slow.then_some(20_000));
-                    writer.append("record").await.unwrap().await.unwrap();
+        let (mut scenario, [writing, reading]) = Scenario::start(3);
+        let [written, read] = [writing, reading].map(|it| scenario.client(it).log("orders"));
+        let writer =
+            scenario.finish(scenario.begin(writing, async move { written.take_over().await }));
+        let writer = Arc::new(writer.unwrap());
+        let mut tail = read.tail(0);
+        let mut delays = Vec::new();
+        for bookie in scenario.cluster.shape.bookies() {
+            for is_cut in [false, true] {
+                scenario.cut(writing, bookie, is_cut);
+                let writer = writer.clone();
+                let append = async move { writer.append("record").await?.await };
+                scenario.finish(scenario.begin(writing, append)).unwrap();
+                let delay;
+                (tail, delay) = scenario.finish(scenario.begin(reading, async move {
                     let confirmed_at = Instant::now();
                     tail.try_next().await.unwrap().unwrap();
-                    delays.push(confirmed_at.elapsed().as_millis());
-                }
-                slow.set_slowness(None);
-                sleep(Duration::from_secs(60)).await;
+                    (tail, confirmed_at.elapsed())
+                }));
+                delays.push(delay.as_millis());
             }
-            delays
-        }));
+            scenario.cut(writing, bookie, false);
+            scenario.run_for(60);
+        }
         assert!((500..2500).contains(delays.iter().max().unwrap()), "{delays:?}");
     });
 }
