@@ -105,14 +105,12 @@ struct RecentSizes {
     current: Option<usize>,
     /// The number of entries in the current period.
     count: usize,
-    /// How often entries were larger than expected. Each time makes the periods four times as long.
-    overflows: u32,
 }
 
 impl RecentSizes {
     fn note(&mut self, entries: &RunSlice) {
-        if self.count / 4_usize.saturating_pow(self.overflows) >= SIZE_MEMORY_ENTRIES {
-            (self.previous, self.count) = (self.current.take(), 0);
+        if self.count >= SIZE_MEMORY_ENTRIES {
+            *self = Self { previous: self.current, ..Self::default() };
         }
         self.current = self.current.max(Some(entries.encoded_bytes().div_ceil(entries.count())));
         self.count += entries.count();
@@ -254,7 +252,6 @@ impl Reader {
         if self.held_bytes + entries.encoded_bytes() > self.window_bytes && index > 0 {
             // The entries are larger than expected. Drop these and the following ones, and
             // request them again when there is room.
-            self.sizes.overflows = self.sizes.overflows.saturating_add(1);
             return self.drop_from(index);
         }
         self.held_bytes += entries.encoded_bytes();
