@@ -102,20 +102,20 @@ impl RestoreArgs {
             Err(error) => Err(CommandError::Failed(format!("{error}; {advice}"))),
         };
         drop(progress);
+        let reuse = format!("a writer of log {name} might reuse the positions of archived records");
         if restored.is_err() {
             // A writer that starts nevertheless then reuses no position.
             if !timeout(ABANDON_TIMEOUT, restore.leave_gap(&mut target))
                 .await
                 .is_ok_and(|it| it.is_ok())
             {
-                note(format_args!(
-                    "warning: a writer of log {name} might reuse the positions of archived records"
-                ));
+                note(format_args!("warning: {reuse}"));
             }
             return restored;
         }
         if !self.no_gap {
-            let failed = |error| CommandError::Failed(format!("{error}; {advice}"));
+            let failed =
+                |error| CommandError::Failed(format!("{error}; {advice}, because {reuse}"));
             restore.leave_gap(&mut target).await.map_err(failed)?;
         }
         self.output.print(&RestoreView {
