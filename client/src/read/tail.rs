@@ -158,7 +158,7 @@ impl TailDriver {
         let (event, events) = mpsc::channel(EVENTS_MAX);
         let lateness = reader.connections.deadlines().read;
         let replication = metadata.replication;
-        // A single stripe has one witness, so it needs a writer that cannot continue without both bookies.
+        // A single stripe has one witness, which is enough if the writer can leave only one bookie behind.
         let is_single =
             !replication.is_striped() && replication.write_quorum() <= replication.ack_quorum() + 1;
         let count = if is_single { 1 } else { replication.ensemble() };
