@@ -81,7 +81,7 @@ impl Topology {
     /// Returns whether the bookies of a fragment are known, and moving replicas would improve it.
     pub(crate) fn can_improve(&self, metadata: &LedgerMetadata, fragment: &Fragment) -> bool {
         let (rule, sites) = (Rule::of(metadata), self.sites_of(fragment));
-        let is_striped = rule.replication.ensemble() > rule.replication.write_quorum();
+        let is_striped = rule.replication.is_striped();
         sites.iter().all(Option::is_some)
             && (self.has_move(rule, fragment)
                 || is_striped && rule.cost(&sites).violations > 0 && self.can_follow(metadata))

@@ -199,7 +199,7 @@ impl Writer {
             finished.into_iter().for_each(|run| self.send_first_time(run));
         }
         // The entries of a run must have the same write set.
-        if self.metadata.replication.write_quorum() < self.metadata.replication.ensemble() {
+        if self.metadata.replication.is_striped() {
             self.flush();
         }
         Ok(entry)
