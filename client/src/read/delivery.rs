@@ -12,7 +12,7 @@ use crate::items::RESUME_DELAY;
 use crate::runtime::ClientRuntime;
 use crate::{Error, Items};
 
-/// So many entries are unpacked at once, which then stay in the CPU cache.
+/// The number of entries that are unpacked at once. A small group stays in the CPU cache.
 const GROUP_ENTRIES: usize = 64;
 
 type Batch = Result<Vec<RunSlice>, Error>;
