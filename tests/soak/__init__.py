@@ -1,1 +1,1 @@
-"""The soak test, which `scripts/soak` runs. tests/README.md describes it."""
+"""The soak test, which `scripts/soak` runs. tests/soak/README.md describes it."""

@@ -10,12 +10,13 @@ import tempfile
 import time
 from pathlib import Path
 
+from . import network
 from .archive import Archiver
 from .checker import History
 from .clients import ROOT, Context
 from .cluster import WAIT, Cluster
 from .operators import ClientOperator, ServerOperator
-from .processes import DEADLINE, Failure, Supervisor, report, within
+from .processes import DEADLINE, Failure, Supervisor, report, require, within
 from .resources import ResourceWatch, require_no_panics
 from .workloads import Workloads, note_json
 
@@ -82,6 +83,8 @@ class Soak:
         await self.cluster.run("bookie", "repairs", "--delay", "5s")
         end = time.monotonic() + self.seconds
         await asyncio.gather(self.servers.run(end), self.clients.run(end))
+        await within("the end of the paused commands", asyncio.gather(*self.servers.paused, *self.clients.paused))
+        require(self.servers.dropped or not self.servers.counts["partition"], "no partition has dropped a datagram")
 
         report("verifying")
         self.context.ending.set()
@@ -132,6 +135,8 @@ class Soak:
             )
         for operator in (self.servers, self.clients):
             report(", ".join(f"{kind} {count}" for kind, count in operator.counts.items()))
+        paused = len(self.servers.paused) + len(self.clients.paused)
+        report(f"{paused} commands paused, {self.servers.dropped} datagrams dropped by partitions")
         self.resources.report()
         report(
             f"{sum(log.confirmations for log in self.workloads.logs)} records confirmed, "
@@ -139,8 +144,7 @@ class Soak:
         )
 
 
-async def main() -> int:
-    arguments = parse_arguments()
+async def main(arguments: argparse.Namespace) -> int:
     arguments.dir.mkdir(parents=True, exist_ok=True)
     home = Path(tempfile.mkdtemp(prefix=f"{arguments.seed}-", dir=arguments.dir)).resolve()
     report(f"seed {arguments.seed}, in {home}")
@@ -155,4 +159,6 @@ async def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(asyncio.run(main()))
+    given = parse_arguments()
+    network.isolate()
+    sys.exit(asyncio.run(main(given)))

@@ -35,6 +35,10 @@ class Daemon:
         assert self.process, f"{self.name} is down"
         return self.process
 
+    @property
+    def port(self) -> int:
+        return int(self.address.split(":")[1])
+
 
 class Cluster:
     def __init__(self, supervisor: Supervisor, home: Path, inkfast: Path, old: Path | None) -> None:
@@ -127,13 +131,21 @@ class Cluster:
         status = await process.stop(number)
         require(status == (0 if number == signal.SIGTERM else -number), f"{number.name}: {process.describe_exit()}")
         daemon.placeholder = socket.socket(type=socket.SOCK_DGRAM)
-        daemon.placeholder.bind(("127.0.0.1", int(daemon.address.split(":")[1])))
+        daemon.placeholder.bind(("127.0.0.1", daemon.port))
 
-    async def attempt(self, *words: object, command: Path | None = None) -> tuple[str | None, str]:
-        """Runs a command as the admin. Returns its output, or None if it exits with 1, and its last lines."""
+    async def attempt(
+        self, *words: object, command: Path | None = None, pause: tuple[float, float] | None = None
+    ) -> tuple[str | None, str]:
+        """Runs a command as the admin. Returns its output, or None if it exits with 1, and its last lines.
+
+        `pause` says when the command is frozen, and for how long.
+        """
         variables = {"INKFAST_CONFIG": self.config("admin")} if words[0] != "certs" else {}
         process = await self.supervisor.start(f"command-{words[0]}", [command or self.inkfast, *words], variables)
         process.stdin.close()
+        if pause:
+            await asyncio.sleep(pause[0])
+            await process.freeze(pause[1])
         output = (await within(f"inkfast {spell(words)}", process.stdout.read())).decode()
         require(await process.wait() in (0, 1), f"inkfast {spell(words)}: {process.describe_exit()}")
         if process.child.returncode == 0:

@@ -8,9 +8,10 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 
+from . import network
 from .archive import Archiver
 from .clients import Client
-from .cluster import RACKS, WAIT, Cluster, Daemon
+from .cluster import RACKS, WAIT, Cluster, Daemon, spell
 from .processes import DEADLINE, Process, first_of, report, until
 from .workloads import Workloads, note_takeover
 
@@ -23,6 +24,7 @@ class Operator:
         # A short run has short faults, and so reaches more kinds of operation.
         self.scale = min(1, seconds / 300)
         self.random = random.Random(f"{workloads.context.seed} {type(self).__name__}")
+        self.paused: list[asyncio.Task[None]] = []
         self.counts: Counter[str] = Counter()
         self.counts.update({operation.__name__: 0 for operation in self.operations()})
 
@@ -44,6 +46,19 @@ class Operator:
                     return
                 await self.perform(operation)
 
+    def pause(self, *words: object, note: Callable[[str], object] = str) -> None:
+        """Starts a command, and freezes it at a random point. It continues during later operations, and may fail."""
+        # Most commands end within 50 ms, and some work for seconds.
+        pause = (0.005 * 400 ** self.random.random(), self.duration(120))
+
+        async def run() -> None:
+            output, _ = await self.cluster.attempt(*words, pause=pause)
+            if output:
+                note(output)
+
+        report(f"  pausing inkfast {spell(words)} after {pause[0]:.3f} s for {pause[1]:.0f} s")
+        self.paused.append(self.cluster.supervisor.spawn(run()))
+
     async def linger(self, longest: float) -> None:
         """Lets a fault last for a random time, which is more often short."""
         await asyncio.sleep(self.duration(longest))
@@ -57,7 +72,11 @@ class ServerOperator(Operator):
 
     Leaks need time to show. So the two daemons of the first rack are frozen but not restarted, and the restores, which
     replace all members, end after three rounds.
+
+    A colleague starts some of the same commands, and is paused in them.
     """
+
+    dropped = 0
 
     def operations(self) -> list[Operation]:
         return [
@@ -65,6 +84,7 @@ class ServerOperator(Operator):
             *(self.freeze_bookie, self.freeze_member, self.transfer_leader),
             *(self.replace_disk, self.replace_member, self.lose_bookie, self.drain_bookie, self.rebalance),
             *(self.renew_certificates, self.rotate_ca),
+            *([self.partition] * 4 if network.can_partition() else []),
             *([self.restore_metastore] if self.counts["restore_metastore"] < 3 else []),
         ]
 
@@ -112,7 +132,28 @@ class ServerOperator(Operator):
     async def freeze_member(self) -> None:
         await (await self._stoppable(self.cluster.members)).running.freeze(self.duration(8))
 
+    async def partition(self) -> None:
+        """Cuts a daemon or a rack off from the other daemons, the clients or both, in one direction or in both."""
+        daemons, chosen = self.cluster.daemons, self.random.choice(self.cluster.daemons)
+        inside = [it for it in daemons if it.rack == chosen.rack] if self.random.random() < 0.5 else [chosen]
+        peers = self.random.choice(["daemons", "clients", "all"])
+        directions = self.random.choice([("out",), ("in",), ("out", "in"), ("out", "in")])
+        report(f"  {' '.join(it.name for it in inside)} from {peers}: {' and '.join(directions)}")
+
+        def links(ports: Sequence[network.Port]) -> list[network.Link]:
+            pairs = [(it.port, port) for it in inside for port in ports]
+            return [pair if direction == "out" else pair[::-1] for pair in pairs for direction in directions]
+
+        if peers == "daemons":
+            network.cut(links([it.port for it in daemons if it not in inside]))
+        else:
+            network.cut(links([None]), kept=links([it.port for it in (daemons if peers == "clients" else inside)]))
+        await asyncio.sleep(1)
+        await self.linger(40)
+        self.dropped = network.heal()
+
     async def transfer_leader(self) -> None:
+        self.pause("metastore", "transfer-leader", self.random.choice(self.cluster.members).address)
         await self.cluster.run("metastore", "transfer-leader", self.random.choice(self.cluster.members).address)
 
     async def _wipe(self, daemons: Sequence[Daemon]) -> Daemon:
@@ -136,18 +177,21 @@ class ServerOperator(Operator):
         await self.cluster.stop(bookie)
         self.cluster.retire(bookie)
         await self.cluster.add_bookie(bookie.rack, "--new-bookie")
+        self.pause("bookie", "decommission", bookie.address)
         await self.cluster.run("bookie", "decommission", bookie.address)
 
     async def drain_bookie(self) -> None:
         """bookie/docs/maintenance.md, "Add a bookie" and "Drain or decommission a bookie"."""
         bookie = self.random.choice(self.cluster.bookies[1:])
         await self.cluster.add_bookie(bookie.rack)
+        self.pause("bookie", "drain", bookie.address)
         await self.cluster.run("bookie", "drain", bookie.address)
         await self.cluster.stop(await self._stoppable([bookie]), signal.SIGTERM)
         self.cluster.retire(bookie)
         await self.cluster.run("bookie", "decommission", bookie.address)
 
     async def rebalance(self) -> None:
+        self.pause("bookie", "rebalance")
         await self.cluster.run("bookie", "rebalance")
 
     async def _certs(self, *words: str) -> None:
@@ -211,7 +255,7 @@ class ClientOperator(Operator):
 
     def operations(self) -> list[Operation]:
         return [
-            *(self.kill_leader, self.freeze_leader, self.fence_leader, self.roll_log),
+            *(self.kill_leader, self.freeze_leader, self.fence_leader, self.roll_log, self.pause_commands),
             *(self.kill_idle_writer, self.kill_reader, self.freeze_reader, self.disturb_archiver),
         ]
 
@@ -253,6 +297,11 @@ class ClientOperator(Operator):
 
     async def roll_log(self) -> None:
         await self.cluster.run("log", "roll", self.random.choice(self.workloads.busy_logs).name)
+
+    async def pause_commands(self) -> None:
+        log = self.random.choice(self.workloads.busy_logs)
+        self.pause("log", "roll", log.name)
+        self.pause("log", "write", log.name, note=lambda output: note_takeover(log, output))
 
     async def kill_idle_writer(self) -> None:
         await (await self._process(self.workloads.quiet_writers)).stop()
