@@ -1,5 +1,7 @@
 //! The file with the bookie's [mirror](inkfast_catalog::mirror) of the catalog. All functions block.
 //!
+//! The file begins with the 8 bytes `inkf-mir` and the version, 1, in 4 bytes. Release 0.1.3 wrote neither.
+//!
 //! | bytes | record, little-endian |
 //! |---|---|
 //! | 4 | the length of the batch |
@@ -24,6 +26,10 @@ const FILE: &str = ".mirror";
 const NEW_FILE: &str = ".mirror.new";
 const SET_ASIDE: &str = ".mirror.at-";
 const HEADER_BYTES: usize = 16;
+/// No file of 0.1.3 begins like this, because its first batch would have 1.7 GB.
+const MAGIC: &[u8; 8] = b"inkf-mir";
+const VERSION: u32 = 1;
+const PREAMBLE_BYTES: usize = MAGIC.len() + size_of::<u32>();
 
 /// Writes a new mirror.
 pub(crate) struct MirrorWriter {
@@ -45,7 +51,9 @@ impl MirrorWriter {
         if disk.exists(NEW_FILE)? {
             disk.remove(NEW_FILE)?;
         }
-        Ok(Self { file: disk.create(NEW_FILE)?, disk, bytes: 0, first_bytes: None })
+        let file = disk.create(NEW_FILE)?;
+        file.write_at(0, &[&MAGIC[..], &VERSION.to_le_bytes()].concat())?;
+        Ok(Self { file, disk, bytes: PREAMBLE_BYTES as u64, first_bytes: None })
     }
 
     /// Appends a batch, durably if it has a revision. After an error, a new mirror must begin.
@@ -80,9 +88,26 @@ impl MirrorReader {
     /// consistent one.
     pub(crate) fn open(disk: &dyn Disk, set_aside: Option<u64>) -> Option<(u64, Self)> {
         let name = set_aside.map_or_else(|| FILE.to_owned(), |it| format!("{SET_ASIDE}{it}"));
-        let mut reader = Self { file: disk.open(&name).ok()?, offset: 0 };
+        let mut reader = Self::at_start(disk, &name)?;
+        let offset = reader.offset;
         let (revision, _) = std::iter::from_fn(|| reader.next()).last()?;
-        (revision > 0).then_some((revision, Self { offset: 0, ..reader }))
+        (revision > 0).then_some((revision, Self { offset, ..reader }))
+    }
+
+    /// Opens a file at its first record. Returns none if it is unreadable, or has an unknown version.
+    fn at_start(disk: &dyn Disk, name: &str) -> Option<Self> {
+        let file = disk.open(name).ok()?;
+        let mut preamble = [0; PREAMBLE_BYTES];
+        file.read_at(0, &mut preamble).ok()?;
+        let offset = match preamble.strip_prefix(MAGIC) {
+            None => 0,
+            Some(version) if version == VERSION.to_le_bytes() => PREAMBLE_BYTES as u64,
+            Some(_) => {
+                tracing::warn!(name, "ignoring a mirror that is corrupt, or of a later release");
+                return None;
+            }
+        };
+        Some(Self { file, offset })
     }
 
     /// Returns the next encoded batch with its revision, or `None` if there is no valid one.
@@ -106,7 +131,7 @@ impl MirrorReader {
 
 /// Returns the state that the mirror of a directory has; none if there is no consistent one.
 pub(crate) fn mark(disk: &dyn Disk) -> Option<Mark> {
-    let mut reader = MirrorReader { file: disk.open(FILE).ok()?, offset: 0 };
+    let mut reader = MirrorReader::at_start(disk, FILE)?;
     let mut history = History::default();
     while let Some((_, batch)) = reader.next() {
         MirrorBatch::decode(batch).ok()?.advance(&mut history);
@@ -170,7 +195,24 @@ mod tests {
         let last = usize::try_from(disk.open(FILE).unwrap().len_bytes().unwrap()).unwrap() - 1;
         disk.flip_bit(FILE, last, 0);
         assert_eq!(revision(), Some(8));
-        disk.flip_bit(FILE, HEADER_BYTES, 7);
+        disk.flip_bit(FILE, PREAMBLE_BYTES + HEADER_BYTES, 7);
         assert_eq!(revision(), None);
+    }
+
+    #[test]
+    fn a_mirror_without_a_version_is_read_and_one_with_an_unknown_version_is_not() {
+        let disk = MemoryDisk::new();
+        write(&disk, &[0, 5, 7]);
+        let file = disk.open(FILE).unwrap();
+        let mut bytes = vec![0; usize::try_from(file.len_bytes().unwrap()).unwrap()];
+        file.read_at(0, &mut bytes).unwrap();
+        let records = bytes.strip_prefix(b"inkf-mir\x01\0\0\0").unwrap();
+        disk.create(&format!("{SET_ASIDE}7")).unwrap().write_at(0, records).unwrap();
+        let (revision, mut reader) = MirrorReader::open(&disk, Some(7)).unwrap();
+        let revisions = std::iter::from_fn(|| reader.next()).map(|(revision, _)| revision);
+        assert_eq!((revision, revisions.collect()), (7, vec![0, 5, 7]));
+
+        disk.flip_bit(FILE, MAGIC.len(), 1);
+        assert!(MirrorReader::open(&disk, None).is_none());
     }
 }
