@@ -2,6 +2,8 @@
 //! to clients. Run one with [`Bookie::start`], and inspect the data directory of a stopped one with
 //! [`doctor`].
 //!
+//! **This crate is internal:** its API can change in any release.
+//!
 //! # Write path
 //! 1. `service` receives entries on a client's stream and verifies them. Consecutive entries of a
 //!    ledger form one request, and all requests for the same directory are submitted to its `store`

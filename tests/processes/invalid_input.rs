@@ -117,6 +117,34 @@ fn configuration_errors_name_the_file() {
 }
 
 #[test]
+fn files_from_windows_work_and_a_skipped_certificate_is_reported() {
+    let cluster = Cluster::start(0);
+    for name in ["client.toml", "certs/ca.pem", "certs/client.pem", "certs/client.key"] {
+        let path = cluster.home().join(name);
+        let text = fs::read_to_string(&path).unwrap().replace('\n', "\r\n  ");
+        let text = format!("\u{feff}{text}# -----BEGIN CERTIFICATE-----\r\n");
+        fs::write(path, Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes))).unwrap();
+    }
+    let outcome = cluster.cli.run(&["log", "list"]);
+    assert!(outcome.stderr.contains("ignoring a PEM block"), "{outcome}");
+    outcome.expect_success();
+}
+
+#[test]
+fn control_characters_in_names_are_escaped() {
+    let cluster = Cluster::start(0);
+    let grant = ["access", "grant", "shop", "a\x1b[2J\u{202e}", "--namespace", "--read"];
+    for args in [&grant[..], &["access", "list"], &["log", "show", "a\u{202e}"]] {
+        let outcome = cluster.cli.run(args);
+        let printed = String::from_utf8_lossy(&outcome.stdout) + outcome.stderr.as_str();
+        assert!(
+            printed.is_ascii() && printed.contains("202e") && !printed.contains('\x1b'),
+            "{printed:?}"
+        );
+    }
+}
+
+#[test]
 fn json_output_has_the_ledger_id() {
     let cluster = Cluster::start(3);
     let ledger = cluster.cli.write(&["--leave-open"], lines(0..5));

@@ -74,6 +74,26 @@ fn a_log_continues_from_process_to_process() {
 }
 
 #[test]
+fn a_takeover_warns_of_a_low_replication_that_nobody_has_set_for_it() {
+    let cluster = Cluster::start(3);
+    let warns = |command: &str, flags: &[&str]| {
+        let outcome = cluster.cli.run(&[&["log", command, "orders"], flags].concat());
+        assert_eq!(outcome.status, Some(0), "{outcome}");
+        outcome.stderr.contains("warning: log orders inherits the replication")
+    };
+    let single = ["--ensemble", "1", "--write-quorum", "1", "--ack-quorum", "1"];
+    assert!(!warns("write", &[]) && !warns("write", &single));
+    assert!(warns("write", &[]) && warns("write", &["--segment-bytes", "1000"]));
+    let script = r#"RUST_LOG=warn exec "$0" log write orders </dev/null"#;
+    let logged = cluster.cli.start_by(script, &[]).wait().stderr;
+    assert!(logged.contains("inkfast::log::take_over: log orders inherits"), "{logged}");
+
+    assert!(!warns("options", &single));
+    assert!(!warns("write", &["--segment-bytes", "2000"]) && !warns("write", &[]));
+    assert!(!warns("write", &["--ack-quorum", "1"]) && warns("write", &[]));
+}
+
+#[test]
 fn killed_writers_lose_no_confirmed_record() {
     let cluster = Cluster::start(3);
     let mut written = 0;

@@ -66,13 +66,21 @@ fn a_terminal_is_refused_the_third_bookie_unless_forced_or_the_bookie_is_down() 
     assert!(status == Some(0) && screen.contains("warning: "), "{screen}");
 }
 
-/// Runs `inkfast bookie ARGS` in a pseudoterminal. Returns the exit status and all output.
 fn at_terminal(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String) {
-    let script = r#"TERM=xterm SHELL=/bin/sh exec script -qec "'$0' bookie $*" /dev/null"#;
-    let mut process = cluster.cli.start_by(script, args);
-    process.end_input();
-    let outcome = process.wait();
-    (outcome.status, String::from_utf8(outcome.stdout).unwrap())
+    cluster.cli.run_at_terminal(&[&["bookie"], args].concat())
+}
+
+#[test]
+fn a_drain_that_worsens_the_spread_is_refused_only_if_it_violates_a_stored_rule() {
+    let cluster = Cluster::start_in_racks(&["a", "a", "a", "b"].map(Some));
+    let id = cluster.bookies[3].id.as_ref().unwrap();
+    cluster.cli.write(UNSTRIPED, lines(0..10));
+    let strict = cluster.cli.write(&["--strict-racks"], lines(0..10));
+    let (status, screen) = at_terminal(&cluster, &["drain", id]);
+    assert!(status == Some(1) && screen.contains("placement rule of 1 ledger"), "{screen}");
+    cluster.cli.run(&["ledger", "delete", &strict]).expect_success();
+    let (status, screen) = at_terminal(&cluster, &["drain", id]);
+    assert!(status == Some(0) && screen.contains("would worsen the spread"), "{screen}");
 }
 
 #[test]

@@ -80,10 +80,32 @@ fn retain_warns_of_bare_numbers_and_of_the_limits_that_it_removes() {
         warnings.contains("means 86400 seconds") && warnings.contains("--bytes 1GB"),
         "{warnings}"
     );
-    let policy =
-        json!({"age_ms": 86_400_000, "bytes": null, "ignores_cursors": false, "held_by": null});
+    let policy = json!({"age_ms": 86_400_000, "bytes": null, "ignores_cursors": false, "held_by": null, "paused": false});
     assert_eq!(json(&cluster, &["show", "orders"])["retention"], policy);
     assert_eq!(json(&cluster, &["retain", "orders", "--forever"])["retention"], Value::Null);
+}
+
+#[test]
+fn retain_prompts_only_if_records_would_be_deleted_now() {
+    let cluster = Cluster::start(3);
+    write(&cluster, "orders", 2);
+    let retain =
+        |bytes| cluster.cli.run_at_terminal(&["log", "retain", "orders", "--bytes", bytes]);
+    assert_eq!(retain("1GiB").0, Some(0));
+    let (status, screen) = retain("1B");
+    assert!(status == Some(1) && screen.contains("deletes 100 records"), "{screen}");
+    assert_eq!(json(&cluster, &["show", "orders"])["retention"]["bytes"], 1 << 30);
+}
+
+#[test]
+fn trim_warns_if_it_is_meant_to_keep_no_record() {
+    let cluster = Cluster::start(3);
+    write(&cluster, "orders", 3);
+    let trim = |before| notes(&cluster, &["trim", "orders", "--before", before]);
+    assert_eq!(trim("100") + &trim("1d"), "");
+    assert!(trim("99999999").contains("deletes all its records except those of its last segment"));
+    log(&cluster, &["write", "orders"]).expect_success();
+    assert!(trim("0s").contains("ends before position 300, so this deletes all its records\n"));
 }
 
 #[test]

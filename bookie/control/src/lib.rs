@@ -1,5 +1,7 @@
 //! The control plane: the work that an Inkfast cluster does on itself. The bookies run its loops, and the `inkfast`
-//! command asks its questions. It is not a stable API.
+//! command asks its questions.
+//!
+//! **This crate is internal:** its API can change in any release.
 //!
 //! # One shape
 //! Each part reads what it needs, makes its decision in a plain function without I/O, and then acts. The scripts in

@@ -112,7 +112,10 @@ impl Topology {
             let before = rule.cost(&sites);
             match spares.map(|site| rule.cost_with(&sites, place, site)).min() {
                 None => rule.placement.group.map(|_| Misplacement::Violation),
-                Some(after) if after.violations > before.violations => {
+                Some(after)
+                    if after.violations > before.violations
+                        && rule.placement != Placement::default() =>
+                {
                     Some(Misplacement::Violation)
                 }
                 Some(after) => (after > before).then_some(Misplacement::Improvable),

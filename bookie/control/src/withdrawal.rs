@@ -23,6 +23,8 @@ pub struct Withdrawal {
     pub is_needed_for_its_rack: bool,
     /// The ledgers that a drain would place worse.
     pub misplaced: Option<String>,
+    /// Whether one of them would violate a rule that is stored with it.
+    pub violates_rule: bool,
     /// Whether one of them would violate `--survive-rack-loss` or `--group`.
     pub violates_strict_rule: bool,
     /// Whether a drain could not finish now, because a replica has no bookie to move to.
@@ -74,6 +76,7 @@ impl<'a> Assessment<'a> {
         self.found.has_no_target |= self.topology.has_no_target(ledger, self.bookie);
         let Some(harm) = self.topology.without(ledger, self.bookie) else { return };
         let placement = ledger.placement();
+        self.found.violates_rule |= harm == Misplacement::Violation;
         self.found.violates_strict_rule |= harm == Misplacement::Violation
             && (placement.survive_rack_loss || placement.group.is_some());
         self.misplaced.entry(harm).or_default().add_ledger(ledger.ledger, ledger.log.as_deref());

@@ -20,7 +20,7 @@
 extern "C" {
 #endif
 
-#define INKFAST_VERSION "0.1.3"
+#define INKFAST_VERSION "0.1.4"
 
 typedef uint64_t inkfast_handle;
 typedef inkfast_handle inkfast_call;
@@ -83,7 +83,8 @@ enum { INKFAST_LEVEL_ERROR = 1, INKFAST_LEVEL_WARN = 2, INKFAST_LEVEL_INFO = 3 }
 
 /* ---- Handles, options and calls. None of these blocks, except for inkfast_wait and inkfast_queue_next. ---- */
 
-/* Copies up to `size` bytes of the library's version, and returns its length. Compare it with INKFAST_VERSION. */
+/* Copies up to `size` bytes of the library's version, and returns its length.
+ * A program needs a library with the INKFAST_VERSION of its header, or with a later one. */
 int64_t inkfast_version(void *buffer, uint64_t size);
 
 /* Frees a handle, and returns INKFAST_OK, INKFAST_BAD_HANDLE or INKFAST_FORKED.

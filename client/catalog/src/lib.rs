@@ -1,8 +1,10 @@
 //! The catalog: the metadata of an Inkfast cluster, as typed keys in the metastore.
 //!
+//! **This crate is internal:** its API can change in any release.
+//!
 //! [`Key`] lists all keys. Its table gives each key its text, its value type, and who may read and write it.
 //! [`Catalog`] has the reads and the transactions, and [`CatalogGuard`] authorizes them in the metastore's leader.
-//! This crate is shared by the client library and the daemons, and is not a stable API.
+//! This crate is shared by the client library and the daemons.
 //!
 //! # The life of a replica
 //! 1. A ledger is created with a [`Key::Replica`] for each of its bookies. All keys of a ledger change in one

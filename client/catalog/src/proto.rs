@@ -279,6 +279,9 @@ pub struct StoredOptions {
     /// The group of the bookies.
     #[prost(string, optional, tag = "9")]
     pub group: ::core::option::Option<::prost::alloc::string::String>,
+    /// Whether the replication was set for all later takeovers, and not only passed to one. Not known to 0.1.3.
+    #[prost(bool, tag = "10")]
+    pub is_replication_set: bool,
 }
 /// The application's properties of a log.
 #[derive(Clone, PartialEq, ::prost::Message)]

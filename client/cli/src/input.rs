@@ -8,6 +8,7 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::time::{Duration, timeout};
 
 use crate::error::CommandError;
+use crate::output::note;
 
 const BUFFER_BYTES: usize = 64 << 10;
 /// How long to read an oversized line in order to report its size.
@@ -15,13 +16,11 @@ const LINE_END_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prints what a command is about to do, and asks for a confirmation unless it was given in advance.
 pub(crate) fn confirm(what: impl fmt::Display, yes: bool) -> Result<(), CommandError> {
-    let mut stderr = io::stderr().lock();
-    writeln!(stderr, "{what}")?;
+    note(what);
     if yes {
         return Ok(());
     }
-    write!(stderr, "Type yes to continue: ")?;
-    stderr.flush()?;
+    write!(io::stderr(), "Type yes to continue: ")?;
     let mut response = String::new();
     io::stdin().read_line(&mut response)?;
     if response.trim() == "yes" {

@@ -27,7 +27,7 @@
 //! Servers do not daemonize; run them from a shell or a service manager.
 
 use std::future::pending;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use clap::Parser;
@@ -35,7 +35,9 @@ use inkfast_wire::check_no_key;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::Layer;
+use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt::format::debug_fn;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
@@ -52,13 +54,15 @@ mod output;
 /// The default log levels of servers. `openraft::raft` also returns its errors to the metastore, which reports those
 /// that matter: the others are part of every election and of every shutdown.
 const SERVER_LEVELS: &str = "info,openraft=error,openraft::raft=off";
+/// The default log levels of the other commands, which report most problems themselves.
+const COMMAND_LEVELS: &str = "error,inkfast_wire::text_file=warn";
 
 fn main() -> ExitCode {
     if let Err(error) = std::env::args_os().try_for_each(|it| check_no_key("an argument", it)) {
         return fail(&CommandError::Usage(error.to_string()));
     }
     let arguments = Arguments::parse();
-    let levels = if arguments.starts_servers() { SERVER_LEVELS } else { "error" };
+    let levels = if arguments.starts_servers() { SERVER_LEVELS } else { COMMAND_LEVELS };
     log_to_stderr(levels, &arguments);
     let mut runtime = Builder::new_multi_thread();
     if arguments.starts_one_server() {
@@ -112,9 +116,19 @@ fn server_threads() -> usize {
 fn log_to_stderr(default_levels: &str, arguments: &Arguments) {
     let levels = std::env::var("RUST_LOG").ok().and_then(|levels| levels.parse::<Targets>().ok());
     let levels = levels.unwrap_or_else(|| default_levels.parse().unwrap_or_default());
+    let fields = debug_fn(|writer, field, value| {
+        let value = format!("{value:?}");
+        match field.name() {
+            "message" => write!(writer, "{}", output::escaped(&value)),
+            name => write!(writer, "{name}={}", output::escaped(&value)),
+        }
+    });
     let events = tracing_subscriber::fmt::layer().with_writer(|| output::Stderr);
     let events = match arguments.log {
-        LogFormat::Text => events.with_ansi(std::io::stderr().is_terminal()).boxed(),
+        LogFormat::Text => events
+            .fmt_fields(fields.delimited(" "))
+            .with_ansi(std::io::stderr().is_terminal())
+            .boxed(),
         LogFormat::Json => events.json().flatten_event(true).boxed(),
     };
     if arguments.traces_appends() {
@@ -125,8 +139,6 @@ fn log_to_stderr(default_levels: &str, arguments: &Arguments) {
 }
 
 fn fail(error: &CommandError) -> ExitCode {
-    let line = error.to_string().replace('\n', " ");
-    // If standard error is closed, the exit status still reports the failure.
-    let _ = writeln!(std::io::stderr(), "error: {line}");
+    output::note(format_args!("error: {}", error.to_string().replace('\n', " ")));
     ExitCode::from(error.status())
 }

@@ -1,5 +1,6 @@
 //! Command output: text, tables and JSON.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::io::{self, Write};
 use std::iter::repeat_n;
@@ -55,7 +56,7 @@ pub(crate) fn table<const N: usize>(
     numbers: usize,
     rows: &[[String; N]],
 ) -> String {
-    let chars = |cell: &str| cell.chars().count();
+    let chars = |cell: &str| escaped(cell).chars().count();
     let mut widths = heads.map(chars);
     for row in rows {
         for (width, cell) in widths.iter_mut().zip(row) {
@@ -70,7 +71,7 @@ pub(crate) fn table<const N: usize>(
             let padding = width - chars(cell);
             let before = if column < numbers { padding } else { 0 };
             text.extend(repeat_n(' ', before));
-            text.push_str(cell);
+            text.push_str(&escaped(cell));
             text.extend(repeat_n(' ', padding - before + 2));
         }
         text.truncate(start + text[start..].trim_end().len());
@@ -78,6 +79,23 @@ pub(crate) fn table<const N: usize>(
     }
     text.pop();
     text
+}
+
+/// Escapes the characters that could alter a terminal, break a line or reorder it. The escapes are those of JSON.
+pub(crate) fn escaped(text: &str) -> Cow<'_, str> {
+    let is_unsafe = |it: char| {
+        it.is_control() || matches!(it, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    };
+    if !text.contains(is_unsafe) {
+        return text.into();
+    }
+    let escape = |it| if is_unsafe(it) { format!("\\u{:04x}", u32::from(it)) } else { it.into() };
+    text.chars().map(escape).collect()
+}
+
+/// Escapes everything but the line breaks, and adds a final one.
+fn escaped_lines(text: impl fmt::Display) -> String {
+    text.to_string().split('\n').flat_map(|line| [escaped(line), "\n".into()]).collect()
 }
 
 /// Formats a Unix time in milliseconds as a UTC date and time.
@@ -108,7 +126,7 @@ pub(crate) async fn say_if_long<F: Future>(what: &str, work: F) -> F::Output {
 /// Prints a diagnostic line on standard error.
 pub(crate) fn note(line: impl fmt::Display) {
     // The command does not depend on it.
-    let _ = Stderr.write_all(format!("{line}\n").as_bytes());
+    let _ = Stderr.write_all(escaped_lines(line).as_bytes());
 }
 
 /// Prints a line of progress or results. Ignores a broken pipe, as caused by `head`, so that the
@@ -124,7 +142,7 @@ pub(crate) fn print_line(line: impl fmt::Display) -> io::Result<()> {
 pub(crate) fn write_line(line: impl fmt::Display) -> io::Result<()> {
     progress::suspend(|| {
         let mut stdout = io::stdout().lock();
-        writeln!(stdout, "{line}")?;
+        stdout.write_all(escaped_lines(line).as_bytes())?;
         stdout.flush()
     })
 }
@@ -141,6 +159,16 @@ mod tests {
             table(["BYTES", "EPOCH", "LOG"], 2, &rows),
             "   BYTES           EPOCH  LOG\n       1  63210894790677  a\n31244000               2  bc"
         );
+    }
+
+    #[test]
+    fn control_characters_are_escaped_and_json_keeps_its_meaning() {
+        let name = "a\x1b[2J\n\\\u{9b}\u{202e}\u{e4}";
+        let shown = "a\\u001b[2J\\u000a\\\\u009b\\u202e\u{e4}";
+        assert_eq!(table(["NAME"], 0, &[[name.to_owned()]]), format!("NAME\n{shown}"));
+        let json = escaped_lines(serde_json::to_string_pretty(&[name]).unwrap());
+        assert!(!json.contains(['\u{9b}', '\u{202e}']), "{json}");
+        assert_eq!(serde_json::from_str::<[String; 1]>(&json).unwrap(), [name]);
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! The replication protocol of Inkfast, implemented as state machines without I/O.
 //!
+//! **This crate is internal:** its API can change in any release.
+//!
 //! # Guarantees
 //! A *ledger* is an append-only sequence of *entries*, numbered consecutively from 0. It has a single
 //! writer, and its entries are replicated on storage servers called *bookies*.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU8;
 use std::path::{Path, PathBuf};
 
+use inkfast_wire::text_file::read_text;
 use inkfast_wire::{Identity, check_no_key};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
@@ -94,7 +95,7 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T, Error> {
     check_no_key("the path of the configuration file", path)
         .map_err(|error| Error::Invalid(error.to_string()))?;
     let name = path.display();
-    let text = std::fs::read_to_string(path).map_err(|error| {
+    let text = read_text(path).map_err(|error| {
         Error::Invalid(format!("cannot read the configuration file {name}: {error}"))
     })?;
     parse(&text).map_err(|error| Error::Invalid(format!("{name}, {error}")))
@@ -113,21 +114,32 @@ fn connections<'de, D: Deserializer<'de>>(from: D) -> Result<Option<NonZeroU8>, 
 
 /// Reads the table `[deadlines]`.
 fn deadlines<'de, D: Deserializer<'de>>(from: D) -> Result<Deadlines, D::Error> {
-    const KEYS: &[&str] = &["add", "read", "metastore", "quorum", "close", "recovery"];
+    /// As a type, a wrong key is reported with its own line.
+    #[derive(Debug, Deserialize, PartialEq, Eq, PartialOrd, Ord)]
+    #[serde(field_identifier, rename_all = "lowercase")]
+    enum Key {
+        Add,
+        Read,
+        Metastore,
+        Quorum,
+        Close,
+        Recovery,
+    }
+
     let mut deadlines = Deadlines::default();
-    for (key, value) in BTreeMap::<String, toml::Value>::deserialize(from)? {
-        let deadline = match key.as_str() {
-            "add" => &mut deadlines.add,
-            "read" => &mut deadlines.read,
-            "metastore" => &mut deadlines.metastore,
-            "quorum" => &mut deadlines.quorum,
-            "close" => &mut deadlines.close,
-            "recovery" => &mut deadlines.recovery,
-            _ => return Err(D::Error::unknown_field(&key, KEYS)),
+    for (key, value) in BTreeMap::<Key, toml::Value>::deserialize(from)? {
+        let deadline = match key {
+            Key::Add => &mut deadlines.add,
+            Key::Read => &mut deadlines.read,
+            Key::Metastore => &mut deadlines.metastore,
+            Key::Quorum => &mut deadlines.quorum,
+            Key::Close => &mut deadlines.close,
+            Key::Recovery => &mut deadlines.recovery,
         };
-        *deadline = read_duration(&format!("deadlines.{key}"), value).map_err(D::Error::custom)?;
+        let key = format!("deadlines.{key:?}").to_lowercase();
+        *deadline = read_duration(&key, value).map_err(D::Error::custom)?;
         if deadline.is_zero() {
-            return Err(D::Error::custom(format!("`deadlines.{key}` must be greater than 0")));
+            return Err(D::Error::custom(format!("`{key}` must be greater than 0")));
         }
     }
     Ok(deadlines)
@@ -177,7 +189,7 @@ mod tests {
             ("quorum = 1.5", "`deadlines.quorum`: `1.5` is not a valid duration"),
             ("quorum = true", "`deadlines.quorum`: `true` is not a valid duration"),
             ("add = 0", "`deadlines.add` must be greater than 0"),
-            ("adds = 1", "unknown field `adds`, expected one of `add`"),
+            ("adds = 1", "line 4: unknown field `adds`, expected one of `add`"),
         ] {
             let text = format!("metastore = ['a:1']\ncerts = 'c'\n[deadlines]\n{line}");
             let error = parse::<ClientFile>(&text).err().unwrap();

@@ -8,6 +8,8 @@ use inkfast_protocol::log::VersionedLog;
 use super::Log;
 use crate::Error;
 
+/// The maximum length of a name: what remains of a key after `cursors/` and the log's id.
+const NAME_BYTES_MAX: usize = inkfast_metastore::KEY_BYTES_MAX - 25;
 /// How far a cursor may be beyond the start of the log's last segment: more than any segment has records.
 const AHEAD_MAX: u64 = 1 << 40;
 
@@ -106,6 +108,12 @@ impl Cursor {
     }
 
     async fn metadata(&self) -> Result<VersionedLog, Error> {
+        if self.name.len() > NAME_BYTES_MAX {
+            let bytes = self.name.len();
+            let why =
+                format!("the cursor's name is too long: {bytes} bytes, limit {NAME_BYTES_MAX}");
+            return Err(Error::Invalid(why));
+        }
         match self.id {
             Some(id) => self.log.metadata_of(id).await,
             None => self.log.metadata().await,

@@ -15,6 +15,7 @@ use inkfast_protocol::{LedgerId, LedgerMetadata};
 use tokio::time::Instant;
 
 use super::announcer::Announcer;
+use super::options::Inherited;
 use super::times::LastSegment;
 use super::{Log, LogOptions};
 use crate::client::{PreparedLedger, new_writer_id};
@@ -30,6 +31,8 @@ const READS_MAX: usize = 16;
 pub(super) struct NewWriter {
     /// The options in force: those of the handle, or else the stored ones.
     pub(super) options: LogOptions,
+    /// What is logged about the options if the takeover succeeds.
+    pub(super) warning: Option<String>,
     pub(super) announcer: Option<Announcer>,
     pub(super) turn: Turn,
     /// Whether the takeover must not fence a writer that is announced.
@@ -241,15 +244,13 @@ impl NewWriter {
         found: Option<&VersionedLog>,
         details: &mut ChangeDetails,
     ) -> Result<(), Error> {
-        let (stored, is_stored) = match found.filter(|found| !found.value.deleting) {
-            Some(found) => log.stored_options(&found.value).await?,
-            None => (LogOptions::default(), false),
+        let inherited = match found.filter(|found| !found.value.deleting) {
+            Some(found) => log.inherited_by(&found.value).await?,
+            None => Inherited::default(),
         };
-        self.options = log.options.unwrap_or(stored);
-        details.options = log
-            .options
-            .filter(|given| !is_stored || *given != stored)
-            .map(|given| given.to_stored(log));
+        self.options = log.options.unwrap_or(inherited.options);
+        self.warning = inherited.warning(log).filter(|_| log.options.is_none());
+        details.options = log.options.and_then(|given| inherited.replaced_by(given, log));
         Ok(())
     }
 

@@ -15,7 +15,8 @@ use crate::placement::Rule;
 
 /// Options for how a writer stores records.
 ///
-/// A takeover [with options](Log::with_options) stores them with the log, and one without uses the stored ones.
+/// A takeover [with options](Log::with_options) stores them with the log, and one without uses the stored ones. It logs
+/// a warning if their replication is less than the default, unless that was [set explicitly](Log::set_options).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogOptions {
@@ -99,7 +100,7 @@ impl LogOptions {
         Self { replication, strict_racks, survive_rack_loss, group, ..Self::default() }
     }
 
-    pub(super) fn to_stored(self, log: &Log) -> StoredOptions {
+    pub(super) fn to_stored(self, log: &Log, is_replication_set: bool) -> StoredOptions {
         let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         StoredOptions {
             log: log.name.to_string(),
@@ -111,6 +112,7 @@ impl LogOptions {
             group: self.group.map(|group| group.to_string()),
             segment_bytes: self.segment_bytes,
             segment_age_ms: u64::try_from(self.segment_age.as_millis()).unwrap_or(u64::MAX),
+            is_replication_set,
         }
     }
 
@@ -135,17 +137,25 @@ impl Log {
     /// Returns the stored options, which a takeover without [options](Self::with_options) uses. If the log has
     /// none, these are the defaults with the replication and the placement of its last segment.
     pub async fn options(&self) -> Result<LogOptions, Error> {
-        self.client
-            .runtime()
-            .run(async { Ok(self.stored_options(&self.metadata().await?.value).await?.0) })
-            .await
+        Ok(self.inherited().await?.options)
+    }
+
+    /// Returns the warning for a takeover that does not choose its replication, if there is one.
+    #[doc(hidden)]
+    pub async fn replication_warning(&self) -> Result<Option<String>, Error> {
+        Ok(self.inherited().await?.warning(self))
+    }
+
+    async fn inherited(&self) -> Result<Inherited, Error> {
+        let read = async { self.inherited_by(&self.metadata().await?.value).await };
+        self.client.runtime().run(read).await
     }
 
     /// Stores the options for later takeovers. The current writer keeps its own, and existing segments do not
     /// change. Requires the permission to write the log.
     pub async fn set_options(&self, options: LogOptions) -> Result<(), Error> {
         options.rule().check()?;
-        let stored = options.to_stored(self);
+        let stored = options.to_stored(self, true);
         let store = async {
             let mut log = self.metadata().await?;
             loop {
@@ -160,11 +170,7 @@ impl Log {
         self.needing(&[Right::Write], self.client.runtime().run(store)).await
     }
 
-    /// Returns the options for a takeover without any, and whether they are stored.
-    pub(super) async fn stored_options(
-        &self,
-        log: &LogMetadata,
-    ) -> Result<(LogOptions, bool), Error> {
+    pub(super) async fn inherited_by(&self, log: &LogMetadata) -> Result<Inherited, Error> {
         let catalog = self.client.catalog();
         let (stored, last) = try_join(
             catalog.options(&self.name, log.id),
@@ -172,7 +178,40 @@ impl Log {
         )
         .await?;
         let of_last = last.map(|last| LogOptions::of_rule(Rule::of(&last.value)));
+        let is_replication_set = stored.as_ref().is_some_and(|it| it.is_replication_set);
         let stored = stored.as_ref().and_then(LogOptions::of_stored);
-        Ok((stored.or(of_last).unwrap_or_default(), stored.is_some()))
+        let options = stored.or(of_last).unwrap_or_default();
+        Ok(Inherited { options, is_stored: stored.is_some(), is_replication_set })
+    }
+}
+
+/// What a takeover without options finds.
+#[derive(Default)]
+pub(super) struct Inherited {
+    pub(super) options: LogOptions,
+    is_stored: bool,
+    is_replication_set: bool,
+}
+
+impl Inherited {
+    /// Returns what a takeover with these options stores; none if they are stored already.
+    pub(super) fn replaced_by(&self, given: LogOptions, log: &Log) -> Option<StoredOptions> {
+        let is_set = self.is_replication_set && given.replication == self.options.replication;
+        (!self.is_stored || given != self.options).then(|| given.to_stored(log, is_set))
+    }
+
+    /// Returns a warning if an earlier takeover has left less than the default replication.
+    pub(super) fn warning(&self, log: &Log) -> Option<String> {
+        let (found, default) = (self.options.replication, Replication::DEFAULT);
+        let is_less = found.write_quorum() < default.write_quorum()
+            || found.ack_quorum() < default.ack_quorum();
+        (is_less && !self.is_replication_set).then(|| {
+            format!(
+                "log {} inherits the replication {found} from an earlier takeover, which is less than the default \
+                 of {default}: raise or confirm it with `inkfast log options` and --ensemble, --write-quorum and \
+                 --ack-quorum",
+                log.name
+            )
+        })
     }
 }

@@ -153,12 +153,16 @@ impl Request {
         let announcer =
             announcement.map(|bytes| Announcer::new(log.clone(), bytes, lease.unwrap_or(LEASE)));
         let options = LogOptions::default();
-        let mut writer = NewWriter { options, announcer, turn, is_campaign, predecessor: None };
+        let mut writer =
+            NewWriter { options, warning: None, announcer, turn, is_campaign, predecessor: None };
         let mut details = ChangeDetails::default();
         let taken = run_for(&log, operation, &mut details, &mut writer).await?;
-        let NewWriter { options, announcer, turn, .. } = writer;
+        let NewWriter { options, warning, announcer, turn, .. } = writer;
         turn.finish();
         let segment = taken.map_err(|error| log.error(error))?;
+        if let Some(warning) = warning {
+            tracing::warn!("{warning}");
+        }
         Ok(LogWriter::start(log, segment, details.unwritable, (options, announcer)))
     }
 }

@@ -1,5 +1,7 @@
 //! File I/O, free-space watermarks and blocking work for Inkfast's servers.
 //!
+//! **This crate is internal:** its API can change in any release.
+//!
 //! A [`Disk`] is one flat directory of files. Written bytes are durable only after
 //! [`DiskFile::sync_data`], and the creation, removal or renaming of a file only after
 //! [`Disk::sync_names`].

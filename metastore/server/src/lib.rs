@@ -1,5 +1,7 @@
 //! The metastore daemon of Inkfast.
 //!
+//! **This crate is internal:** its API can change in any release.
+//!
 //! A [`MetastoreServer`] is one member of a [metastore](inkfast_metastore). It stores the state in
 //! a directory, replicates every change with Raft, and serves requests over the network. The
 //! [`Metastore`](inkfast_metastore::Metastore) trait states the guarantees, and this page explains

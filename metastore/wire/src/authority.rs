@@ -18,6 +18,7 @@ use crate::{
     IdentityError, PeerName, Role, Signer, StoredCertificate,
     credentials::{PEM_ADVICE, read, read_certificates},
     names::{check_label, file_stem, role_name},
+    text_file::normalise_pem,
 };
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -74,7 +75,7 @@ impl CertificateAuthority {
         let (path, key_path) = (dir.join("ca.pem"), dir.join("ca.key"));
         let bad = |error: String| IdentityError::bad(&path, error);
         let certificates = read_certificates(&path)?;
-        let key = String::from_utf8_lossy(&read(&key_path)?).into_owned();
+        let key = normalise_pem(&key_path, &read(&key_path)?);
         let key = KeyPair::from_pem(&key).map_err(|_| {
             IdentityError::bad(
                 &key_path,

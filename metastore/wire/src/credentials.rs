@@ -1,6 +1,6 @@
 //! Parses stored certificates and keys, and builds the TLS configuration from them.
 
-use std::{fs, path::Path, sync::Arc};
+use std::{path::Path, sync::Arc};
 
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::{
@@ -16,6 +16,7 @@ use crate::{
     chain::Chain,
     names::check_no_key,
     quic_config::{client_config, server_config},
+    text_file::{normalise_pem, read_bytes},
 };
 
 /// The protocol's name in TLS. Peers that speak another protocol fail in the TLS handshake.
@@ -129,7 +130,8 @@ impl Part<'_> {
         if self.is_der() {
             return Ok(vec![CertificateDer::from(self.bytes.to_vec())]);
         }
-        let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(self.bytes).collect();
+        let certificates: Result<Vec<_>, _> =
+            CertificateDer::pem_slice_iter(self.pem().as_bytes()).collect();
         let certificates = certificates
             .map_err(|_| IdentityError::bad(self.path, format!("invalid PEM: {PEM_ADVICE}")))?;
         if certificates.is_empty() {
@@ -143,9 +145,10 @@ impl Part<'_> {
             return PrivateKeyDer::try_from(self.bytes.to_vec())
                 .map_err(|error| IdentityError::bad(self.path, error));
         }
-        PrivateKeyDer::from_pem_slice(self.bytes).map_err(|_| {
+        let pem = self.pem();
+        PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| {
             // The word is in the label of PKCS #8, and in a header of the older formats.
-            let why = match self.contains(b"ENCRYPTED") {
+            let why = match pem.contains("ENCRYPTED") {
                 true => "the key is encrypted: decrypt it with `openssl pkey`".to_owned(),
                 false => format!("no valid PEM private key: {PEM_ADVICE}"),
             };
@@ -156,11 +159,12 @@ impl Part<'_> {
     /// Whether this is DER, which begins with a sequence, and not text with PEM in it.
     fn is_der(self) -> bool {
         const SEQUENCE: u8 = 0x30;
-        self.bytes.first() == Some(&SEQUENCE) && !self.contains(b"-----BEGIN")
+        self.bytes.first() == Some(&SEQUENCE)
+            && !String::from_utf8_lossy(self.bytes).contains("-----BEGIN")
     }
 
-    fn contains(self, text: &[u8]) -> bool {
-        self.bytes.windows(text.len()).any(|at| at == text)
+    fn pem(self) -> String {
+        normalise_pem(self.path, self.bytes)
     }
 }
 
@@ -170,7 +174,7 @@ pub(crate) fn file_name(path: &Path) -> String {
 
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, IdentityError> {
     check_no_key("the path of the certificates", path)?;
-    fs::read(path)
+    read_bytes(path)
         .map_err(|error| IdentityError::Read { path: path.into(), why: error.to_string() })
 }
 

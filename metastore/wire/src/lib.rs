@@ -1,5 +1,7 @@
 //! The network layer of Inkfast: frames over QUIC, authenticated with mutual TLS.
 //!
+//! **This crate is internal:** its API can change in any release.
+//!
 //! Clients, bookies and metastore members communicate through this crate. It knows nothing about
 //! ledgers.
 //!
@@ -174,6 +176,7 @@ mod silence;
 mod stored_certificate;
 mod stream;
 pub mod sync;
+pub mod text_file;
 mod validity;
 mod window;
 

@@ -59,6 +59,15 @@ impl Cli {
         process.wait()
     }
 
+    /// Runs a command in a pseudoterminal without input. Returns the exit status and all output.
+    pub(crate) fn run_at_terminal(&self, args: &[&str]) -> (Option<i32>, String) {
+        let script = r#"TERM=xterm SHELL=/bin/sh exec script -qec "'$0' $*" /dev/null"#;
+        let mut process = self.start_by(script, args);
+        process.end_input();
+        let outcome = process.wait();
+        (outcome.status, String::from_utf8(outcome.stdout).unwrap())
+    }
+
     /// Writes a ledger with `ledger write ARGS`. Returns its id.
     pub(crate) fn write(&self, args: &[&str], input: impl Into<Vec<u8>>) -> String {
         let mut process = self.start(&[&["ledger", "write"], args].concat());

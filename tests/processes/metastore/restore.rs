@@ -73,7 +73,9 @@ fn an_old_backup_and_two_of_three_bookies_bring_back_every_record_and_rule() {
     }
     let status = run(&cluster, &["status", "--wait", "1m"]);
     assert!(status.contains("resume-retention"), "{status}");
+    assert!(run(&cluster, &["log", "show", "old"]).contains("paused"));
     run(&cluster, &["metastore", "resume-retention"]);
+    assert!(!run(&cluster, &["log", "show", "old"]).contains("paused"));
     assert!(!run(&cluster, &["status", "--wait", "1m"]).contains("resume-retention"));
 }
 

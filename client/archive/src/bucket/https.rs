@@ -9,6 +9,7 @@ use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector as TcpConnector;
 use hyper_util::rt::TokioExecutor;
+use inkfast_wire::text_file::{normalise_pem, read_bytes};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
     HttpResponse, HttpResponseBody, HttpService,
@@ -33,8 +34,9 @@ impl Https {
         let mut roots = RootCertStore::empty();
         match bundle {
             Some(file) => {
-                let pem = std::fs::read(file)?;
-                let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
+                let pem = normalise_pem(file.as_ref(), &read_bytes(file.as_ref())?);
+                let found: Result<Vec<_>, _> =
+                    CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
                 roots.add_parsable_certificates(found.map_err(|_| "the file is not valid PEM")?);
             }
             None => roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),

@@ -48,7 +48,8 @@ pub(crate) enum LogCommand {
     Tail(TailArgs),
     /// Deletes the records before a position, in whole segments
     ///
-    /// Never deletes the current segment: end that with `roll` first. Warns about the cursors that it passes.
+    /// Never deletes the current segment: end that with `roll` first. Warns if it deletes all other
+    /// segments and is meant to keep no record, and about the cursors that it passes.
     Trim {
         /// The name of the log
         name: String,
@@ -58,8 +59,8 @@ pub(crate) enum LogCommand {
     },
     /// Sets or prints a log's retention policy, by age or size
     ///
-    /// The options replace the whole policy. Prints the resulting policy and what it deletes now, and prompts for
-    /// confirmation at a terminal.
+    /// The options replace the whole policy. Prints the resulting policy and what it deletes now. If that is
+    /// any record, prompts for confirmation at a terminal.
     Retain(retain::RetainArgs),
     /// Lists a log's cursors with their lag, and sets or deletes one
     Cursors(cursors::CursorsArgs),
@@ -204,7 +205,7 @@ impl LogCommand {
                 ))?)
             }
             Self::Show { name, output } => {
-                let view = LogView::read(&client.log(&name), Duration::MAX).await?;
+                let view = LogView::read(client, &client.log(&name), Duration::MAX).await?;
                 output.print(&view)?;
                 view.error.map_or(Ok(()), |error| {
                     let why = format!("the end and the size of log {name} are unknown: {error}");
@@ -297,13 +298,19 @@ async fn delete(client: &Client, name: &str, yes: bool) -> Result<(), CommandErr
     {
         let first = known.first();
         // The log can be deleted although its end cannot be determined.
-        let end = timeout(END_TIMEOUT, log.end()).await.ok().and_then(Result::ok);
+        let (end, segments) =
+            tokio::join!(timeout(END_TIMEOUT, log.end()), timeout(END_TIMEOUT, log.segments()));
+        let end = end.ok().and_then(Result::ok);
         let mut size = match end {
-            Some(next) => {
-                format!("positions {first} to {next}, {} records", next.saturating_sub(first))
-            }
+            Some(next) => format!("positions {first} to {next}"),
             None => format!("positions from {first}"),
         };
+        if let (Some(next), Ok(Ok(segments))) = (end, segments) {
+            // A gap has positions, but no records.
+            let stored = segments.iter().filter(|it| it.metadata.is_some());
+            let records = stored.map(|it| it.end.unwrap_or(next).saturating_sub(it.first));
+            size += &format!(", {} records", records.sum::<u64>());
+        }
         if let Ok(Some(archived)) = archived_before(client, name, known.id).await {
             let missing = end.map(|end| end.saturating_sub(archived.max(first)));
             size += &format!(", of which {} positions are not archived", view::figure(missing));

@@ -1,6 +1,6 @@
 //! `inkfast status`: the cluster's health check.
 
-use std::io::{self, IsTerminal};
+use std::io::{self, IsTerminal, Write};
 use std::path::Path;
 use std::time::Duration;
 
@@ -75,7 +75,7 @@ impl StatusArgs {
                         });
                     if io::stdout().is_terminal() {
                         // Clears the screen.
-                        write_line("\x1b[2J\x1b[H")?;
+                        io::stdout().write_all(b"\x1b[2J\x1b[H\n")?;
                     }
                     write_line(self.output.format(&view)?)?;
                     let unhealthy =

@@ -8,8 +8,8 @@ use serde::Serialize;
 
 use super::UrlArg;
 use super::list::indexes;
-use crate::commands::log::view::printable;
 use crate::error::CommandError;
+use crate::output::escaped;
 use crate::output::{Output, Progress, counted};
 
 /// How many objects are verified at once.
@@ -110,7 +110,7 @@ impl Problem {
 impl fmt::Display for CheckView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for Problem { log, kind, from, to, message, .. } in &self.problems {
-            let log = printable(log.as_bytes());
+            let log = escaped(log);
             writeln!(f, "{kind}: log {log} from position {from} and before {to}: {message}")?;
         }
         let (objects, logs) = (counted(self.objects, "object"), counted(self.logs, "log"));

@@ -8,7 +8,6 @@ use inkfast_archive::internal::{Index, folder, folder_id};
 use serde::Serialize;
 
 use super::{UrlArg, find};
-use crate::commands::log::view::printable;
 use crate::error::CommandError;
 use crate::output::{Output, Progress, table};
 
@@ -87,7 +86,7 @@ impl fmt::Display for ListView {
         let row = |it: &LogView| {
             let [first, next, bytes] = [it.first, it.next, it.bytes].map(|it| it.to_string());
             let [holes, objects] = [it.holes, it.objects].map(|it| it.to_string());
-            [first, next, holes, objects, bytes, it.id.clone(), printable(it.log.as_bytes())]
+            [first, next, holes, objects, bytes, it.id.clone(), it.log.clone()]
         };
         let heads = ["FIRST", "NEXT", "HOLES", "OBJECTS", "BYTES", "ID", "LOG"];
         f.write_str(&table(heads, 5, &self.0.iter().map(row).collect::<Vec<_>>()))

@@ -26,8 +26,8 @@ const ADVICE: &str = "start another bookie with the same rack and group";
 
 #[derive(Clone, Copy, clap::Args)]
 pub(crate) struct Force {
-    /// Proceeds even if logs could not be created or taken over without the bookie, or if a drain would worsen the
-    /// placement of ledgers. If standard input is not a terminal, the command proceeds anyway, with a warning,
+    /// Proceeds even if logs could not be created or taken over without the bookie, or if a drain would violate the
+    /// placement rule of a ledger. If standard input is not a terminal, the command proceeds anyway, with a warning,
     /// unless a drain would violate --survive-rack-loss or --group
     #[arg(long)]
     force: bool,
@@ -94,7 +94,10 @@ pub(super) async fn check_drain(
                 .filter(|_| found.is_needed_for_its_rack || is_up && is_terminal),
         )?;
         force.refuse(
-            found.misplaced.as_deref().filter(|_| found.violates_strict_rule || is_terminal),
+            found
+                .misplaced
+                .as_deref()
+                .filter(|_| found.violates_strict_rule || found.violates_rule && is_terminal),
         )?;
         // If the bookie returns during the wait, the command has refused above, or keeps waiting.
         if found.blocked.is_none() || is_up && !is_waiting || !found.has_no_target {

@@ -8,7 +8,7 @@ use inkfast::{BookieId, EntryId, ForcedEnd, LedgerMetadata, LedgerState};
 use inkfast_catalog::Registration;
 use serde::Serialize;
 
-use crate::output::date;
+use crate::output::{date, escaped};
 
 /// The printed metadata. The field names are part of the JSON output.
 #[derive(Serialize)]
@@ -164,11 +164,11 @@ impl fmt::Display for LedgerView<'_> {
         if let Some(last) = self.last_confirmed {
             writeln!(f, "confirmed     up to entry {last}")?;
         }
-        writeln!(f, "namespace     {}", self.namespace)?;
+        writeln!(f, "namespace     {}", escaped(self.namespace))?;
         if let Some(log) = self.log {
             writeln!(f, "log           {log}")?;
         }
-        writeln!(f, "owner         {}", self.owner)?;
+        writeln!(f, "owner         {}", escaped(self.owner))?;
         writeln!(f, "created       {} UTC", date(self.created_at_ms))?;
         writeln!(f, "ensemble      {}", self.ensemble)?;
         writeln!(f, "write quorum  {}", self.write_quorum)?;

@@ -6,7 +6,6 @@ use inkfast::{Client, Error, LedgerId, Log, Role};
 use inkfast_catalog::cursors::{Cursors, is_archive_cursor};
 use serde::Serialize;
 
-use super::view::printable;
 use crate::error::CommandError;
 use crate::output::{Output, note, table};
 
@@ -178,7 +177,7 @@ impl fmt::Display for CursorsView {
                 cursor.lag.map_or_else(|| "?".to_owned(), |lag| lag.to_string()),
                 cursor.owner.as_deref().unwrap_or("-").to_owned(),
                 if cursor.holds_retention { "yes" } else { "no" }.to_owned(),
-                printable(cursor.cursor.as_bytes()),
+                cursor.cursor.clone(),
             ]
         };
         let heads = ["POSITION", "LAG", "OWNER", "HOLDS RETENTION", "CURSOR"];

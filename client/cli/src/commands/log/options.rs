@@ -126,6 +126,10 @@ impl OptionChanges {
         *self == Self::default()
     }
 
+    pub(super) fn has_replication(&self) -> bool {
+        self.ensemble.or(self.write_quorum).or(self.ack_quorum).is_some()
+    }
+
     /// Returns options with these changes. If only some of the three numbers of the replication are given, the others
     /// have the defaults of a new log, so that the result does not depend on the log.
     pub(super) fn apply(&self, stored: LogOptions) -> Result<LogOptions, CommandError> {

@@ -18,12 +18,15 @@ pub(super) struct PolicyView {
     archived_by: Option<String>,
     /// The cursor that keeps expired records.
     pub(super) held_by: Option<String>,
+    /// Whether a restore has paused all retention.
+    paused: bool,
 }
 
 impl PolicyView {
     /// Returns `None` if the log keeps its records forever.
     pub(super) fn new(
         RetentionStatus { retention, held_by, .. }: &RetentionStatus,
+        paused: bool,
     ) -> Option<Self> {
         let age_ms = retention.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
         let (bytes, ignores_cursors) = (retention.bytes, retention.ignores_cursors);
@@ -34,6 +37,7 @@ impl PolicyView {
             ignores_cursors,
             archived_by,
             held_by: held_by.clone(),
+            paused,
         })
     }
 
@@ -43,8 +47,14 @@ impl PolicyView {
         limits.into_iter().flatten().collect::<Vec<_>>().join(",")
     }
 
+    /// Returns a line for each thing that keeps the policy from deleting records.
+    pub(super) fn obstacles(&self) -> impl Iterator<Item = String> {
+        let paused = "paused since a restore, until `inkfast metastore resume-retention`";
+        self.paused.then(|| paused.to_owned()).into_iter().chain(self.holder())
+    }
+
     /// Says which cursor holds the policy back.
-    pub(super) fn holder(&self) -> Option<String> {
+    fn holder(&self) -> Option<String> {
         let cursor = self.held_by.as_ref()?;
         Some(match self.archived_by.as_ref().filter(|_| cursor == ANY_ARCHIVE) {
             Some(archiver) => {

@@ -39,7 +39,7 @@ pub(crate) struct RetainArgs {
     /// Removes the retention policy, so that all records are kept
     #[arg(long, conflicts_with_all = ["age", "bytes"])]
     forever: bool,
-    /// Skips the confirmation prompt at a terminal
+    /// Skips the confirmation prompt, which appears at a terminal if records would be deleted now
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -72,14 +72,15 @@ impl RetainArgs {
         let right = if new.is_some() { Right::Delete } else { Right::Read };
         let old = log.needing(&[right], log.retention()).await?;
         let status = log.retention_status(new.unwrap_or(old)).await?;
-        let view = RetainView::new(&self.name, &status);
+        let view =
+            RetainView::new(&self.name, &status, client.catalog().is_retention_paused().await?);
         warn_of_large_segments(&log, &status).await;
         if let Some(archiver) = status.retention.archived_by {
             warn_of_archiver(client, &self.name, archiver).await?;
         }
         if let Some(new) = new {
             self.warnings(old, new).for_each(|warning| note(format_args!("warning: {warning}")));
-            if !self.forever && !self.yes && io::stdin().is_terminal() {
+            if status.records > 0 && !self.yes && io::stdin().is_terminal() {
                 confirm(format_args!("with this policy, {view}"), false)?;
             }
             log.set_retention(new).await?;
@@ -173,10 +174,10 @@ impl<T> Limit<T> {
 }
 
 impl RetainView {
-    fn new(log: &str, status: &RetentionStatus) -> Self {
+    fn new(log: &str, status: &RetentionStatus, is_paused: bool) -> Self {
         Self {
             log: log.to_owned(),
-            retention: PolicyView::new(status),
+            retention: PolicyView::new(status, is_paused),
             first: status.first,
             expired_records: status.records,
             expired_bytes: status.bytes,
@@ -198,6 +199,6 @@ impl fmt::Display for RetainView {
                 "the policy deletes {records} records ({bytes} bytes) now: those before position {first}"
             )?,
         }
-        retention.holder().map_or(Ok(()), |holder| write!(f, "\n{holder}"))
+        retention.obstacles().try_for_each(|obstacle| write!(f, "\n{obstacle}"))
     }
 }

@@ -3,13 +3,18 @@
 use std::time::{Duration, SystemTime};
 
 use inkfast::config::parse_duration;
-use inkfast::{Client, Log};
+use inkfast::{Client, Error, Log};
 use inkfast_catalog::access::Right;
 use inkfast_catalog::cursors::is_archive_cursor;
+use inkfast_protocol::log::LogMetadata;
+use tokio::time::timeout;
 
 use super::cursors::archived_before;
 use crate::error::CommandError;
 use crate::output::{note, print_line};
+
+/// How long the warning waits for the end of the log.
+const END_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Which records to delete.
 #[derive(Clone, Copy)]
@@ -40,12 +45,13 @@ impl Before {
             }
             None => None,
         };
+        if let Some(known) = &known {
+            // The trim does not need the bookies, or the permission to read.
+            drop(timeout(END_TIMEOUT, self.warn_if_total(log, known)).await);
+        }
         let first = match self {
             Self::Position(position) => log.trim(position).await?,
-            Self::Age(age) => {
-                log.trim_older(SystemTime::now().checked_sub(age).unwrap_or(SystemTime::UNIX_EPOCH))
-                    .await?
-            }
+            Self::Age(age) => log.trim_older(time_before(age)).await?,
         };
         print_line(format_args!("log {} begins at position {first}", log.name()))?;
         if let Self::Position(before) = self
@@ -69,4 +75,30 @@ impl Before {
         }
         Ok(())
     }
+
+    /// Warns if no record is meant to remain, as after a mistyped position or age.
+    async fn warn_if_total(self, log: &Log, known: &LogMetadata) -> Result<(), Error> {
+        let (first, last) = (known.first(), known.last().first);
+        let before = match self {
+            _ if first == last => return Ok(()),
+            Self::Position(position) => position,
+            Self::Age(age) => log.position_at(time_before(age)).await?,
+        };
+        if before < last {
+            return Ok(());
+        }
+        let end = log.end().await?;
+        if before >= end {
+            let except = if last < end { " except those of its last segment" } else { "" };
+            note(format_args!(
+                "warning: log {} ends before position {end}, so this deletes all its records{except}",
+                log.name()
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn time_before(age: Duration) -> SystemTime {
+    SystemTime::now().checked_sub(age).unwrap_or(SystemTime::UNIX_EPOCH)
 }

@@ -91,7 +91,8 @@ pub(crate) async fn read_logs(client: &Client, names: Vec<String>) -> Vec<Listed
     let read = |name: String| {
         let log = client.log(&name);
         async move {
-            let error = match timeout(READ_TIMEOUT, LogView::read(&log, END_TIMEOUT)).await {
+            let error = match timeout(READ_TIMEOUT, LogView::read(client, &log, END_TIMEOUT)).await
+            {
                 Ok(Ok(view)) => return Some(ListedLog::Read(Box::new(view))),
                 Ok(Err(Error::LogNotFound(_) | Error::LogDeleted(_))) => return None,
                 Ok(Err(error)) => error.to_string(),
@@ -171,7 +172,7 @@ impl ListedLog {
             date(log.segment_created_at_ms),
             log.writer.clone(),
             log.retention.as_ref().map_or_else(|| "-".to_owned(), PolicyView::limits),
-            log.held_by().map_or_else(|| "-".to_owned(), |cursor| printable(cursor.as_bytes())),
+            log.held_by().unwrap_or("-").to_owned(),
             log.log.clone(),
         ]
     }
@@ -184,12 +185,19 @@ impl LogView {
     }
 
     /// Reads a log. Its end and its size stay unknown if the bookies fail, or do not respond in time.
-    pub(crate) async fn read(log: &Log, patience: Duration) -> Result<Self, Error> {
+    pub(crate) async fn read(
+        client: &Client,
+        log: &Log,
+        patience: Duration,
+    ) -> Result<Self, Error> {
         let (info, retention) = tokio::join!(timeout(patience, log.info()), log.retention());
         let retention = retention?;
         let retention = match retention == Retention::default() {
             true => None,
-            false => PolicyView::new(&log.retention_status(retention).await?),
+            false => PolicyView::new(
+                &log.retention_status(retention).await?,
+                client.catalog().is_retention_paused().await?,
+            ),
         };
         let error = match info {
             Ok(Err(error @ (Error::NotEnoughBookies(_) | Error::Unreadable { .. }))) => {
@@ -260,8 +268,8 @@ impl fmt::Display for LogView {
             Some(policy) => writeln!(f, "retention {policy}")?,
             None => writeln!(f, "retention forever")?,
         }
-        if let Some(holder) = self.retention.as_ref().and_then(PolicyView::holder) {
-            writeln!(f, "          {holder}")?;
+        for obstacle in self.retention.iter().flat_map(PolicyView::obstacles) {
+            writeln!(f, "          {obstacle}")?;
         }
         writeln!(f, "epoch     {}", self.epoch)?;
         let state = if self.open { "open" } else { "closed or fenced" };
@@ -278,6 +286,6 @@ pub(crate) fn figure(known: Option<u64>) -> String {
 }
 
 /// Returns text without control characters, which could change the terminal.
-pub(crate) fn printable(bytes: &[u8]) -> String {
+fn printable(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).replace(char::is_control, "\u{fffd}")
 }

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use super::options::OptionChanges;
 use crate::error::CommandError;
 use crate::input::{InputEntries, parse_size};
-use crate::output::{print_line, say_if_long};
+use crate::output::{note, print_line, say_if_long};
 
 /// How many records may be unconfirmed. The budget of the client bounds their bytes.
 const IN_FLIGHT_MAX: usize = 10_000;
@@ -52,7 +52,12 @@ impl WriteArgs {
         }
         let what = format_args!("waiting to take over log {}", self.name).to_string();
         let writer = say_if_long(&what, log.take_over()).await?;
-        let (epoch, position) = (writer.epoch(), writer.ensure_linearizable().await?);
+        let (position, warning) =
+            tokio::join!(writer.ensure_linearizable(), log.replication_warning());
+        let (epoch, position) = (writer.epoch(), position?);
+        if let (false, Ok(Some(warning))) = (self.options.has_replication(), warning) {
+            note(format_args!("warning: {warning}"));
+        }
         print_line(format_args!("log {} epoch {epoch} position {position}", self.name))?;
         self.append_all(&writer).await?;
         writer.close().await?;

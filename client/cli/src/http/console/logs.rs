@@ -103,7 +103,7 @@ pub(super) async fn list(client: &Client, parameters: &Parameters) -> Json {
 pub(super) async fn log(client: &Client, monitor: &Monitor, parameters: &Parameters) -> Json {
     let log = client.log(name(parameters)?);
     let (view, segments, options) =
-        tokio::try_join!(LogView::read(&log, END_TIMEOUT), log.segments(), log.options())?;
+        tokio::try_join!(LogView::read(client, &log, END_TIMEOUT), log.segments(), log.options())?;
     let cursors = CursorsView::read(client, &log, view.next, view.held_by()).await?;
     let survey = monitor.state().survey.clone();
     let earlier_segments = segments.len().saturating_sub(SEGMENTS_MAX);
