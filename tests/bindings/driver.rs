@@ -1,11 +1,12 @@
 //! Starts the driver of a language, and sends it commands.
 
+use std::collections::BTreeMap;
 use std::env;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::OnceLock;
+use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::Duration;
@@ -40,18 +41,25 @@ fn libraries() -> PathBuf {
     env::current_exe().unwrap().parent().unwrap().to_owned()
 }
 
-/// Compiles a program in C, with all warnings as errors, and returns the command that runs it.
-pub(crate) fn compile(source: &str) -> Command {
-    let program =
-        Path::new(env!("CARGO_TARGET_TMPDIR")).join(Path::new(source).file_stem().unwrap());
+/// Returns the directory with the programs of a release, or with the current ones.
+pub(crate) fn sources(release: Option<&str>) -> PathBuf {
+    release.map_or_else(|| root().into(), |it| root().join("tests/releases").join(it))
+}
+
+/// Compiles a program in C with the header of its release, and returns the command that runs it. All warnings are
+/// errors.
+pub(crate) fn compile(release: Option<&str>, source: &str) -> Command {
+    let name = Path::new(source).file_stem().unwrap().to_str().unwrap();
+    let program = format!("{name}{}", release.unwrap_or_default());
+    let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join(program);
     let mut compiler = Command::new("cc");
     compiler.args(
         "-std=c11 -O1 -Wall -Wextra -Wpedantic -Wconversion -Wshadow -Werror -pthread".split(' '),
     );
     compiler
         .arg("-I")
-        .arg(root().join("client/c/include"))
-        .arg(root().join(source))
+        .arg(sources(release).join("client/c/include"))
+        .arg(sources(release).join(source))
         .arg("-o")
         .arg(&program);
     compiler
@@ -65,22 +73,30 @@ pub(crate) fn compile(source: &str) -> Command {
 }
 
 impl Language {
-    fn command(self) -> Command {
-        static C_DRIVER: OnceLock<Command> = OnceLock::new();
+    fn command(self, release: Option<&'static str>) -> Command {
+        static C_DRIVERS: Mutex<BTreeMap<Option<&str>, Command>> = Mutex::new(BTreeMap::new());
         let (program, args) = match self {
             Self::Rust => {
-                (env::current_exe().unwrap(), "--exact rust_driver::run --nocapture".to_owned())
+                let suffix = release.map(|it| format!("_{it}")).unwrap_or_default();
+                let args = format!("--exact rust_driver{suffix}::run --nocapture");
+                (env::current_exe().unwrap(), args)
             }
-            Self::C => (
-                C_DRIVER.get_or_init(|| compile("tests/bindings/driver.c")).get_program().into(),
-                String::new(),
-            ),
+            Self::C => {
+                let mut drivers = C_DRIVERS.lock().unwrap();
+                let compile = || compile(release, "tests/bindings/driver.c");
+                (drivers.entry(release).or_insert_with(compile).get_program().into(), String::new())
+            }
             Self::Python => ("python3".into(), "tests/bindings/driver.py".to_owned()),
             Self::Asyncio => ("python3".into(), "tests/bindings/driver.py --aio".to_owned()),
-            Self::Java => ("java".into(), "-XX:TieredStopAtLevel=1 Driver".to_owned()),
+            // The launcher compiles the source of a release's driver.
+            Self::Java => {
+                let main = release.map_or("Driver", |_| "tests/bindings/Driver.java");
+                ("java".into(), format!("-XX:TieredStopAtLevel=1 {main}"))
+            }
         };
         let mut command = Command::new(program);
-        command.args(args.split_whitespace()).current_dir(root()).env("INKFAST_DRIVER", "1");
+        command.args(args.split_whitespace()).current_dir(sources(release));
+        command.env("INKFAST_DRIVER", "1");
         let library = format!("{}inkfast_c{}", env::consts::DLL_PREFIX, env::consts::DLL_SUFFIX);
         command.env("INKFAST_LIBRARY", libraries().join(library));
         command
@@ -96,13 +112,24 @@ impl Language {
 
 impl Driver {
     pub(crate) fn start(language: Language, cluster: &Cluster) -> Self {
-        Self::with_archive(language, cluster, "")
+        Self::of(None, language, cluster)
     }
 
     pub(crate) fn with_archive(language: Language, cluster: &Cluster, url: &str) -> Self {
-        let mut command = language.command();
+        let mut command = language.command(None);
+        command.env("INKFAST_ARCHIVE", url);
+        Self::spawn(command, cluster)
+    }
+
+    /// Starts the driver of a release, or the current one, on the current library.
+    pub(crate) fn of(release: Option<&'static str>, language: Language, cluster: &Cluster) -> Self {
+        let mut command = language.command(release);
+        command.env_remove("INKFAST_ARCHIVE");
+        Self::spawn(command, cluster)
+    }
+
+    fn spawn(mut command: Command, cluster: &Cluster) -> Self {
         command
-            .env("INKFAST_ARCHIVE", url)
             .env("INKFAST_CONFIG", cluster.client_file())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());

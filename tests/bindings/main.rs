@@ -10,12 +10,17 @@ use std::fs;
 use inkfast_testing::Cluster;
 use tokio::runtime::Runtime;
 
-use driver::{Driver, Language, compile, root};
+use driver::{Driver, Language, compile, root, sources};
 
 mod archive;
 mod driver;
 mod failover;
 mod rust_driver;
+#[path = "../releases/dfa58ec/tests/bindings/rust_driver.rs"]
+mod rust_driver_dfa58ec;
+
+/// The current drivers and scripts, and those of each release that has them.
+const RELEASES: [Option<&str>; 2] = [None, Some("dfa58ec")];
 
 /// Starts three bookies in a runtime of their own.
 fn start() -> (Runtime, Cluster) {
@@ -25,15 +30,18 @@ fn start() -> (Runtime, Cluster) {
 }
 
 fn run_golden_scripts(language: Language) {
-    for script in ["logs", "segments", "writers"] {
-        let (runtime, cluster) = start();
-        let mut driver = Driver::start(language, &cluster);
-        for line in read(&format!("tests/bindings/golden/{script}.txt")).lines() {
-            let (command, output) = line.split_once(" => ").unwrap();
-            assert_eq!(driver.run(command), output, "{language:?}, {script}: {command}");
+    for release in RELEASES {
+        for script in fs::read_dir(sources(release).join("tests/bindings/golden")).unwrap() {
+            let script = script.unwrap().path();
+            let (runtime, cluster) = start();
+            let mut driver = Driver::of(release, language, &cluster);
+            for line in fs::read_to_string(&script).unwrap().lines() {
+                let (command, output) = line.split_once(" => ").unwrap();
+                assert_eq!(driver.run(command), output, "{language:?}, {script:?}: {command}");
+            }
+            driver.finish();
+            runtime.block_on(cluster.stop());
         }
-        driver.finish();
-        runtime.block_on(cluster.stop());
     }
 }
 
@@ -61,7 +69,7 @@ fn golden_scripts_in_python_and_java() {
 fn programs_in_c_run() {
     let (runtime, cluster) = start();
     let run = |source: &str, args: &[&str]| {
-        let output = compile(source)
+        let output = compile(None, source)
             .args(args)
             .env("INKFAST_CONFIG", cluster.client_file())
             .output()

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 pub(crate) use cli::{Cli, assert_fenced, assert_keeps_confirmed, last_entry, lines, write_config};
 pub(crate) use cluster::{Cluster, STRIPED, UNSTRIPED};
-pub(crate) use daemon::{Daemon, StartingDaemon, create_certs, run_server};
+pub(crate) use daemon::{Daemon, StartingDaemon, create_certs, reserve_address, run_server};
 pub(crate) use ledger_load::{LedgerLoad, LedgerTail};
 pub(crate) use library::Library;
 pub(crate) use metastore_cluster::{Member, MetastoreCluster};

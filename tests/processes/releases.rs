@@ -26,6 +26,10 @@ mod program_f4f10b6;
 
 mod commands;
 mod library;
+mod sessions;
+
+/// The commits of the releases, oldest first.
+const RELEASES: [&str; 4] = ["3f0f3a8", "f4f10b6", "b821692", "dfa58ec"];
 
 /// A ledger with custom metadata and a cursor, which no command writes.
 const NAMESPACE: &str = "library";
@@ -34,9 +38,7 @@ const CURSOR: (&str, u64) = ("billing", 30);
 #[test]
 fn data_of_earlier_releases_opens() {
     // Each in a thread, so that they wait for their servers at the same time.
-    let checks = folders().map(|folder| thread::spawn(move || assert_data_opens(&folder)));
-    let checks: Vec<_> = checks.collect();
-    assert!(!checks.is_empty(), "no release was found");
+    let checks = RELEASES.map(|it| thread::spawn(move || assert_data_opens(&folder(it))));
     checks.into_iter().for_each(|check| check.join().unwrap());
 }
 
@@ -187,7 +189,7 @@ fn a_malformed_address_among_valid_ones_is_a_warning() {
 #[test]
 fn commands_and_options_of_earlier_releases_exist() {
     let mut released: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for folder in folders() {
+    for folder in RELEASES.map(folder) {
         for line in fs::read_to_string(folder.join("options.txt")).unwrap().lines() {
             let line = format!(" {line}");
             let (command, option) = line.split_at(line.find(" -").unwrap());
@@ -217,9 +219,6 @@ fn flags(help: &str) -> Vec<String> {
     names.split(", ").map(|name| format!("{name}{value}")).collect()
 }
 
-/// Returns the folder of each release.
-fn folders() -> impl Iterator<Item = PathBuf> {
-    let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/releases");
-    let entries = fs::read_dir(releases).unwrap().map(|entry| entry.unwrap().path());
-    entries.filter(|path| path.is_dir())
+fn folder(release: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/releases").join(release)
 }

@@ -122,7 +122,7 @@ impl StartingDaemon {
 
 /// Returns an address to listen on, and a socket with the same port on 127.0.0.1. While that is open, the system
 /// gives the port to no other process of the tests: they ask for a free one on 127.0.0.1, or on all addresses.
-pub(super) fn reserve_address() -> (SocketAddr, UdpSocket) {
+pub(crate) fn reserve_address() -> (SocketAddr, UdpSocket) {
     let reservation = UdpSocket::bind("127.0.0.1:0").unwrap();
     let port = reservation.local_addr().unwrap().port();
     (([127, 0, 0, 2], port).into(), reservation)

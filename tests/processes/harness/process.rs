@@ -60,7 +60,7 @@ pub(crate) enum Signal {
 impl Process {
     /// Starts the command in the directory `home`, with `config` as `INKFAST_CONFIG`.
     pub(crate) fn start(home: &Path, config: Option<&Path>, args: &[&str]) -> Self {
-        Self::spawn(Command::new(env!("CARGO_BIN_EXE_inkfast")), home, config, args)
+        Self::spawn(Command::new(program()), home, config, args)
     }
 
     /// Starts the command with a limit of 64 MiB for each file, which simulates a full disk.
@@ -76,7 +76,7 @@ impl Process {
         args: &[&str],
     ) -> Self {
         let mut shell = Command::new("bash");
-        shell.args(["-c", script, env!("CARGO_BIN_EXE_inkfast")]);
+        shell.args(["-c", script, &program()]);
         Self::spawn(shell, home, config, args)
     }
 
@@ -237,6 +237,11 @@ impl fmt::Display for Outcome {
         let Self { name, status, stdout, stderr } = self;
         write!(f, "{name}: status {status:?}, {} bytes of output; {stderr}", stdout.len())
     }
+}
+
+/// Returns the path of the command under test, or that of a release whose session is recorded.
+fn program() -> String {
+    std::env::var("INKFAST_RELEASE").unwrap_or_else(|_| env!("CARGO_BIN_EXE_inkfast").to_owned())
 }
 
 /// Returns the process group of all commands.

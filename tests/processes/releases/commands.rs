@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 
 use super::library;
 use crate::harness::{
-    Cli, Daemon, Library, Outcome, Process, StartingDaemon, wait_until, write_config,
+    Cli, Daemon, Library, Outcome, Process, StartingDaemon, reserve_address, wait_until,
+    write_config,
 };
 
 /// The clients that the access rules distinguish from `client`, which may do everything.
@@ -42,6 +43,12 @@ pub(super) fn assert_data_opens(home: &Path) {
     // A restore puts open ledgers into recovery.
     Release::start(home, "restored").assert_metadata(&["state"]);
 
+    // The data of 0.1.2 has neither mirrors, nor seals, options and properties.
+    let has_mirrors = home.join("b1/.mirror").exists();
+    if has_mirrors {
+        assert_mirrors_open(home);
+    }
+
     let release = Release::start(home, "m");
     release.assert_metadata(&[]);
     let others = ["b1", "b3", "b4"].map(|name| (name, release.spawn_bookie(name)));
@@ -53,6 +60,10 @@ pub(super) fn assert_data_opens(home: &Path) {
     release.assert_listed_logs();
     let library = Library::new(home.join("certs"), vec![release.metastore.address]);
     library.run(library::assert_readable(&library.client()));
+    if has_mirrors {
+        library.run(library::assert_properties(&library.client()));
+        release.assert_settings();
+    }
     release.assert_ledgers();
     release.assert_logs();
     release.assert_access();
@@ -63,6 +74,39 @@ pub(super) fn assert_data_opens(home: &Path) {
     drop(others);
     release.assert_ledger("incomplete", 40);
     release.assert_log(&["degraded"], 1..=30);
+}
+
+/// Recovers the metastore from copies of the bookies alone.
+fn assert_mirrors_open(home: &Path) {
+    let copy = home.join("copy");
+    fs::create_dir(&copy).unwrap();
+    let mut cp = Command::new("cp");
+    cp.args(["-a", "certs", "names", "b1", "b2", "b3-x", "b3-y", "b4", "copy"]);
+    assert!(cp.current_dir(home).status().unwrap().success());
+    let (nowhere, _reservation) = reserve_address();
+    let bookies = ["b1", "b2", "b3", "b4"].map(|name| {
+        let (address, reservation) = reserve_address();
+        let args = bookie_args(name, nowhere);
+        let args = Vec::from_iter(args.iter().map(String::as_str));
+        (address.to_string(), Daemon::spawn_at(&copy, &args, &address.to_string()), reservation)
+    });
+    let addresses = bookies.each_ref().map(|it| it.0.as_str()).join(",");
+    let recover = ["metastore", "recover", "--dir", "m", "--bookies", &addresses];
+    let cli = client(&copy, nowhere, "client");
+    wait_until("the metastore is recovered", || cli.run(&recover).status == Some(0));
+    let recovered = Release::start(&copy, "m");
+    let expected = parse_all(&fs::read_to_string(home.join("expected.access.json")).unwrap());
+    assert_has(&recovered.json(&["access", "list"]), &expected[0], &[]);
+    assert_eq!(recovered.json(&["log", "options", "tuned"])["segment_bytes"], 2 << 20);
+}
+
+fn bookie_args(name: &str, metastore: SocketAddr) -> Vec<String> {
+    let identity = if name == "b3" { "--identity b3" } else { "" };
+    let dirs = directories(name).join(" ");
+    let args = format!(
+        "bookie --metastore {metastore} --rack r{name} --certs certs --min-free 0 {dirs} {identity}"
+    );
+    args.split_whitespace().map(str::to_owned).collect()
 }
 
 impl<'a> Release<'a> {
@@ -77,14 +121,8 @@ impl<'a> Release<'a> {
     }
 
     fn spawn_bookie(&self, name: &str) -> StartingDaemon {
-        let (metastore, rack) = (self.metastore.address.to_string(), format!("r{name}"));
-        let mut args = vec!["bookie", "--metastore", &metastore, "--rack", &rack];
-        args.extend(["--certs", "certs", "--min-free", "0"]);
-        args.extend(directories(name));
-        if name == "b3" {
-            args.extend(["--identity", name]);
-        }
-        Daemon::spawn(self.home, &args)
+        let args = bookie_args(name, self.metastore.address);
+        Daemon::spawn(self.home, &Vec::from_iter(args.iter().map(String::as_str)))
     }
 
     fn wait_ready(&self, name: &str, bookie: StartingDaemon) -> Daemon {
@@ -150,6 +188,16 @@ impl<'a> Release<'a> {
         self.cli.run(&["log", "show", "gone"]).expect_failure(1);
         append(&self.cli, "led", 31).expect_success();
         self.assert_log(&["led"], 1..=31);
+    }
+
+    /// Checks the seal, and the options that the next takeover uses.
+    fn assert_settings(&self) {
+        append(&self.cli, "sealed", 26).expect_failure(1);
+        assert_eq!(self.text(&["log", "tail", "sealed", "--from", "0"]), seq(1..=25));
+        append(&self.cli, "tuned", 11).expect_success();
+        let ledgers = self.json(&["ledger", "list"]);
+        let last = ledgers.as_array().unwrap().last().unwrap();
+        assert_has(last, &json!({ "log": "tuned", "ensemble": 2, "strict_racks": true }), &[]);
     }
 
     fn assert_access(&self) {

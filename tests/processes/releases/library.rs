@@ -1,5 +1,5 @@
 //! The data of a release that only the library writes and reads: custom metadata, a request id, cursors,
-//! batches and an announcement.
+//! properties, batches and an announcement.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,6 +36,10 @@ async fn write_all() -> Result<LogWriter, Error> {
         let cursor = client.log(log).cursor(name);
         cursor.set(position, cursor.get().await?.1).await?;
     }
+
+    let mut properties = client.log("orders").properties().await?;
+    properties.values = options().custom_metadata;
+    client.log("orders").set_properties(&mut properties).await?;
 
     let batches = BatchWriter::new(client.log("batches").take_over().await?);
     let mut appends = Vec::new();
@@ -82,6 +86,11 @@ pub(super) async fn assert_readable(client: &Client) {
 
     let leader = client.log("led").leaders().next().await.unwrap().unwrap();
     assert_eq!(leader.announcement, Some(Bytes::from(ANNOUNCEMENT)));
+}
+
+/// Panics unless the cluster has the properties that [`write`] has written since 0.1.3.
+pub(super) async fn assert_properties(client: &Client) {
+    assert_eq!(client.log("orders").properties().await.unwrap().values, options().custom_metadata);
 }
 
 fn options() -> CreateOptions {
