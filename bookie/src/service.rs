@@ -68,15 +68,18 @@ impl Service for BookieService {
 
     async fn serve(&self, peer: Arc<Peer>, mut stream: Stream) {
         let bookie = Self { access: self.access.of(&peer.name), ..self.clone() };
+        let is_admin = peer.name.role == Role::Admin;
         let served = match stream.receiver.next().await {
             Ok(Some(frame)) => match frame.kind {
-                kind::SURVEY | kind::READ_MIRROR | kind::INSPECT
-                    if peer.name.role == Role::Admin =>
-                {
-                    bookie.serve_restore(&frame, stream).await
+                kind::SURVEY if is_admin => {
+                    respond(stream, kind::SURVEY_RESULT, bookie.survey(&frame).await).await
                 }
-                kind::LIST_HOLDINGS if !self.is_standby || peer.name.role == Role::Admin => {
-                    bookie.serve_holdings(&frame, stream).await
+                kind::INSPECT if is_admin => {
+                    respond(stream, kind::INSPECTION, bookie.inspect(&frame).await).await
+                }
+                kind::READ_MIRROR if is_admin => bookie.send_mirror(&frame, stream).await,
+                kind::LIST_HOLDINGS if !self.is_standby || is_admin => {
+                    respond(stream, kind::HOLDINGS, bookie.holdings(&frame).await).await
                 }
                 _ if self.is_standby => {
                     let why = self.history.as_ref().map(HistoryCheck::describe).unwrap_or_default();
@@ -86,12 +89,19 @@ impl Service for BookieService {
                 }
                 kind::OPEN_SESSION => bookie.serve_adds(frame, stream).await,
                 kind::READ => bookie.serve_reads(frame, stream).await,
-                kind::FENCE => bookie.serve_fence(&frame, stream).await,
+                kind::FENCE => {
+                    respond(stream, kind::FENCE_STATUS, bookie.fence(&frame).await).await
+                }
                 kind::OPEN_TAIL => bookie.serve_tail(&frame, stream).await,
-                kind::CHECK_REPLICAS => bookie.serve_replicas(&frame, stream).await,
-                kind::GET_ENDS => bookie.serve_ends(&frame, stream).await,
-                kind::GET_LOAD => bookie.serve_load(stream).await,
-                kind::PROBE => bookie.serve_probe(&frame, stream).await,
+                kind::CHECK_REPLICAS => {
+                    respond(stream, kind::REPLICAS_PROGRESS, bookie.check_replicas(&frame).await)
+                        .await
+                }
+                kind::GET_ENDS => respond(stream, kind::ENDS, bookie.ends(&frame).await).await,
+                kind::GET_LOAD => respond(stream, kind::LOAD, Ok(bookie.load())).await,
+                kind::PROBE => {
+                    respond(stream, kind::PROBE_RESULT, bookie.probe(&frame).await).await
+                }
                 other => {
                     let refusal =
                         bad_request(format!("a stream cannot begin with a frame of kind {other}"));
@@ -158,19 +168,8 @@ impl BookieService {
         Self { unenforced: Some(unenforced), ..self }
     }
 
-    async fn serve_fence(&self, request: &Frame, mut stream: Stream) -> Served {
-        match self.fence(request).await {
-            Ok(status) => {
-                stream.sender.send(&Frame::message(kind::FENCE_STATUS, &status)).await?;
-                stream.sender.finish();
-                Ok(())
-            }
-            Err(refusal) => refuse(&mut stream.sender, refusal).await,
-        }
-    }
-
     async fn fence(&self, request: &Frame) -> Result<FenceStatus, Refusal> {
-        let request: Fence = request.decode().map_err(|error| bad_request(error.to_string()))?;
+        let request: Fence = decode(request)?;
         let ledger = request.parse()?;
         // A deletion fences the writer, but reads no entry.
         let store = match request.fence {
@@ -231,6 +230,16 @@ async fn send(sender: &mut FrameSender, frames: &mut FrameBatch) -> Served {
     timeout(SEND_TIMEOUT, sender.send_encoded(&mut frames.take())).await.map_err(timed_out)?
 }
 
+/// Ends a stream with its only response, a frame of this kind, or with a refusal.
+async fn respond(mut stream: Stream, kind: u8, response: Result<impl Message, Refusal>) -> Served {
+    match response {
+        Ok(message) => stream.sender.send(&Frame::message(kind, &message)).await?,
+        Err(refusal) => return refuse(&mut stream.sender, refusal).await,
+    }
+    stream.sender.finish();
+    Ok(())
+}
+
 /// Sends a refusal as the last frame of a stream.
 async fn refuse(sender: &mut FrameSender, refusal: Refusal) -> Served {
     let mut frames = FrameBatch::default();
@@ -238,6 +247,10 @@ async fn refuse(sender: &mut FrameSender, refusal: Refusal) -> Served {
     send(sender, &mut frames).await?;
     sender.finish();
     Ok(())
+}
+
+fn decode<M: Message + Default>(request: &Frame) -> Result<M, Refusal> {
+    request.decode().map_err(|error| bad_request(error.to_string()))
 }
 
 fn bad_request(why: impl Into<String>) -> Refusal {

@@ -57,7 +57,6 @@ mod records;
 mod reserved;
 mod retention;
 mod roll;
-mod shared_requests;
 mod take_over;
 mod task;
 mod times;

@@ -7,7 +7,6 @@
 pub use reader::LedgerReader;
 
 mod delivery;
-mod metadata_watch;
 mod range;
 mod reader;
 mod stripe;

@@ -251,9 +251,11 @@ impl Cluster {
                     self.nodes[index].port = PORT + fastrand::u16(..2);
                 }
                 let config = self.bookie_config(index);
-                let options = inkfast_bookie::Options::default()
-                    .with_rejoins_in_place(self.nodes[index].rejoins)
-                    .with_group(self.nodes[index].labels.1);
+                let options = inkfast_bookie::Options {
+                    rejoins_in_place: self.nodes[index].rejoins,
+                    group: self.nodes[index].labels.1,
+                    ..Default::default()
+                };
                 self.world.machines[index].start(run_bookie(config, options, is_serving, stopped));
             }
             Role::Admin => self.world.machines[index].start(pending()),

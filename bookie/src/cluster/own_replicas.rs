@@ -10,7 +10,6 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use inkfast::{Client, Error};
-use inkfast_catalog::CatalogError;
 use inkfast_catalog::incomplete::{MissingEntries, ReplicaRecord};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::READ_ENTRIES_MAX;
@@ -190,7 +189,9 @@ impl OwnReplicas {
 
     /// Fetches those of some entries whose local copy is still corrupt.
     async fn replace(&self, ledger: LedgerId, entries: Vec<EntryId>) -> Result<(), Error> {
-        let Some(known) = self.metadata(ledger).await? else { return Ok(()) };
+        let Some(known) = self.client.catalog().existing_ledger(ledger).await? else {
+            return Ok(());
+        };
         let status = self.store(ledger).await?.status(ledger).await;
         let confirmed = status.ok().and_then(|status| status.last_add_confirmed);
         let lost = known.value.lost_entries();
@@ -224,17 +225,6 @@ impl OwnReplicas {
             corrupt.extend(failed.map(|(_, (entry, _))| *entry));
         }
         corrupt
-    }
-
-    /// Returns the metadata of a ledger; none if the ledger was deleted.
-    pub(super) async fn metadata(
-        &self,
-        ledger: LedgerId,
-    ) -> Result<Option<VersionedLedger>, Error> {
-        match self.client.catalog().ledger(ledger).await {
-            Err(CatalogError::LedgerDeleted(_) | CatalogError::LedgerNotFound(_)) => Ok(None),
-            found => Ok(Some(found?)),
-        }
     }
 
     pub(super) async fn store(&self, ledger: LedgerId) -> Result<LedgerStore, Error> {

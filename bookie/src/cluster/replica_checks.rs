@@ -262,8 +262,9 @@ async fn check(
     replicas: &OwnReplicas,
     ledgers: Vec<LedgerId>,
 ) -> Vec<(LedgerId, Result<Completion, Error>)> {
+    let catalog = replicas.client.catalog();
     let read = stream::iter(ledgers)
-        .map(|ledger| async move { (ledger, replicas.metadata(ledger).await) });
+        .map(|ledger| async move { (ledger, catalog.existing_ledger(ledger).await) });
     let read: Vec<_> = read.buffered(LEDGERS_IN_FLIGHT).collect().await;
     let is_unbounded = |known: &&VersionedLedger| {
         let resumes_at = replicas.writers.resumes_at(known.value.ledger);
@@ -272,12 +273,12 @@ async fn check(
     let found = read.iter().filter_map(|(_, known)| known.as_ref().ok()?.as_ref());
     let unbounded: Vec<_> = found.filter(is_unbounded).map(|known| known.value.clone()).collect();
     let ends = &confirmed_ends(&replicas.client, &unbounded).await;
-    let complete = |(ledger, known): (LedgerId, Result<Option<VersionedLedger>, Error>)| async move {
+    let complete = |(ledger, known): (LedgerId, Result<Option<VersionedLedger>, CatalogError>)| async move {
         let end = ends.get(&ledger).copied().unwrap_or(EntryId::FIRST);
         let completion = match known {
             Ok(Some(known)) => replicas.complete(&known, end).await,
             Ok(None) => Ok(Completion::Final),
-            Err(error) => Err(error),
+            Err(error) => Err(error.into()),
         };
         (ledger, completion)
     };

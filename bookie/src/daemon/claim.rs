@@ -2,8 +2,9 @@
 //! whether they are stale.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
+use inkfast::internal::unix_time_ms;
 use inkfast_catalog::directories::DirectoryState;
 use inkfast_catalog::{Catalog, Cookie};
 use inkfast_metastore::{Metastore, RemoteMetastore, Version};
@@ -251,7 +252,6 @@ async fn add_cookie(catalog: &Catalog, id: BookieId, name: &str) -> Result<(), i
     if catalog.cookie(id).await?.is_some_and(|cookie| cookie.has_name()) {
         return Ok(());
     }
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let formatted_at_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
+    let formatted_at_ms = unix_time_ms();
     Ok(catalog.add_cookie(id, &Cookie { name: name.to_owned(), formatted_at_ms }).await?)
 }

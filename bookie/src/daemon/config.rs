@@ -59,9 +59,8 @@ impl Config {
     }
 }
 
-/// Advanced settings of a bookie. Later releases may add fields.
+/// Advanced settings of a bookie.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Options {
     /// How long the bookie stays registered after its last lease renewal. The default is 10 s, and
     /// the useful range 1 s to 24 h. With a shorter lease, new ledgers avoid a failed bookie
@@ -83,57 +82,6 @@ pub struct Options {
     /// Whether the directories are from a snapshot, and may be missing acknowledged entries. The bookie
     /// then refills them, although it may not have detected the rollback.
     pub is_rolled_back: bool,
-}
-
-impl Options {
-    /// Sets [`lease`](Self::lease).
-    #[must_use]
-    pub const fn with_lease(mut self, lease: Duration) -> Self {
-        self.lease = lease;
-        self
-    }
-
-    /// Sets [`checks_place`](Self::checks_place).
-    #[must_use]
-    pub const fn with_checks_place(mut self, checks_place: bool) -> Self {
-        self.checks_place = checks_place;
-        self
-    }
-
-    /// Sets [`max_clients`](Self::max_clients).
-    #[must_use]
-    pub const fn with_max_clients(mut self, max_clients: usize) -> Self {
-        self.max_clients = max_clients;
-        self
-    }
-
-    /// Sets [`max_clients_per_name`](Self::max_clients_per_name).
-    #[must_use]
-    pub const fn with_max_clients_per_name(mut self, max_clients: Option<usize>) -> Self {
-        self.max_clients_per_name = max_clients;
-        self
-    }
-
-    /// Sets [`rejoins_in_place`](Self::rejoins_in_place).
-    #[must_use]
-    pub const fn with_rejoins_in_place(mut self, rejoins_in_place: bool) -> Self {
-        self.rejoins_in_place = rejoins_in_place;
-        self
-    }
-
-    /// Sets [`group`](Self::group).
-    #[must_use]
-    pub const fn with_group(mut self, group: Option<Group>) -> Self {
-        self.group = group;
-        self
-    }
-
-    /// Sets [`is_rolled_back`](Self::is_rolled_back).
-    #[must_use]
-    pub const fn with_rolled_back(mut self, is_rolled_back: bool) -> Self {
-        self.is_rolled_back = is_rolled_back;
-        self
-    }
 }
 
 impl Default for Options {

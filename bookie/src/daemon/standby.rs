@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use inkfast_wire::{DEFAULT_MAX_CLIENTS, Endpoint, ServerConfig, serve_with};
+use inkfast_wire::{DEFAULT_MAX_CLIENTS, Endpoint, serve_with};
 use tokio::time::{sleep, timeout};
 
 use super::config::Config;
@@ -83,12 +83,5 @@ async fn open(
         no_ledger_ids(),
     );
     let opened = opened.await?;
-    let server = ServerConfig {
-        listen: config.listen.clone(),
-        instance: bookie.id.0,
-        cluster: bookie.cluster,
-        reset_key: bookie.reset_key,
-        roles: super::ROLES,
-    };
-    Ok(Some((Endpoint::server(&config.net, &config.identity, server).await?, opened)))
+    Ok(Some((super::listen(config, &bookie).await?, opened)))
 }

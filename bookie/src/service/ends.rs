@@ -4,25 +4,21 @@ use std::future::ready;
 
 use futures::stream::{self, StreamExt};
 use inkfast_catalog::access::Right;
-use inkfast_protocol::LedgerId;
-use inkfast_protocol::messages::{ENDS_MAX, Ends, GetEnds, kind};
-use inkfast_wire::{Frame, Stream};
+use inkfast_protocol::messages::{ENDS_MAX, Ends, GetEnds};
+use inkfast_protocol::{LedgerId, Refusal};
+use inkfast_wire::Frame;
 
-use super::{BookieService, Served, bad_request, refuse};
+use super::{BookieService, bad_request, decode};
 
 /// For how many ledgers of a request the permission and the store are looked up at once.
 const LOOKUPS_MAX: usize = 64;
 
 impl BookieService {
-    pub(super) async fn serve_ends(&self, request: &Frame, mut stream: Stream) -> Served {
-        let request = request.decode().ok().filter(|it: &GetEnds| it.ledgers.len() <= ENDS_MAX);
-        let Some(GetEnds { ledgers }) = request else {
-            return refuse(
-                &mut stream.sender,
-                bad_request(format!("expected at most {ENDS_MAX} ledgers")),
-            )
-            .await;
-        };
+    pub(super) async fn ends(&self, request: &Frame) -> Result<Ends, Refusal> {
+        let GetEnds { ledgers } = decode(request)?;
+        if ledgers.len() > ENDS_MAX {
+            return Err(bad_request(format!("expected at most {ENDS_MAX} ledgers")));
+        }
         let find = |ledger| async move {
             Some((self.store_for(ledger, &[Right::Read]).await.ok()?.number(), ledger))
         };
@@ -41,8 +37,6 @@ impl BookieService {
                 store.ends(ledgers.iter().map(|(_, id)| *id).collect()).await.unwrap_or_default(),
             );
         }
-        stream.sender.send(&Frame::message(kind::ENDS, &ends)).await?;
-        stream.sender.finish();
-        Ok(())
+        Ok(ends)
     }
 }

@@ -2,13 +2,12 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use inkfast_protocol::messages::{Load, kind};
-use inkfast_wire::{Frame, Stream};
+use inkfast_protocol::messages::Load;
 
-use super::{BookieService, Served};
+use super::BookieService;
 
 impl BookieService {
-    pub(super) async fn serve_load(&self, mut stream: Stream) -> Served {
+    pub(super) fn load(&self) -> Load {
         let time = SystemTime::now().duration_since(UNIX_EPOCH).ok();
         let time_ms = time.and_then(|time| time.as_millis().try_into().ok());
         let mut load = Load { clients: self.clients.all(), time_ms, ..Load::default() };
@@ -16,8 +15,6 @@ impl BookieService {
         for store in self.directories.stores() {
             store.add_load(&mut load);
         }
-        stream.sender.send(&Frame::message(kind::LOAD, &load)).await?;
-        stream.sender.finish();
-        Ok(())
+        load
     }
 }

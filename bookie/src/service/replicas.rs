@@ -3,30 +3,21 @@
 use std::time::Duration;
 
 use inkfast_protocol::Refusal;
-use inkfast_protocol::messages::{CheckReplicas, ReplicaProgress, ReplicasProgress, kind};
-use inkfast_wire::{Frame, Stream};
+use inkfast_protocol::messages::{CheckReplicas, ReplicaProgress, ReplicasProgress};
+use inkfast_wire::Frame;
 use tokio::time::Instant;
 
-use super::{BookieService, Served, bad_request, refuse};
+use super::{BookieService, decode};
 
 /// How long the bookie compares large replicas for one request. The next request continues where it stopped.
 const COMPARISON_TIME: Duration = Duration::from_millis(500);
 
 impl BookieService {
-    pub(super) async fn serve_replicas(&self, request: &Frame, mut stream: Stream) -> Served {
-        match self.check_replicas(request).await {
-            Ok(progress) => {
-                stream.sender.send(&Frame::message(kind::REPLICAS_PROGRESS, &progress)).await?;
-                stream.sender.finish();
-                Ok(())
-            }
-            Err(refusal) => refuse(&mut stream.sender, refusal).await,
-        }
-    }
-
-    async fn check_replicas(&self, request: &Frame) -> Result<ReplicasProgress, Refusal> {
-        let request: CheckReplicas =
-            request.decode().map_err(|error| bad_request(error.to_string()))?;
+    pub(super) async fn check_replicas(
+        &self,
+        request: &Frame,
+    ) -> Result<ReplicasProgress, Refusal> {
+        let request: CheckReplicas = decode(request)?;
         let deadline = Instant::now() + COMPARISON_TIME;
         let mut replicas = Vec::new();
         for replica in request.replicas {

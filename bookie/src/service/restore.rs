@@ -12,7 +12,7 @@ use inkfast_protocol::{Entry, EntryId, LedgerId, Refusal};
 use inkfast_wire::{Endpoint, FRAME_HEADER_BYTES, Frame, FrameBatch, Stream};
 use tokio::time::timeout;
 
-use super::{BookieService, Served, bad_request, refuse, send};
+use super::{BookieService, Served, bad_request, decode, send};
 use crate::directories::LedgerStore;
 use crate::directories::mirror_file::{MirrorReader, list_set_aside, mark};
 use crate::directories::numbers::REFUSED_ROLLBACK;
@@ -24,25 +24,8 @@ const METASTORE_TIMEOUT: Duration = Duration::from_secs(2);
 const LISTED_MAX: usize = 1 << 16;
 
 impl BookieService {
-    pub(super) async fn serve_restore(&self, request: &Frame, mut stream: Stream) -> Served {
-        let response = match request.kind {
-            kind::SURVEY => self.survey(request).await,
-            kind::INSPECT => self.inspect(request).await,
-            _ => return self.send_mirror(request.decode()?, stream).await,
-        };
-        match response {
-            Ok(response) => {
-                stream.sender.send(&response).await?;
-                stream.sender.finish();
-                Ok(())
-            }
-            Err(refusal) => refuse(&mut stream.sender, refusal).await,
-        }
-    }
-
-    async fn survey(&self, request: &Frame) -> Result<Frame, Refusal> {
-        let Survey { fence_below } =
-            request.decode().map_err(|error| bad_request(error.to_string()))?;
+    pub(super) async fn survey(&self, request: &Frame) -> Result<SurveyResult, Refusal> {
+        let Survey { fence_below } = decode(request)?;
         let mut has_metastore = false;
         if let Some(first) = fence_below.and_then(LedgerId::new) {
             tracing::warn!(%first, "fencing all writers for a restore of the metastore");
@@ -77,12 +60,11 @@ impl BookieService {
         result.has_refused_rollback = refused_at > newest.first_ledger;
         (result.mirror_revision, result.mirror_era) = (newest.revision, newest.era);
         result.mirror_first_ledger = newest.first_ledger;
-        Ok(Frame::message(kind::SURVEY_RESULT, &result))
+        Ok(result)
     }
 
-    async fn inspect(&self, request: &Frame) -> Result<Frame, Refusal> {
-        let Inspect { ledger, from, measure } =
-            request.decode().map_err(|error| bad_request(error.to_string()))?;
+    pub(super) async fn inspect(&self, request: &Frame) -> Result<Inspection, Refusal> {
+        let Inspect { ledger, from, measure } = decode(request)?;
         let ledger =
             LedgerId::new(ledger).ok_or_else(|| bad_request("the ledger id is too large"))?;
         let store = self.directories.find(ledger).await?;
@@ -95,11 +77,12 @@ impl BookieService {
             inspection.length =
                 length_through(&store, ledger, EntryId::new(entry).min(EntryId::MAX)).await?;
         }
-        Ok(Frame::message(kind::INSPECTION, &inspection))
+        Ok(inspection)
     }
 
-    async fn send_mirror(&self, request: ReadMirror, mut stream: Stream) -> Served {
-        let mut mirror = self.newest_mirror(request.set_aside).await;
+    pub(super) async fn send_mirror(&self, request: &Frame, mut stream: Stream) -> Served {
+        let ReadMirror { set_aside } = request.decode()?;
+        let mut mirror = self.newest_mirror(set_aside).await;
         while let Some((_, mut reader, directory)) = mirror {
             let (batch, reader) = directory.on_disk(move |_| (reader.next(), reader)).await;
             let Some((revision, batch)) = batch else { break };

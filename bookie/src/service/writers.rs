@@ -5,7 +5,7 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use inkfast_catalog::{Catalog, CatalogError};
+use inkfast_catalog::Catalog;
 use inkfast_protocol::admission::{Admission, Applicant, Decision};
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
 use parking_lot::{Mutex, MutexGuard};
@@ -75,9 +75,8 @@ impl Writers {
             let why = why.to_string();
             Refusal::Unknown(format!("cannot check whether ledger {ledger} is still open: {why}"))
         };
-        let state = match timeout(READ_TIMEOUT, catalog.ledger(ledger)).await {
-            Ok(Ok(found)) => Some(found.value.state),
-            Ok(Err(CatalogError::LedgerDeleted(_) | CatalogError::LedgerNotFound(_))) => None,
+        let state = match timeout(READ_TIMEOUT, catalog.existing_ledger(ledger)).await {
+            Ok(Ok(found)) => found.map(|found| found.value.state),
             Ok(Err(error)) => return Err(unknown(&error)),
             Err(_) => return Err(unknown(&"the metastore timed out")),
         };

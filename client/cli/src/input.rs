@@ -4,7 +4,8 @@ use std::fmt;
 use std::io::{self, Write};
 
 use bytes::Bytes;
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
+use inkfast::PAYLOAD_BYTES_MAX;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader, Stdin, stdin};
 use tokio::time::{Duration, timeout};
 
 use crate::error::CommandError;
@@ -45,6 +46,24 @@ pub(crate) struct InputEntries<R> {
     rejects_longer: bool,
     /// How many entries were returned.
     returned: u64,
+}
+
+/// Rejects a `--chunk-bytes` that no entry can have.
+pub(crate) fn check_chunk_bytes(bytes: Option<usize>) -> Result<(), CommandError> {
+    match bytes {
+        Some(bytes) if !(1..=PAYLOAD_BYTES_MAX).contains(&bytes) => Err(CommandError::Usage(
+            format!("--chunk-bytes {bytes} is out of range: use 1 to {PAYLOAD_BYTES_MAX}"),
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Splits standard input into chunks of this size, or else into lines.
+pub(crate) fn stdin_entries(chunk_bytes: Option<usize>) -> InputEntries<Stdin> {
+    match chunk_bytes {
+        Some(bytes) => InputEntries::chunks(stdin(), bytes),
+        None => InputEntries::whole_lines(stdin(), PAYLOAD_BYTES_MAX),
+    }
 }
 
 impl<R: AsyncRead + Unpin> InputEntries<R> {

@@ -77,7 +77,6 @@
 //! while it has credit left, so the last one may overdraw it. The bookie closes the stream after the last
 //! entry.
 
-use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
 use crate::{LedgerId, Refusal};
@@ -102,15 +101,6 @@ mod label;
 mod read;
 mod replicas;
 mod tail;
-
-// Earlier releases derived these. The generator does not for a message with a list of messages.
-impl Eq for Load {}
-
-impl Hash for Load {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.added_entries, self.adds, self.read_bytes, self.time_ms).hash(state);
-    }
-}
 
 /// The maximum number of entry ids in [`Holding::sample`].
 pub const SAMPLE_MAX: usize = 64;

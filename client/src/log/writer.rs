@@ -20,7 +20,6 @@ use super::announcer::Announcer;
 use super::chain::Chain;
 use super::operations::run;
 use super::records::{self, Records};
-use super::shared_requests::SharedRequests;
 use super::task::{LogTask, failed, watch_fence};
 use crate::write::{Confirmations, NewLedger, PendingAppend, WriterStatus};
 use crate::{Error, LedgerWriter};
@@ -50,8 +49,6 @@ pub struct LogWriter {
     fence_watch: OnceLock<AbortHandle>,
     /// Ends the announcement when it is dropped, and is closed when the announcement has ended.
     announced: Option<watch::Sender<()>>,
-    /// The reads of the ledger's state with which the writer verifies that it is the current one.
-    checks: SharedRequests<Result<LedgerState, Error>>,
     pub(super) before_close: OnceLock<Drain>,
 }
 
@@ -109,7 +106,6 @@ impl LogWriter {
             task,
             fence_watch,
             announced: None,
-            checks: SharedRequests::default(),
             before_close,
         };
         if let Some(announcer) = announcer {
@@ -288,19 +284,11 @@ impl LogWriter {
     async fn check_current(&self) -> Result<u64, Error> {
         // While the log is rolled, it has no open ledger.
         let turn = self.rolling.read().await;
-        // All calls that share a read hold a turn, so they have the same ledger.
-        let read = self.checks.join(|| {
-            let (catalog, ledger) = (self.log().client.catalog().clone(), self.writer.id());
-            async move { Ok(catalog.ledger(ledger).await?.value.state) }
-        });
-        match read.await {
-            Ok(LedgerState::Open) => {}
-            Ok(_) | Err(Error::LedgerNotFound(_) | Error::LedgerDeleted(_)) => {
-                // It may take a roll to learn that the log was taken over.
-                drop(turn);
-                return Err(self.check_owner().await);
-            }
-            Err(error) => return Err(error),
+        let found = self.log().client.catalog().existing_ledger(self.writer.id()).await?;
+        if found.is_none_or(|found| found.value.state != LedgerState::Open) {
+            // It may take a roll to learn that the log was taken over.
+            drop(turn);
+            return Err(self.check_owner().await);
         }
         let driver = self.writer.driver().lock();
         // It may have failed although its ledger is open.

@@ -5,6 +5,7 @@ use std::mem;
 
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
+use inkfast_catalog::subscription::Subscription;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::OpenTail;
 use inkfast_protocol::tail::{Tail, TailAction, TailError};
@@ -14,7 +15,6 @@ use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant, sleep_until};
 
 use super::delivery::{self, Delivery};
-use super::metadata_watch::MetadataWatch;
 use super::range;
 use super::reader::{HEDGING_DELAY, LedgerReader};
 use super::stripe::Stripe;
@@ -108,7 +108,7 @@ struct TailDriver {
     tail: Tail,
     /// The version of the metadata that the tail has.
     version: MetadataVersion,
-    metadata_watch: MetadataWatch,
+    metadata_watch: Subscription<VersionedLedger>,
     stripes: Vec<Stripe>,
     /// Streams get clones of this end.
     event: mpsc::Sender<PushEvents>,
@@ -165,7 +165,7 @@ impl TailDriver {
         let tail = Tail::new(metadata, from, count, near);
         let stripes = (0..count).map(|_| Stripe::new(lateness));
         Self {
-            metadata_watch: MetadataWatch::start(reader.catalog.clone(), ledger, version),
+            metadata_watch: reader.catalog.subscribe_to_ledger(ledger),
             stripes: stripes.collect(),
             near_at: Instant::now() + NEAR_INTERVAL,
             witness: Witness::default(),
@@ -216,7 +216,7 @@ impl TailDriver {
                 },
                 // The tail has asked for newer metadata than the watch may have read.
                 changed = self.metadata_watch.next(), if !self.is_reading_metadata => {
-                    self.on_metadata(changed)?;
+                    self.on_metadata(changed.map_err(Error::from))?;
                 }
                 Some(response) = self.requests.next() => self.on_response(response)?,
                 () = sleep_until(alarm_at) => self.on_alarm(),

@@ -266,8 +266,12 @@ fn start_metastore(
     config: inkfast_metastore_server::Config,
     rack: Option<&'static str>,
 ) -> BoxFuture<'static, Result<MetastoreServer, inkfast_metastore_server::Error>> {
-    let options = inkfast_metastore_server::Options::default().with_guard(&CatalogGuard);
-    MetastoreServer::start_with(config, rack.map_or(options, |rack| options.with_rack(rack)))
+    let options = inkfast_metastore_server::Options {
+        guard: Some(&CatalogGuard),
+        rack,
+        ..Default::default()
+    };
+    MetastoreServer::start_with(config, options)
 }
 
 /// Starts the members one at a time: the first bootstraps the cluster, and the others join it.

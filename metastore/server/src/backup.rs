@@ -161,22 +161,6 @@ pub async fn restore(
     blocking(move || restore_from(&file, &dir, first_number(SystemTime::now())?, amend)).await
 }
 
-/// Creates a new member without a backup, as the only one of a cluster whose metastore was lost, in a
-/// missing or empty directory. `fill` writes its keys.
-///
-/// All numbers that it issues are higher than any earlier ones, as after a [`restore`].
-pub async fn recreate(
-    cluster: Uuid,
-    dir: &Path,
-    fill: impl FnOnce(&mut StateWriter<'_>) -> Result<(), StateError> + Send + 'static,
-) -> Result<RestoreSummary, Error> {
-    let dir = dir.to_owned();
-    let create = move || {
-        prepare_member(&Disks::Os, &dir)?.create(cluster, first_number(SystemTime::now())?, fill)
-    };
-    blocking(create).await
-}
-
 /// A missing or empty directory for the first member of a cluster whose metastore was lost. It is locked.
 #[doc(hidden)]
 pub struct NewMember(Arc<dyn Disk>);
@@ -188,7 +172,7 @@ pub fn prepare_member(disks: &Disks, dir: &Path) -> Result<NewMember, Error> {
 }
 
 impl NewMember {
-    /// Creates the member as [`recreate`] does. It issues no number below `first_number`. Blocks.
+    /// Creates the only member of the cluster. `fill` writes its keys. It issues no number below `first_number`. Blocks.
     pub fn create(
         self,
         cluster: Uuid,

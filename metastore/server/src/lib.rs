@@ -44,7 +44,7 @@
 //! take backups. Only members take part in Raft, each under its own id. A lease belongs to the
 //! certificate that it was granted to. A [`Guard`](inkfast_metastore::guard::Guard) decides which
 //! keys clients and bookies may change; the leader consults it before it proposes a change
-//! ([`Options::with_guard`]).
+//! ([`Options::guard`]).
 //!
 //! # Leases
 //! The state stores the leases and their TTLs. The deadlines exist only in the leader's memory, so
@@ -112,9 +112,7 @@ mod storage;
 #[cfg(test)]
 mod test_support;
 
-pub use backup::{
-    BackupSummary, RestoreSummary, backup_directory, check_backup, recreate, restore,
-};
+pub use backup::{BackupSummary, RestoreSummary, backup_directory, check_backup, restore};
 #[doc(hidden)]
 pub use backup::{NewMember, first_number, prepare_member, read_backup};
 pub use error::Error;
@@ -125,6 +123,7 @@ use consensus::Consensus;
 use consensus::transport::WireTransport;
 use membership::generation::GenerationPublisher;
 use membership::moved_members;
+use raft::timing::Timing;
 use service::MetastoreService;
 use storage::identity::LocalMember;
 use storage::{Storage, directory};
@@ -206,7 +205,7 @@ impl MetastoreServer {
         let bootstrap = membership::bootstrap(&config, has_member).await?;
         let mut storage = executor.run(move || Storage::open(disk, executor, bootstrap)).await?;
         storage.log_limits = config.log_limits;
-        storage.timing = options.timing;
+        storage.timing = options.round_trip.map(Timing::new).unwrap_or_default();
         storage.store.space().set_min_free(options.min_free);
         let identity = storage.identity.clone();
         let server = ServerConfig {

@@ -32,67 +32,30 @@ impl LogLimits {
     }
 }
 
-/// Advanced settings of a member. Later releases may add more.
+/// Advanced settings of a member.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct Options {
-    pub(crate) timing: Timing,
-    pub(crate) min_free: Option<MinFree>,
-    pub(crate) guard: Option<&'static dyn Guard>,
-    pub(crate) max_clients: Option<usize>,
-    pub(crate) max_clients_per_name: Option<usize>,
-    pub(crate) rack: Option<&'static str>,
-}
-
-impl Options {
-    /// The longest round trip that [`with_round_trip`](Self::with_round_trip) accepts.
-    pub const ROUND_TRIP_MAX: Duration = Timing::ROUND_TRIP_MAX;
-
-    /// Sets the maximum round-trip time between members. The default and minimum is 80 ms, and the
+    /// The maximum round-trip time between members. The default and minimum is 80 ms, and the
     /// limit is [`ROUND_TRIP_MAX`](Self::ROUND_TRIP_MAX). A higher value slows leader failover.
     ///
     /// All members should use the same value, except during a rolling change.
-    #[must_use]
-    pub fn with_round_trip(mut self, round_trip: Duration) -> Self {
-        self.timing = Timing::new(round_trip);
-        self
-    }
-
-    /// Sets the free disk space below which the leader refuses new ledgers and logs. The default is
+    pub round_trip: Option<Duration>,
+    /// The free disk space below which the leader refuses new ledgers and logs. The default is
     /// 5 % of the file system, up to 256 MiB.
-    #[must_use]
-    pub const fn with_min_free(mut self, min_free: MinFree) -> Self {
-        self.min_free = Some(min_free);
-        self
-    }
-
-    /// Sets the guard that decides which keys clients and bookies may change. Without one, they may change all
+    pub min_free: Option<MinFree>,
+    /// The guard that decides which keys clients and bookies may change. Without one, they may change all
     /// keys. All members should have the same guard.
-    #[must_use]
-    pub const fn with_guard(mut self, guard: &'static dyn Guard) -> Self {
-        self.guard = Some(guard);
-        self
-    }
-
-    /// Sets the maximum number of concurrent client connections; 1024 by default. Bookies, members
+    pub guard: Option<&'static dyn Guard>,
+    /// The maximum number of concurrent client connections; 1024 by default. Bookies, members
     /// and admins do not count towards this limit.
-    #[must_use]
-    pub const fn with_max_clients(mut self, max_clients: usize) -> Self {
-        self.max_clients = Some(max_clients);
-        self
-    }
+    pub max_clients: Option<usize>,
+    /// The maximum number of concurrent connections of clients with the same certificate name. Unlimited by default.
+    pub max_clients_per_name: Option<usize>,
+    /// The rack that the member reports, so that operators can tell which members a rack has.
+    pub rack: Option<&'static str>,
+}
 
-    /// Sets the maximum number of concurrent connections of clients with the same certificate name. Unlimited by default.
-    #[must_use]
-    pub const fn with_max_clients_per_name(mut self, max_clients: Option<usize>) -> Self {
-        self.max_clients_per_name = max_clients;
-        self
-    }
-
-    /// Sets the rack that the member reports, so that operators can tell which members a rack has.
-    #[must_use]
-    pub const fn with_rack(mut self, rack: &'static str) -> Self {
-        self.rack = Some(rack);
-        self
-    }
+impl Options {
+    /// The limit of [`round_trip`](Self::round_trip).
+    pub const ROUND_TRIP_MAX: Duration = Timing::ROUND_TRIP_MAX;
 }

@@ -18,9 +18,6 @@ pub const FRAME_HEADER_BYTES: usize = LENGTH_BYTES + 1;
 /// Larger bodies are not copied into a batch. They become chunks of their own.
 const COPY_BYTES_MAX: usize = 16 << 10;
 
-/// Frames that are already encoded become a chunk of their own from this size on.
-const CHUNK_BYTES_MIN: usize = 4 << 10;
-
 /// One message: its kind and its encoded body.
 ///
 /// The body of a received frame shares memory with neighbouring data. Copy it if you keep it for
@@ -110,16 +107,6 @@ impl FrameBatch {
         }
         // Copies only if the two are not neighbours in memory, and neither of them is empty.
         self.open_chunk.unsplit(frame);
-    }
-
-    /// Appends whole frames that are already encoded.
-    pub fn push_encoded(&mut self, frames: &Bytes) {
-        if frames.len() < CHUNK_BYTES_MIN {
-            self.open_chunk.put_slice(frames);
-        } else {
-            self.close_chunk();
-            self.chunks.push(frames.clone());
-        }
     }
 
     /// Drains the batch, and returns its frames as chunks for

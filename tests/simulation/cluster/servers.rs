@@ -16,7 +16,7 @@ pub(super) async fn run_metastore(
     guard: &'static dyn Guard,
     mut stop: oneshot::Receiver<()>,
 ) -> ProcessEnd {
-    let options = Options::default().with_guard(guard);
+    let options = Options { guard: Some(guard), ..Options::default() };
     let server = tokio::select! {
         started = MetastoreServer::start_with(config, options) => started.map_err(|error| error.to_string())?,
         Ok(()) = &mut stop => return Ok(()),

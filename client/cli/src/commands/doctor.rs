@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use inkfast::{EntryId, LedgerId};
 use inkfast_bookie::doctor::{self, ListedRecord, RebuildReport, RecordContent};
 
-use crate::error::CommandError;
+use crate::error::{CommandError, ignore_closed_output};
 use crate::output::{Format, Output, Progress, counted, print_line};
 use view::ReportView;
 
@@ -76,11 +76,7 @@ impl DoctorCommand {
             }
             Some(Task::RebuildIndex) => rebuild_index(&dir).await,
         };
-        match result {
-            // The reader of the output has closed it, as `head` does.
-            Err(CommandError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-            result => result,
-        }
+        ignore_closed_output(result)
     }
 }
 

@@ -131,9 +131,7 @@ impl LedgerCommand {
     pub(crate) fn check(&self) -> Result<(), CommandError> {
         match self {
             Self::Write(write) => write.check(),
-            Self::Read(ReadArgs { from, to: Some(to), .. }) if from > to => Err(
-                CommandError::Usage(format!("--from {from} is greater than --to {to}: swap them")),
-            ),
+            Self::Read(read) => super::log::check_range(Some(read.from), read.to),
             _ => Ok(()),
         }
     }

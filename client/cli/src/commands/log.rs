@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use inkfast::config::parse_duration;
-use inkfast::{Client, Error, Log, Record};
+use inkfast::{Client, Error, Log};
 use inkfast_archive::internal::folder;
 use inkfast_catalog::access::Right;
 use tokio::time::timeout;
@@ -344,9 +344,4 @@ pub(super) fn check_range(from: Option<u64>, to: Option<u64>) -> Result<(), Comm
 /// Parses a duration. A number of seconds may be of any size.
 fn parse_since(text: &str) -> Result<Duration, String> {
     text.parse().map(Duration::from_secs).or_else(|_| parse_duration(text))
-}
-
-/// Returns a record's timestamp as Unix time in milliseconds.
-fn time_ms(record: &Record) -> u128 {
-    record.time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()
 }

@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
-use inkfast::{BookieId, Client, Error, Impact, LedgerId};
-use inkfast_catalog::CatalogError;
+use inkfast::{BookieId, Client, Error, Impact};
 use inkfast_control::audit::audited_bookies;
 use serde::Serialize;
 
@@ -44,16 +43,11 @@ impl ImpactView {
         let mut under_replicated = audited.under_replicated();
         let named = bookies.iter().filter_map(|bookie| audited.get(*bookie));
         let ledgers: BTreeSet<_> = named.flat_map(|bookie| bookie.ledgers.clone()).collect();
-        let read = |ledger: LedgerId| async move {
-            match catalog.ledger(ledger).await {
-                Err(CatalogError::LedgerDeleted(_) | CatalogError::LedgerNotFound(_)) => Ok(None),
-                found => found.map(|found| Some(found.value)),
-            }
-        };
+        let read = |ledger| catalog.existing_ledger(ledger);
         let mut metadata = stream::iter(ledgers).map(read).buffered(REQUESTS_MAX);
         let mut view = Self::default();
         while let Some(metadata) = metadata.try_next().await? {
-            let Some(metadata) = metadata else { continue };
+            let Some(metadata) = metadata.map(|found| found.value) else { continue };
             let mut without = under_replicated.remove(&metadata.ledger).unwrap_or_default();
             without.extend(bookies);
             let affected = match metadata.impact_without(&without) {

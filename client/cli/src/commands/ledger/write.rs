@@ -4,12 +4,12 @@ use std::io::{IsTerminal, Write as _};
 use std::pin::pin;
 use std::time::Duration;
 
-use inkfast::{Client, EntryId, LedgerWriter, PAYLOAD_BYTES_MAX};
-use tokio::io::{Stdin, stdin};
+use inkfast::{Client, EntryId, LedgerWriter};
+use tokio::io::Stdin;
 
 use crate::commands::{ReplicationArgs, check_text};
 use crate::error::CommandError;
-use crate::input::{InputEntries, parse_size};
+use crate::input::{InputEntries, check_chunk_bytes, parse_size, stdin_entries};
 use crate::output::print_line;
 
 /// The interval at which the progress line is drawn.
@@ -37,22 +37,14 @@ impl WriteArgs {
     pub(super) fn check(&self) -> Result<(), CommandError> {
         self.replication.replication()?;
         check_text("--namespace", Some(&self.namespace))?;
-        match self.chunk_bytes {
-            Some(bytes) if !(1..=PAYLOAD_BYTES_MAX).contains(&bytes) => Err(CommandError::Usage(
-                format!("--chunk-bytes {bytes} is out of range: use 1 to {PAYLOAD_BYTES_MAX}"),
-            )),
-            _ => Ok(()),
-        }
+        check_chunk_bytes(self.chunk_bytes)
     }
 
     pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
         let options = self.replication.options()?.with_namespace(&self.namespace);
         let writer = client.create_ledger(options).await?;
         print_line(format_args!("ledger {}", writer.id()))?;
-        let input = match self.chunk_bytes {
-            Some(bytes) => InputEntries::chunks(stdin(), bytes),
-            None => InputEntries::whole_lines(stdin(), PAYLOAD_BYTES_MAX),
-        };
+        let input = stdin_entries(self.chunk_bytes);
         self.append_all(&writer, input).await?;
         if !self.leave_open {
             writer.close().await?;

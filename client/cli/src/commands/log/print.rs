@@ -7,8 +7,8 @@ use futures::FutureExt;
 use inkfast::{Record, Records};
 use serde::Serialize;
 
-use super::time_ms;
 use crate::error::CommandError;
+use crate::output::to_unix_ms;
 
 /// The capacity of a pipe.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -40,7 +40,7 @@ pub(crate) struct Printer {
 pub(crate) struct RecordView<'a> {
     position: u64,
     epoch: u64,
-    time_ms: u128,
+    time_ms: u64,
     /// The index of a command in its record.
     #[serde(skip_serializing_if = "Option::is_none")]
     index: Option<usize>,
@@ -61,7 +61,7 @@ impl<'a> RecordView<'a> {
         Self {
             position: record.position,
             epoch: record.epoch,
-            time_ms: time_ms(record),
+            time_ms: to_unix_ms(record.time),
             index,
             text,
             base64: text.is_none().then(|| BASE64_STANDARD.encode(bytes)),
@@ -104,7 +104,7 @@ impl Printer {
         }
         if self.headers {
             let Record { position, epoch, .. } = record;
-            write!(self.output, "{position}\t{epoch}\t{}\t", time_ms(record))?;
+            write!(self.output, "{position}\t{epoch}\t{}\t", to_unix_ms(record.time))?;
             index.into_iter().try_for_each(|index| write!(self.output, "{index}\t"))?;
         }
         self.output.write_all(bytes)

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 use std::fmt;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use inkfast::{Client, Error, Log, LogInfo, Retention};
@@ -11,7 +11,7 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use super::policy::PolicyView;
-use crate::output::{Format, date, table};
+use crate::output::{Format, date, table, to_unix_ms};
 
 /// How many logs of a list are read at once.
 const READS_MAX: usize = 16;
@@ -211,7 +211,6 @@ impl LogView {
     }
 
     fn new(name: &str, info: &LogInfo, retention: Option<PolicyView>) -> Self {
-        let created = info.segment_created_at.duration_since(UNIX_EPOCH).unwrap_or_default();
         Self {
             log: name.to_owned(),
             first: info.first,
@@ -224,7 +223,7 @@ impl LogView {
             announcement: info.announcement.as_deref().map(printable),
             open: info.is_open,
             sealed: info.is_sealed,
-            segment_created_at_ms: u64::try_from(created.as_millis()).unwrap_or(u64::MAX),
+            segment_created_at_ms: to_unix_ms(info.segment_created_at),
             retention,
             error: None,
         }

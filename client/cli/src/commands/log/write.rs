@@ -3,15 +3,14 @@
 use std::fmt;
 
 use futures::future::try_join;
-use inkfast::{Append, Client, Error, LogOptions, LogWriter, PAYLOAD_BYTES_MAX};
+use inkfast::{Append, Client, Error, LogOptions, LogWriter};
 use inkfast_catalog::access::Right;
-use tokio::io::stdin;
 use tokio::sync::mpsc;
 
 use super::options::OptionChanges;
 use crate::error::CommandError;
-use crate::input::{InputEntries, parse_size};
 use crate::output::{note, print_line, say_if_long};
+use crate::input::{check_chunk_bytes, parse_size, stdin_entries};
 
 /// How many records may be unconfirmed. The budget of the client bounds their bytes.
 const IN_FLIGHT_MAX: usize = 10_000;
@@ -33,12 +32,7 @@ pub(crate) struct WriteArgs {
 impl WriteArgs {
     pub(super) fn check(&self) -> Result<(), CommandError> {
         self.options.apply(LogOptions::default())?;
-        match self.chunk_bytes {
-            Some(bytes) if !(1..=PAYLOAD_BYTES_MAX).contains(&bytes) => Err(CommandError::Usage(
-                format!("--chunk-bytes {bytes} is out of range: use 1 to {PAYLOAD_BYTES_MAX}"),
-            )),
-            _ => Ok(()),
-        }
+        check_chunk_bytes(self.chunk_bytes)
     }
 
     pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
@@ -93,10 +87,7 @@ impl WriteArgs {
         writer: &LogWriter,
         appends: mpsc::Sender<Append>,
     ) -> Result<Result<(), String>, CommandError> {
-        let mut input = match self.chunk_bytes {
-            Some(bytes) => InputEntries::chunks(stdin(), bytes),
-            None => InputEntries::whole_lines(stdin(), PAYLOAD_BYTES_MAX),
-        };
+        let mut input = stdin_entries(self.chunk_bytes);
         loop {
             let record = match input.next().await {
                 Ok(Some(record)) => record,

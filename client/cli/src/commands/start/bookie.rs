@@ -156,18 +156,20 @@ impl BookieSettings {
     pub(super) async fn run(self) -> Result<(), CommandError> {
         let group =
             self.group.as_deref().map(str::parse).transpose().map_err(CommandError::Usage)?;
-        let options = Options::default().with_checks_place(!self.new_bookie).with_group(group);
-        let options = options.with_rolled_back(self.rolled_back);
-        let options = self.lease.map_or(options, |lease| options.with_lease(lease));
         let per_name = self.max_clients_per_name.map(|limit| limit.get() as usize);
         if per_name == Some(1) {
             let why = "--max-clients-per-name must be at least 2, because a takeover needs two connections";
             return Err(CommandError::Usage(why.to_owned()));
         }
-        let options = options.with_max_clients_per_name(per_name);
-        let options = match self.max_clients {
-            Some(max_clients) => options.with_max_clients(max_clients.get() as usize),
-            None => options,
+        let default = Options::default();
+        let options = Options {
+            lease: self.lease.unwrap_or(default.lease),
+            checks_place: !self.new_bookie,
+            max_clients: self.max_clients.map_or(default.max_clients, |limit| limit.get() as usize),
+            max_clients_per_name: per_name,
+            group,
+            is_rolled_back: self.rolled_back,
+            ..default
         };
         let http = http_config(self.http.as_ref(), &self.http_host, self.http_records)?;
         let lost = self.rejoin_empty.clone();

@@ -124,16 +124,13 @@ impl MetastoreSettings {
     }
 
     pub(super) async fn run(self) -> Result<(), CommandError> {
-        let options = Options::default().with_guard(&CatalogGuard);
-        let options =
-            rack(self.rack.as_deref())?.map_or(options, |rack| options.with_rack(rack.leak()));
-        let options = self.round_trip.map_or(options, |longest| options.with_round_trip(longest));
-        let options = self.min_free.map_or(options, |min_free| options.with_min_free(min_free));
-        let per_name = self.max_clients_per_name.map(|limit| limit.get() as usize);
-        let options = options.with_max_clients_per_name(per_name);
-        let options = match self.max_clients {
-            Some(max_clients) => options.with_max_clients(max_clients.get() as usize),
-            None => options,
+        let options = Options {
+            round_trip: self.round_trip,
+            min_free: self.min_free,
+            guard: Some(&CatalogGuard),
+            max_clients: self.max_clients.map(|limit| limit.get() as usize),
+            max_clients_per_name: self.max_clients_per_name.map(|limit| limit.get() as usize),
+            rack: rack(self.rack.as_deref())?.map(|rack| &*rack.leak()),
         };
         let http = http_config(self.http.as_ref(), &self.http_host, self.http_records)?;
         let schedule = self.schedule()?;

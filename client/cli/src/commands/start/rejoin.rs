@@ -52,7 +52,7 @@ impl LostBookie {
                            --listen has an IP address and a port";
                 return Err(CommandError::Usage(why.to_owned()));
             }
-            _ => return Ok((config, options.with_rejoins_in_place(true))),
+            _ => return Ok((config, Options { rejoins_in_place: true, ..options })),
         };
         Ok((Config { rejoin_empty: Some(id), ..config }, options))
     }

@@ -30,12 +30,11 @@ pub(in crate::http) struct Loads {
 pub(in crate::http) struct BookieLoad {
     #[serde(flatten)]
     pub(in crate::http) rates: Rates,
-    /// Null for releases before 0.1.3.
-    directories: Option<Vec<Directory>>,
-    clients: Option<Vec<String>>,
+    directories: Vec<Directory>,
+    clients: Vec<String>,
 }
 
-/// The load between two samples. Null after a start, and where an earlier release does not report a figure.
+/// The load between two samples. Null after a start.
 #[derive(Clone, Copy, Default, Serialize)]
 pub(in crate::http) struct Rates {
     pub(in crate::http) entries_per_second: Option<f64>,
@@ -165,13 +164,7 @@ impl BookieLoad {
             journal_latency: journals.latency(),
             response_ms: now.response_time.as_secs_f64() * 1000.0,
         };
-        let is_recent = !directories.is_empty();
-        let clients = &now.load.clients;
-        Self {
-            rates,
-            directories: is_recent.then_some(directories),
-            clients: (is_recent || !clients.is_empty()).then(|| clients.clone()),
-        }
+        Self { rates, directories, clients: now.load.clients.clone() }
     }
 }
 
@@ -239,13 +232,5 @@ mod tests {
             assert_eq!(loads.bookies[&BOOKIE].rates.entries_per_second, None);
             assert_eq!(loads.latency, Latency::default());
         }
-        let earlier = |adds| Load { adds, added_entries: adds, ..Load::default() };
-        let loads = after([earlier(1), earlier(4)]);
-        let BookieLoad { rates, directories, clients } = &loads.bookies[&BOOKIE];
-        assert_eq!(
-            (rates.entries_per_second, rates.write_latency),
-            (Some(3.0), Latency::default())
-        );
-        assert!(directories.is_none() && clients.is_none());
     }
 }

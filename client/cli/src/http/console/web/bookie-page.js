@@ -64,13 +64,12 @@ function summary(bookie, {load, certificate_renew_at_ms: renewAt}, now) {
   ]);
 }
 
-/** @param {BookieDetails} details */
-const unreported = ({load}) => note(load ? 'This release of the bookie does not report them.' : 'The bookie has not responded.');
+const unreported = () => note('The bookie has not responded.');
 
 /** @param {BookieDetails} details */
 function disks(details) {
   const directories = details.load?.directories;
-  return card('Disks', null, !directories ? unreported(details) : table('Disks', [
+  return card('Disks', null, !directories ? unreported() : table('Disks', [
     {head: 'Data directory', kind: 'name', cell: (it) => [it.path, !it.writable && tag('bad', 'not writable')]},
     {head: 'Usage', kind: 'wide gauge', cell: (it) => diskUsage(it).bar},
     {head: 'Used', kind: 'number', cell: (it) => diskUsage(it).text},
@@ -114,7 +113,7 @@ const identity = (bookie, {certificate}) => card('Identity', null, facts([
 /** @param {BookieDetails} details */
 function clients(details) {
   const names = details.load?.clients;
-  if (!names) return card('Connected clients', null, unreported(details));
+  if (!names) return card('Connected clients', null, unreported());
   return card('Connected clients', 'by certificate name', names.length === 0 ? note('No client is connected.')
     : html('ul', {class: 'chips'}, ...names.map((name) => html('li', {}, name))));
 }

@@ -117,7 +117,7 @@ export interface Replica {
 export interface BookieDetails {
   certificate: string | null;
   certificate_renew_at_ms: number | null;
-  load: (Rates & {directories: Directory[] | null; clients: string[] | null}) | null;
+  load: (Rates & {directories: Directory[]; clients: string[]}) | null;
   ledger_count: number;
   ledgers: Replica[];
 }
