@@ -78,7 +78,10 @@ impl Runner {
     fn can_stop(&self, command: &Command) -> Vec<String> {
         let cluster = &self.cluster;
         let stopped = positional(command).map(|name| cluster.id(name)).collect();
-        or("yes", stop::of_bookies(&cluster.bookies(), &cluster.logs(), &cluster.ledgers, &stopped))
+        let found =
+            stop::of_bookies(&cluster.bookies(), &cluster.logs(), &cluster.ledgers, &stopped);
+        let warnings = found.warnings.iter().map(|warning| format!("warning: {warning}"));
+        warnings.chain(or("yes", found.reasons)).collect()
     }
 
     /// `withdraw BOOKIE`

@@ -27,7 +27,7 @@ pub use crate::logs::ArchivedLog;
 pub use finding::{Finding, Severity};
 pub use members::{Member, Members};
 pub use readiness::Readiness;
-pub use stop::{Daemons, StopCheck};
+pub use stop::{Daemons, Objections, StopCheck};
 
 mod blocked;
 pub(crate) mod causes;

@@ -313,6 +313,11 @@ impl Sources<'_> {
                         address: source.address.clone(),
                         is_complete: source.is_complete(),
                         is_foreign: source.is_foreign,
+                        oldest_mirror: source
+                            .mirrors()
+                            .map(|(revision, _)| revision)
+                            .filter(|it| *it > 0)
+                            .min(),
                     };
                     inventory.bookies.insert(source.id, witness);
                 }

@@ -132,11 +132,19 @@ impl Fetcher {
 
 /// Returns the next range of a span that a store has to fetch, and moves the span's beginning past it. Only entries
 /// whose loss an admin has accepted are left out.
+///
+/// Fails if the store has another ledger with the same id, whose entries would otherwise count as this one's.
 pub(super) async fn next_missing(
     store: &Store,
     ledger: &LedgerMetadata,
     span: &mut Span,
 ) -> Result<Option<RangeInclusive<EntryId>>, Error> {
+    let id = ledger.ledger;
+    if store.has_namesake(id, ledger.writer).await.map_err(|it| not_examined(id, &it))? {
+        return Err(Error::Invalid(format!(
+            "it stores another ledger with the id {id}, from a metastore that was rolled back: use another bookie"
+        )));
+    }
     let lost = ledger.lost_entries();
     let entries_max = RANGE_BYTES / range_bytes(ledger, &(span.first..=span.first)).max(1);
     let due = span.entries(ledger.replication, span.first);
@@ -170,4 +178,26 @@ pub(super) fn range_bytes(ledger: &LedgerMetadata, range: &RangeInclusive<EntryI
 
 pub(super) fn not_examined(ledger: LedgerId, refusal: &Refusal) -> Error {
     Error::Invalid(format!("cannot check the replica of ledger {ledger}: {refusal}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use inkfast_protocol::{Replication, WriterId};
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::cluster::garbage_collection::tests::collect_beside;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_entries_of_another_ledger_with_the_same_id_are_no_replica() {
+        let [stored, other] = [7, 8].map(|id| WriterId(Uuid::from_u128(id)));
+        let (_, directories, ledger) = collect_beside(Some(stored)).await;
+        for (writer, expected) in [(stored, Some(None)), (other, None)] {
+            let single = Replication::new(1, 1, 1).unwrap();
+            let metadata = LedgerMetadata::new(ledger, writer, single, vec![BookieId(Uuid::nil())]);
+            let mut span = Span { first: EntryId::FIRST, end: EntryId::new(1), place: 0 };
+            let missing = next_missing(&directories.store(0), &metadata, &mut span).await;
+            assert_eq!(missing.ok(), expected);
+        }
+    }
 }

@@ -234,7 +234,7 @@ impl Collector {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::sync::Arc;
 
     use inkfast_catalog::Cookie;
@@ -256,7 +256,9 @@ mod tests {
     const WRITER: WriterId = WriterId(Uuid::from_u128(2));
 
     /// Stores an entry of a writer, and starts to collect a ledger with its id that was created by `WRITER`.
-    async fn collect_beside(writer: Option<WriterId>) -> (Catalog, LedgerDirectories, LedgerId) {
+    pub(crate) async fn collect_beside(
+        writer: Option<WriterId>,
+    ) -> (Catalog, LedgerDirectories, LedgerId) {
         let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
         journal::create(&*disk, Uuid::from_u128(9)).unwrap();
         let usable = vec![(Directory { path: "d".into(), disk }, Uuid::from_u128(9))];

@@ -83,5 +83,5 @@ async fn open(
         no_ledger_ids(),
     );
     let opened = opened.await?;
-    Ok(Some((super::listen(config, &bookie).await?, opened)))
+    Ok(Some((super::listen(config, bookie).await?, opened)))
 }

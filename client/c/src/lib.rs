@@ -1,5 +1,7 @@
 //! The C interface of Inkfast's client library. `include/inkfast.h` is its reference.
 //!
+//! **The Rust API of this crate is internal:** it can change in any release.
+//!
 //! This crate decides nothing: retries, deadlines, order and outcomes are those of the crate `inkfast`.
 //!
 //! | module | contents |

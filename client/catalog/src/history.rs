@@ -7,6 +7,7 @@
 use inkfast_metastore::guard::ReadKey;
 use inkfast_metastore::state::StateError;
 use inkfast_metastore::{KeyValue, Transaction, Version};
+use inkfast_protocol::log::LogMetadata;
 use prost::Message;
 
 use crate::proto::{Era, Eras};
@@ -83,6 +84,14 @@ impl History {
     /// continues no era, so that state is of the original history.
     pub fn was_rolled_back_from(&self, seen: Mark) -> bool {
         !self.includes(seen) && seen.era.is_some_and(|era| self.has_era(era))
+    }
+
+    /// Returns whether a log is still as a backup alone had it. Until its takeover, a recovery of the metastore may
+    /// replace its last segment, and find its lost records.
+    pub fn is_provisional(&self, log: &LogMetadata) -> bool {
+        log.restored
+            && self.backup_revision.is_some()
+            && log.last().ledger.get() < self.first_ledger
     }
 
     /// Returns whether an era is among the recorded ones.

@@ -76,17 +76,19 @@ pub fn roll_forward(metadata: &mut LedgerMetadata, holdings: &BTreeMap<BookieId,
 
 /// Replaces the bookies whose replicas were moved to others since this metadata, by repairs or drains.
 pub fn follow_moves(metadata: &mut LedgerMetadata, holdings: &BTreeMap<BookieId, Holding>) {
-    follow_moves_from(metadata, holdings, |_| true);
+    follow_moves_from(metadata, EntryId::MAX, holdings, |_| true);
 }
 
-/// Like [`follow_moves`], but replaces only the bookies that `is_replaceable` accepts.
+/// Like [`follow_moves`], but only in the fragments that begin before `end`, and only for the bookies that
+/// `is_replaceable` accepts.
 pub fn follow_moves_from(
     metadata: &mut LedgerMetadata,
+    end: EntryId,
     holdings: &BTreeMap<BookieId, Holding>,
     is_replaceable: impl Fn(BookieId) -> bool,
 ) {
     let LedgerMetadata { fragments, replication, .. } = metadata;
-    for index in 0..fragments.len() {
+    for index in 0..fragments.partition_point(|fragment| fragment.first < end) {
         let next = fragments.get(index + 1).and_then(|next| next.first.previous());
         let range = fragments[index].first..=next.unwrap_or(EntryId::MAX);
         replace_missing(

@@ -274,7 +274,7 @@ impl LogTask {
             if !has_unconfirmed {
                 return Ok(Fates::UNKNOWN);
             }
-            let fates = run(&self.log, Settlement::new(self.known.value.id, epoch)).await?;
+            let fates = run(&self.log, Settlement::new(&self.known.value)).await?;
             let (ledger, writer) = {
                 let driver = driver.lock();
                 (driver.ledger(), driver.writer_id())

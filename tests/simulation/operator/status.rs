@@ -115,14 +115,14 @@ impl Operator {
         let mut report = Report { is_healthy: health.is_healthy(), ..Report::default() };
         for member in &health.members.all {
             let stopped = Daemons { members: [member.id].into(), ..Daemons::default() };
-            if check.objections(&stopped).is_empty() {
+            if check.objections(&stopped).reasons.is_empty() {
                 report.members.insert(member.address.clone());
             }
         }
         // If the cluster is healthy, the check of the status includes that of every stop.
         for bookie in health.bookies.in_use().filter(|_| !health.is_healthy()) {
             let stopped = Daemons { bookies: [bookie.id].into(), ..Daemons::default() };
-            if check.objections(&stopped).is_empty() {
+            if check.objections(&stopped).reasons.is_empty() {
                 report.bookies.insert(bookie.id, bookie.name());
             }
         }

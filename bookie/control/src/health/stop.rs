@@ -8,14 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use inkfast::{Client, Error};
 use inkfast_catalog::roster::RosterEntry;
 use inkfast_metastore::RemoteMetastore;
-use inkfast_protocol::{BookieId, Fragment, LedgerId, LedgerMetadata, Places, Replication};
+use inkfast_protocol::{
+    BookieId, Fragment, LedgerId, LedgerMetadata, Placement, Places, Replication,
+};
 use uuid::Uuid;
 
 use super::Health;
 use super::members::Members;
 use crate::bookies::{Bookie, Bookies};
 use crate::ends::OpenLedger;
-use crate::failover::{Failover, Takeover};
+use crate::failover::{Failover, Takeover, restart};
 use crate::logs::Logs;
 use crate::text::{Sample, counted};
 
@@ -34,6 +36,15 @@ pub struct Daemons {
     pub bookies: BTreeSet<BookieId>,
     /// The ids of the metastore members.
     pub members: BTreeSet<Uuid>,
+}
+
+/// What speaks against a stop.
+#[derive(Debug, Default)]
+pub struct Objections {
+    /// Why the daemons must not be stopped now. If there is no reason, they may also lose their disks.
+    pub reasons: Vec<String>,
+    /// The logs whose replication always needs the bookies for a takeover. Waiting would not help, and they lose nothing.
+    pub warnings: Vec<String>,
 }
 
 /// What a stop would do to a ledger, the worst first.
@@ -62,6 +73,8 @@ struct Remaining<'a> {
     stopped: &'a BTreeSet<BookieId>,
     before: Failover,
     after: Failover,
+    /// After the stop, if all other bookies were running.
+    at_best: Failover,
 }
 
 impl StopCheck {
@@ -73,37 +86,41 @@ impl StopCheck {
         Ok(Self { health, logs, ledgers })
     }
 
-    /// Returns why these daemons must not be stopped now. If there is no reason, they may also lose their disks.
-    pub fn objections(&self, stopped: &Daemons) -> Vec<String> {
+    /// Judges the stop of some daemons.
+    pub fn objections(&self, stopped: &Daemons) -> Objections {
         let Health { members, bookies, undecodable, .. } = &self.health;
-        let mut objections = Vec::from_iter(of_members(members, &stopped.members));
+        let mut objections = Objections::default();
         if !stopped.bookies.is_empty() {
-            objections.extend(
-                undecodable.as_ref().map(|error| format!("cannot check a ledger: {error}")),
-            );
-            objections.extend(of_bookies(bookies, &self.logs, &self.ledgers, &stopped.bookies));
+            objections = of_bookies(bookies, &self.logs, &self.ledgers, &stopped.bookies);
+            let unchecked =
+                undecodable.as_ref().map(|error| format!("cannot check a ledger: {error}"));
+            objections.reasons.extend(unchecked);
         }
+        objections.reasons.splice(..0, of_members(members, &stopped.members));
         objections
     }
 }
 
-/// Returns one message for each reason not to stop some bookies.
+/// Judges the stop of some bookies.
 pub(crate) fn of_bookies(
     bookies: &Bookies,
     logs: &Logs,
     ledgers: &[LedgerMetadata],
     stopped: &BTreeSet<BookieId>,
-) -> Vec<String> {
+) -> Objections {
     let roster = bookies.roster();
     let stop = |id, entry: &mut RosterEntry| entry.is_running &= !stopped.contains(&id);
     let after = Failover::new(roster.with(stop));
-    let mut remaining = Remaining { bookies, stopped, before: Failover::new(roster), after };
+    let at_best = Failover::new(roster.with(restart).with(stop));
+    let mut remaining =
+        Remaining { bookies, stopped, before: Failover::new(roster), after, at_best };
     let mut risks = BTreeMap::new();
     ledgers.iter().for_each(|ledger| remaining.note_risk(ledger, &mut risks));
-    match risks.is_empty() {
-        true => remaining.of_takeovers(logs),
-        false => risks.iter().filter_map(|(risk, ledgers)| describe(*risk, ledgers)).collect(),
+    if risks.is_empty() {
+        return remaining.of_takeovers(logs);
     }
+    let reasons = risks.iter().filter_map(|(risk, ledgers)| describe(*risk, ledgers)).collect();
+    Objections { reasons, warnings: Vec::new() }
 }
 
 /// Objects unless the ready voters that remain are a majority.
@@ -160,27 +177,33 @@ impl Remaining<'_> {
     }
 
     /// Objects to each takeover that would succeed now, and fail after the stop.
-    fn of_takeovers(&mut self, logs: &Logs) -> Vec<String> {
+    fn of_takeovers(&mut self, logs: &Logs) -> Objections {
         let mut harm = |takeover| {
             self.after.obstacle(takeover).filter(|_| self.before.obstacle(takeover).is_none())
         };
         let mut blocked = BTreeMap::<_, Sample>::new();
         for (name, takeover) in logs.takeovers() {
             if let Some(obstacle) = harm(takeover) {
-                blocked.entry(obstacle).or_default().add_log(name);
+                // Otherwise a cluster with such a log could never be restarted one bookie at a time.
+                let is_warning = takeover.rule.placement == Placement::default()
+                    && self.at_best.obstacle(takeover).is_some();
+                blocked.entry((is_warning, obstacle)).or_default().add_log(name);
             }
         }
         let advice = "stop fewer bookies at once, or add a bookie with the same rack and group";
-        let for_new_logs =
-            harm(Takeover::of_default_log()).filter(|why| !blocked.contains_key(why));
-        let for_logs = blocked.iter().filter_map(|(why, logs)| {
-            Some(format!("{} could not be taken over ({why}): {advice}", logs.describe("log")?))
-        });
-        for_logs
-            .chain(
-                for_new_logs.map(|why| format!("new logs could not be created ({why}): {advice}")),
-            )
-            .collect()
+        let mut found = Objections::default();
+        for ((is_warning, why), logs) in &blocked {
+            let list = if *is_warning { &mut found.warnings } else { &mut found.reasons };
+            let logs = logs.describe("log");
+            list.extend(
+                logs.map(|logs| format!("{logs} could not be taken over ({why}): {advice}")),
+            );
+        }
+        let for_new_logs = harm(Takeover::of_default_log());
+        let for_new_logs = for_new_logs.filter(|why| !blocked.contains_key(&(false, why.clone())));
+        let describe = |why| format!("new logs could not be created ({why}): {advice}");
+        found.reasons.extend(for_new_logs.map(describe));
+        found
     }
 
     /// Returns the bookie if it had a replica of the ledger at the evaluation.

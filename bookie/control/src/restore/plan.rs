@@ -3,9 +3,10 @@
 //! A restore destroys nothing. It completes only deletions that a tombstone or a later segment proves. It revises
 //! an earlier restore only if that has not asked the bookies.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use inkfast::placement::{Rule, Site};
+use inkfast::placement::Rule;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_catalog::settings::StoredOptions;
 use inkfast_catalog::{CatalogError, Cookie, Key, Kind, restored};
@@ -18,13 +19,14 @@ use inkfast_protocol::rebuild::{
 use inkfast_protocol::{BookieId, EntryId, ForcedEnd, LedgerId, LedgerMetadata, LedgerState};
 use prost::Message;
 
-use super::doubt::{Doubt, Unsure};
+use super::doubt::Doubt;
 use super::fate::{self, Evidence, Fate};
 use super::report::{InForce, Report};
-use super::undo::{changed_acls, undo};
+use super::undo::{changed_acls, restored_from_backup, undo};
 
 mod check;
 mod histories;
+mod missing;
 #[cfg(test)]
 mod tests;
 
@@ -67,6 +69,8 @@ pub(super) struct Witness {
     pub(super) is_complete: bool,
     /// Whether it has followed another history, in which the same ids may name other ledgers.
     pub(super) is_foreign: bool,
+    /// The revision of its oldest mirror, since when it has had its disk.
+    pub(super) oldest_mirror: Option<u64>,
 }
 
 /// The catalog of the new metastore.
@@ -81,7 +85,7 @@ pub struct Plan {
     ends: BTreeMap<LedgerId, End>,
     /// The lowest ledger id since the previous restore, if there was one.
     first_since_restore: Option<LedgerId>,
-    /// The logs that a mirror from before that restore has brought back, each with the first ledger id of that time.
+    /// The logs for which that restore is undone, each with the ledger id from which its links count.
     undone: BTreeMap<LedgerId, Option<LedgerId>>,
     inventory: Inventory,
     report: Report,
@@ -106,9 +110,17 @@ impl Plan {
             snapshot.keys.contains_key(&Key::Deleted(ledger).to_string())
                 || holdings.any(|(_, holding)| holding.deleted)
         };
-        let undone = set_aside.iter().flat_map(|it| undo(&mut snapshot, it, is_deleted)).collect();
+        let mut undone: BTreeMap<_, _> =
+            set_aside.iter().flat_map(|it| undo(&mut snapshot, it, is_deleted)).collect();
         if !set_aside.is_empty() {
             forked.append(&mut inventory.forget_other_histories(&snapshot));
+        }
+        for (name, log) in restored_from_backup(&snapshot) {
+            // No mirror may have been newer than the backup. The later segments return, but the end stays uncertain.
+            if let Entry::Vacant(entry) = undone.entry(log.id) {
+                entry.insert(Some(log.last().ledger));
+                forked.insert(name);
+            }
         }
         let mut plan = Self {
             first_since_restore: snapshot.first_ledger_since_restore(),
@@ -129,11 +141,11 @@ impl Plan {
         plan.take_known_ledgers();
         let (links, unlabelled) = plan.add_new_ledgers();
         let mut logs = plan.relink_logs(links)?;
-        // Their next positions may have been confirmed in the other history.
+        // Their next positions may have been confirmed, for example in another history.
         for (_, log) in logs.iter_mut().filter(|(name, _)| forked.contains(name)) {
             log.restored |= !log.sealed;
         }
-        let doubt = plan.find_doubt();
+        let doubt = plan.find_doubt(!set_aside.is_empty());
         plan.put_logs(logs, unlabelled, &doubt)?;
         Ok(plan)
     }
@@ -196,7 +208,7 @@ impl Plan {
         let known = known.filter_map(|(_, value)| LedgerMetadata::decode(value).ok());
         let known: Vec<_> = known.filter(|metadata| metadata.encode().is_ok()).collect();
         let is_everyone_here =
-            self.absent_bookies([]).is_empty() && self.incomplete_bookies().count() == 0;
+            self.absent_bookies().is_empty() && self.incomplete_bookies().count() == 0;
         for mut metadata in known {
             let id = metadata.ledger;
             let holdings = self.holdings(id);
@@ -204,10 +216,12 @@ impl Plan {
             roll_forward(&mut metadata, holdings);
             if !self.inventory.has_mirror {
                 follow_moves(&mut metadata, holdings);
-            } else if metadata.entry_count() > Some(0) {
+            } else {
                 // The mirror may be stale. Only a complete bookie proves that its replica is gone.
                 let is_gone = |it| self.is_complete(it) || self.snapshot.is_decommissioned(it);
-                follow_moves_from(&mut metadata, holdings, is_gone);
+                // A closing finds the entries of the other fragments.
+                let end = metadata.entry_count().map_or(known_from, EntryId::new);
+                follow_moves_from(&mut metadata, end, holdings, is_gone);
             }
             let fate = fate::decide(Evidence {
                 is_mirror: self.inventory.has_mirror,
@@ -289,7 +303,10 @@ impl Plan {
             };
             match before.filter(|(id, _)| *id == log.id) {
                 None => self.report.new_logs.push(name.clone()),
-                Some((id, last)) if last != log.last().ledger || self.undone.contains_key(&id) => {
+                Some((id, last))
+                    if last != log.last().ledger
+                        || self.undone.contains_key(&id) && !log.restored =>
+                {
                     self.report.rolled_forward.push(name.clone())
                 }
                 Some(_) => {}
@@ -316,56 +333,6 @@ impl Plan {
             (orphan.log, orphan.namespace) = (None, LOST_AND_FOUND.to_owned());
             self.report.orphans.push(orphan.ledger);
         }
-    }
-
-    /// Finds the bookies that may have acknowledged entries which they have not reported, and the open ledgers that
-    /// this concerns.
-    fn find_doubt(&mut self) -> Doubt {
-        let open = self.unclosed.keys().filter(|id| !self.ends.contains_key(id));
-        let open: Vec<_> = open.filter_map(|id| self.ledgers.get(id)).collect();
-        let absent =
-            self.absent_bookies(open.iter().flat_map(|it| it.last_fragment().ensemble.clone()));
-        let named: BTreeSet<_> = self.ledgers.values().flat_map(LedgerMetadata::bookies).collect();
-        // A backup does not tell what has happened since.
-        let registered = self.snapshot.registered.as_ref().filter(|_| self.inventory.has_mirror);
-        let unsure = |id: BookieId| {
-            let last = self.snapshot.last_registration(id);
-            let is_there =
-                |it: &Witness| last.iter().any(|at| at.addresses.join(", ") == it.address);
-            let unsure = Unsure {
-                site: last.as_ref().map(Site::of),
-                was_registered: !absent.contains(&id)
-                    || self.inventory.failed.contains(&id)
-                    || self.inventory.strangers.contains(&id)
-                    || last.is_none() && named.contains(&id)
-                    || registered.is_none_or(|it| it.contains(&id)),
-                has_ledgers: named.contains(&id),
-                is_replaced: self.inventory.bookies.values().any(is_there),
-            };
-            (id, unsure)
-        };
-        let bookies: BTreeMap<_, _> =
-            absent.iter().copied().chain(self.incomplete_bookies()).map(unsure).collect();
-        // The snapshot may not know the newest bookies. An idle one explains no address but its own.
-        let silent = &self.inventory.silent_addresses;
-        let may_be_silent = |id: &&BookieId| {
-            let mut addresses =
-                self.snapshot.last_registration(**id).into_iter().flat_map(|it| it.addresses);
-            bookies[*id].may_have_run() || addresses.any(|it| silent.contains(&it))
-        };
-        let explained = absent.difference(&self.inventory.failed).filter(may_be_silent).count();
-        let doubt = Doubt { bookies, unknown: silent.len().saturating_sub(explained) };
-        let can_close = self.inventory.can_close;
-        let is_uncertain = |it: &&&LedgerMetadata| {
-            can_close && doubt.may_hide(Rule::of(it), &it.last_fragment().ensemble)
-        };
-        let (report, snapshot) = (&mut self.report, &self.snapshot);
-        report.uncertain_ledgers = open.iter().filter(is_uncertain).map(|it| it.ledger).collect();
-        report.needs_all_bookies = !can_close && absent.len() + doubt.unknown > 0;
-        let relevant = doubt.bookies.iter().filter(|(_, it)| it.was_registered || it.has_ledgers);
-        report.unsure_bookies = relevant.map(|(id, _)| (*id, snapshot.address_of(*id))).collect();
-        report.unsure_count = report.unsure_bookies.len() + doubt.unknown;
-        doubt
     }
 
     /// Stores the logs. A log whose last records may be missing gets a gap at its next takeover.
@@ -459,22 +426,5 @@ impl Plan {
         };
         holdings.values().any(|it| !it.deleted && it.last.is_some())
             || metadata.bookies().into_iter().any(is_unsure)
-    }
-
-    /// Returns the bookies that have not responded, among those of the snapshot and some others.
-    fn absent_bookies(&self, others: impl IntoIterator<Item = BookieId>) -> BTreeSet<BookieId> {
-        let known = self.snapshot.of_kind(Kind::Cookie).filter_map(|(key, _)| key.bookie());
-        let is_absent = |it: &BookieId| {
-            !self.inventory.bookies.contains_key(it) && !self.snapshot.is_decommissioned(*it)
-        };
-        known
-            .chain(others)
-            .chain(self.inventory.failed.union(&self.inventory.strangers).copied())
-            .filter(is_absent)
-            .collect()
-    }
-
-    fn incomplete_bookies(&self) -> impl Iterator<Item = BookieId> {
-        self.inventory.bookies.iter().filter(|(_, witness)| !witness.is_complete).map(|(id, _)| *id)
     }
 }

@@ -9,7 +9,8 @@ use inkfast_catalog::directories::DirectoryState;
 use inkfast_catalog::history::Mark;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_protocol::messages::{
-    Holding, Holdings, Inspect, Inspection, ListHoldings, ReadMirror, Survey, SurveyResult, kind,
+    FragmentDescriptor, Holding, Holdings, Inspect, Inspection, ListHoldings, ReadMirror, Survey,
+    SurveyResult, kind,
 };
 use inkfast_protocol::{BookieId, EntryId, LedgerId, Refusal};
 use inkfast_wire::{Endpoint, Frame, Remote, Role, Target};
@@ -154,7 +155,9 @@ impl Source {
             let Some(last) = ledgers.last() else { return Ok(holdings) };
             after = Some(last.ledger);
             for mut holding in ledgers {
-                if !needs_samples && holding.fragment.is_some() {
+                let described = holding.fragment.as_ref().and_then(FragmentDescriptor::parse);
+                if !needs_samples && described.is_some_and(|(_, it)| it.ensemble.contains(&self.id))
+                {
                     holding.sample = holding.sample.first().copied().into_iter().collect();
                 }
                 holdings.extend(LedgerId::new(holding.ledger).map(|id| (id, holding)));

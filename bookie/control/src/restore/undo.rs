@@ -62,6 +62,20 @@ pub(super) fn undo(
     undone
 }
 
+/// Returns the logs that were restored from a backup alone, and not taken over since.
+pub(super) fn restored_from_backup(
+    snapshot: &Snapshot,
+) -> impl Iterator<Item = (String, LogMetadata)> {
+    let history = snapshot.history();
+    snapshot.of_kind(Kind::Log).filter_map(move |(key, value)| match key {
+        Key::Log(name) => LogMetadata::decode(value)
+            .ok()
+            .filter(|it| history.is_provisional(it))
+            .map(|it| (name, it)),
+        _ => None,
+    })
+}
+
 /// Returns the clients whose ACL differs from that in the newest of the earlier mirrors.
 pub(super) fn changed_acls(snapshot: &Snapshot, earlier: &[Snapshot]) -> BTreeSet<String> {
     let Some(before) = earlier.first().map(InForce::of) else { return BTreeSet::new() };

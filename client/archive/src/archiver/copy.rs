@@ -78,7 +78,7 @@ impl LogCopy<'_> {
         let log = self.archiver.client.log(self.name);
         let reader = log.reader();
         let mut progress = self.read_cursor(&reader).await?;
-        let end = log.end().await?;
+        let mut end = log.end().await?;
         if end <= progress.position {
             return Ok(true);
         }
@@ -86,12 +86,17 @@ impl LogCopy<'_> {
         let known = reader.pin().await?;
         let identity = log.identity(known.value.id)?;
         self.check_archive(&identity, &mut progress).await?;
+        let is_provisional = known.value.restored
+            && self.archiver.client.catalog().history().await?.is_provisional(&known.value);
+        if is_provisional {
+            end = end.min(known.value.last().first);
+        }
         while progress.position < end {
             let error = match self.copy(&reader, &identity, &mut progress, end).await {
                 Ok(is_finished) => return Ok(is_finished),
                 Err(error) => error,
             };
-            match after_error(&known.value, progress.position, &error) {
+            match after_error(&known.value, is_provisional, progress.position, &error) {
                 AfterError::SkipTo(position) => {
                     let skipped = progress.position..position;
                     self.move_cursor(&mut progress, position).await?;
@@ -225,8 +230,14 @@ impl LogCopy<'_> {
 }
 
 /// Decides whether the cursor may pass positions that could not be read. `log` was read after the cursor.
-fn after_error(log: &LogMetadata, position: u64, error: &Error) -> AfterError {
+fn after_error(
+    log: &LogMetadata,
+    is_provisional: bool,
+    position: u64,
+    error: &Error,
+) -> AfterError {
     match *error {
+        Error::Lost { .. } if is_provisional => AfterError::Wait,
         // The recovery of a restored log's last segment may still find records in what is reported as a gap.
         Error::Lost { to, .. } if log.restored && log.last().first < to => AfterError::Wait,
         Error::Lost { from, to, .. } if (from..to).contains(&position) => AfterError::SkipTo(to),
@@ -252,15 +263,16 @@ mod tests {
             LogMetadata { id, epoch: id, deleting, restored, sealed, segments, modifiable_from: 1 };
         let lost = |from, to| Error::Lost { log: String::new(), from, to };
         let trimmed = Error::Trimmed { log: String::new(), first: 50 };
-        assert_eq!(after_error(&log, 10, &trimmed), AfterError::SkipTo(50));
-        assert_eq!(after_error(&log, 60, &lost(55, 70)), AfterError::SkipTo(70));
-        assert_eq!(after_error(&log, 54, &lost(55, 70)), AfterError::Fail);
+        assert_eq!(after_error(&log, false, 10, &trimmed), AfterError::SkipTo(50));
+        assert_eq!(after_error(&log, false, 60, &lost(55, 70)), AfterError::SkipTo(70));
+        assert_eq!(after_error(&log, false, 54, &lost(55, 70)), AfterError::Fail);
         assert_eq!(
-            after_error(&log, 60, &Error::TimedOut { what: String::new() }),
+            after_error(&log, false, 60, &Error::TimedOut { what: String::new() }),
             AfterError::Fail
         );
         log.restored = true;
-        assert_eq!(after_error(&log, 60, &lost(60, 50 + GAP)), AfterError::Wait);
-        assert_eq!(after_error(&log, 40, &lost(40, 50)), AfterError::SkipTo(50));
+        assert_eq!(after_error(&log, false, 60, &lost(60, 50 + GAP)), AfterError::Wait);
+        assert_eq!(after_error(&log, false, 40, &lost(40, 50)), AfterError::SkipTo(50));
+        assert_eq!(after_error(&log, true, 40, &lost(40, 50)), AfterError::Wait);
     }
 }

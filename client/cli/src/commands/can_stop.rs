@@ -9,14 +9,14 @@ use std::time::Duration;
 use futures::future::join_all;
 use inkfast_catalog::rack_label;
 use inkfast_control::bookies::Bookie;
-use inkfast_control::health::{Daemons, Health, Member, StopCheck};
+use inkfast_control::health::{Daemons, Health, Member, Objections, StopCheck};
 use serde::Serialize;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use super::checkup::{Checkup, Wait, fail_with};
 use crate::error::CommandError;
-use crate::output::Output;
+use crate::output::{Output, note};
 
 /// How long the lookup of a host name may take. After that, the name matches only itself.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(6);
@@ -47,6 +47,8 @@ struct Verdict {
     members: Vec<String>,
     /// Why they must not be stopped.
     reasons: Vec<String>,
+    /// What the stop would impair, although the answer may be yes.
+    warnings: Vec<String>,
     /// Always empty, because every supported release verifies its replicas.
     unverified_bookies: Vec<String>,
 }
@@ -67,6 +69,7 @@ impl CanStopArgs {
                 Err(reasons) => Verdict { reasons, ..Verdict::default() },
             };
             if verdict.can_stop || !wait.pause(&verdict.reasons).await {
+                verdict.warnings.iter().for_each(|it| note(format_args!("warning: {it}")));
                 // A closed pipe must not turn a no into a success.
                 let printed = self.output.print(&verdict);
                 fail_with(verdict.reasons)?;
@@ -79,7 +82,7 @@ impl CanStopArgs {
     async fn verdict(&self, check: &StopCheck) -> Result<Verdict, CommandError> {
         let health = &check.health;
         let stopped = self.find(health).await?;
-        let reasons = check.objections(&stopped);
+        let Objections { reasons, warnings } = check.objections(&stopped);
         let bookies = health.bookies.iter().filter(|it| stopped.bookies.contains(&it.id));
         let members = health.members.all.iter().filter(|it| stopped.members.contains(&it.id));
         Ok(Verdict {
@@ -88,6 +91,7 @@ impl CanStopArgs {
             bookies: bookies.map(Bookie::name).collect(),
             members: members.map(|member| member.address.clone()).collect(),
             reasons,
+            warnings,
         })
     }
 

@@ -41,7 +41,8 @@ pub struct Lookup {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Phase {
     ReadingLog,
-    ReadingLedger(MetadataVersion, Segment),
+    /// The outcome is that of a record beyond the end of the ledger.
+    ReadingLedger(MetadataVersion, Segment, Outcome),
     /// The ledger does not have the record. That is the outcome only if the log still has this version: a roll
     /// closes or deletes the ledger, and resends the record in the next one.
     Verifying(MetadataVersion, Outcome),
@@ -62,8 +63,8 @@ impl Lookup {
         let Some(index) = log.segment_of(self.position) else { return done(Outcome::Trimmed) };
         let segment = log.segments[index];
         if self.epoch > log.epoch {
-            // A restored metastore may not know the writer.
-            return done(if log.restored { Outcome::Undecided } else { Outcome::NotInLog });
+            // A metastore that was restored or rolled back may not know the writer.
+            return done(Outcome::Undecided);
         }
         if segment.epoch != self.epoch {
             return done(Outcome::NotInLog);
@@ -71,7 +72,10 @@ impl Lookup {
         if log.segments.get(index + 1).is_some_and(|next| !next.gap) {
             return done(Outcome::InLog);
         }
-        self.phase = Phase::ReadingLedger(version, segment);
+        // A recovery of the metastore may find more records in the last segment of a restored log.
+        let is_provisional = log.restored && index + 1 == log.segments.len();
+        let absent = if is_provisional { Outcome::Undecided } else { Outcome::NotInLog };
+        self.phase = Phase::ReadingLedger(version, segment, absent);
         LogStep::Request(LogRequest::ReadLedgers(vec![segment.ledger]))
     }
 }
@@ -94,7 +98,7 @@ impl LogOperation for Lookup {
             (Phase::ReadingLog | Phase::Verifying(..), LogResponse::Log(found)) => {
                 self.on_log(found)
             }
-            (Phase::ReadingLedger(version, segment), LogResponse::Ledgers(mut found)) => {
+            (Phase::ReadingLedger(version, segment, absent), LogResponse::Ledgers(mut found)) => {
                 let entry = self.position - segment.first;
                 let outcome = match found.pop().map(|ledger| ledger.value.entry_count()) {
                     Some(None) => {
@@ -104,7 +108,7 @@ impl LogOperation for Lookup {
                         )));
                     }
                     Some(Some(count)) if entry < count => return done(Outcome::InLog),
-                    Some(Some(_)) => Outcome::NotInLog,
+                    Some(Some(_)) => absent,
                     None => Outcome::Trimmed,
                 };
                 self.phase = Phase::Verifying(version, outcome);
@@ -117,4 +121,47 @@ impl LogOperation for Lookup {
 
 const fn done(outcome: Outcome) -> LogStep<Result<Found, LogError>> {
     LogStep::Done(Ok(Found::Outcome(outcome)))
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::log::{LogMetadata, VersionedLedger};
+    use crate::{BookieId, LedgerMetadata, LedgerState, Replication, WriterId};
+
+    #[test]
+    fn no_record_is_ruled_out_that_a_recovery_of_the_metastore_can_bring_back() {
+        let (id, single) = (|id| LedgerId::new(id).unwrap(), Replication::new(1, 1, 1).unwrap());
+        let ledger = LedgerMetadata {
+            state: LedgerState::Closed { last: None, length: 0 },
+            ..LedgerMetadata::new(id(1), WriterId(Uuid::nil()), single, vec![BookieId(Uuid::nil())])
+        };
+        let version = MetadataVersion(1);
+        for (restored, epoch, expected) in [
+            (false, 1, Outcome::NotInLog),
+            (true, 1, Outcome::Undecided),
+            (false, 2, Outcome::Undecided),
+        ] {
+            let log = LogMetadata { restored, ..LogMetadata::new(&ledger) };
+            let mut lookup = Lookup::new(id(epoch), 0);
+            let mut step = lookup.begin();
+            while let LogStep::Request(request) = step {
+                step = lookup.on_response(match request {
+                    LogRequest::ReadLog => {
+                        LogResponse::Log(Some(VersionedLog { version, value: log.clone() }))
+                    }
+                    _ => LogResponse::Ledgers(vec![VersionedLedger {
+                        version,
+                        value: ledger.clone(),
+                    }]),
+                });
+            }
+            assert!(
+                matches!(step, LogStep::Done(Ok(Found::Outcome(it))) if it == expected),
+                "{step:?}"
+            );
+        }
+    }
 }

@@ -13,6 +13,8 @@ use crate::{LedgerId, WriterId};
 pub struct Settlement {
     log: LedgerId,
     epoch: LedgerId,
+    /// The ledger that the writer has appended to.
+    ledger: LedgerId,
     /// The writer's last ledger, if it was found deleted.
     deleted: Option<LedgerId>,
     phase: Phase,
@@ -41,19 +43,29 @@ pub enum Fate {
     InLog,
     /// The record is not in the log, and never will be.
     NotInLog,
-    /// The outcome can no longer be determined, because the position was trimmed, or the log or ledger was
-    /// deleted.
+    /// The outcome can no longer be determined, because the position was trimmed, the log or ledger was
+    /// deleted, or the metastore has lost changes.
     Unknown,
 }
 
 impl Settlement {
-    /// Creates a settlement for the writer with this epoch. `log` is the log's id.
-    pub const fn new(log: LedgerId, epoch: LedgerId) -> Self {
-        Self { log, epoch, deleted: None, phase: Phase::Reading }
+    /// Creates a settlement for a writer. `log` is the metadata that its last takeover or roll has stored.
+    pub fn new(log: &LogMetadata) -> Self {
+        Self {
+            log: log.id,
+            epoch: log.epoch,
+            ledger: log.last().ledger,
+            deleted: None,
+            phase: Phase::Reading,
+        }
     }
 
     fn on_log(&mut self, log: &LogMetadata) -> LogStep<Fates> {
         if log.id != self.log || log.deleting {
+            return LogStep::Done(Fates::UNKNOWN);
+        }
+        // The metastore was restored or rolled back, and its recovery may still bring the records back.
+        if log.restored || log.last().ledger < self.ledger {
             return LogStep::Done(Fates::UNKNOWN);
         }
         let ours = log.segments.iter().rposition(|segment| segment.epoch == self.epoch);

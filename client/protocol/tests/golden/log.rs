@@ -32,6 +32,9 @@ pub(crate) enum Input {
     Settle {
         #[arg(key)]
         epoch: u64,
+        /// The writer's last ledger, if that is not its first.
+        #[arg(key)]
+        ledger: Option<u64>,
     },
     Trim {
         #[arg(key)]
@@ -96,11 +99,12 @@ impl goldenscript::Runner for Runner {
                 let next = self.store.prepare_ledger();
                 self.begin(Operation::Roll(Box::new(Roll::new(log, closed, next))))
             }
-            Input::Settle { epoch } => {
-                let log =
-                    self.store.log.as_ref().map(|log| log.value.id).ok_or("there is no log")?;
-                let epoch = LedgerId::new(*epoch).ok_or("too large")?;
-                self.begin(Operation::Settle(Settlement::new(log, epoch)))
+            Input::Settle { epoch, ledger } => {
+                let mut own = self.store.log.clone().ok_or("there is no log")?.value;
+                own.epoch = LedgerId::new(*epoch).ok_or("too large")?;
+                own.segments.last_mut().ok_or("no segment")?.ledger =
+                    LedgerId::new(ledger.unwrap_or(*epoch)).ok_or("too large")?;
+                self.begin(Operation::Settle(Settlement::new(&own)))
             }
             Input::Trim { before, log } => self.begin(Operation::Trim(match log {
                 Some(log) => Trim::of(LedgerId::new(*log).ok_or("too large")?, *before),

@@ -267,8 +267,8 @@ impl World {
     }
 
     fn settle(&mut self, client: usize) {
-        let (log, epoch): (LedgerId, LedgerId) = self.clients[client].ids();
-        let mut operation = Operation::Settle(client, Settlement::new(log, epoch));
+        let settlement = Settlement::new(&self.clients[client].log.value);
+        let mut operation = Operation::Settle(client, settlement);
         let (request, _) = operation.step(None);
         self.operations.extend(request.map(|request| (operation, request)));
     }

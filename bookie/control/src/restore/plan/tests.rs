@@ -70,6 +70,7 @@ fn inventory(holdings: Vec<(BookieId, Holding)>) -> Inventory {
                 address: String::new(),
                 is_complete: true,
                 is_foreign: bookie == FOREIGN,
+                oldest_mirror: Some(1),
             },
         )
     };
@@ -224,4 +225,68 @@ fn an_idle_bookie_hides_no_other_that_may_be_running() {
         let report = Plan::new(known.clone(), &[], inventory).unwrap().report;
         assert_eq!(report.unsure_count, unsure, "{silent:?} {failed:?}");
     }
+}
+
+#[test]
+fn an_open_segment_on_bookies_that_were_given_up_gets_a_gap() {
+    let gone = BookieId(Uuid::from_u128(3));
+    for (state, is_uncertain) in [(LedgerState::Open, true), (segment(FIRST).state, false)] {
+        let mut known = LedgerMetadata { state, ..segment(FIRST) };
+        known.fragments[0].ensemble = vec![gone];
+        let mut mirror = mirror(Some(&known));
+        mirror.keys.insert(Key::Decommissioned(gone).into(), Vec::new().into());
+        let report = plan(mirror, Vec::new()).report;
+        assert_eq!(
+            (!report.uncertain_ledgers.is_empty(), report.gaps.contains("orders")),
+            (is_uncertain, is_uncertain)
+        );
+    }
+}
+
+#[test]
+fn an_undo_keeps_the_gap_if_the_open_segment_was_on_disks_that_were_replaced() {
+    let open = LedgerMetadata { state: LedgerState::Open, ..segment(7) };
+    let mut earlier = mirror(Some(&open));
+    earlier.keys.remove(&Key::FirstLedger.to_string());
+    for (oldest_mirror, is_uncertain) in
+        [(Some(FIRST - 1), false), (Some(FIRST), true), (None, true)]
+    {
+        let mut inventory = inventory(Vec::new());
+        inventory.bookies.get_mut(&NAMED).unwrap().oldest_mirror = oldest_mirror;
+        let report = Plan::new(mirror(None), slice::from_ref(&earlier), inventory).unwrap().report;
+        assert_eq!(
+            (!report.uncertain_ledgers.is_empty(), report.gaps.contains("orders")),
+            (is_uncertain, is_uncertain)
+        );
+    }
+}
+
+#[test]
+fn a_move_is_followed_in_the_fixed_fragments_of_an_open_ledger() {
+    let mut known = LedgerMetadata { state: LedgerState::Open, ..segment(FIRST) };
+    known.fragments.push(Fragment {
+        first: EntryId::new(1),
+        length_before: 1,
+        ensemble: vec![NAMED],
+    });
+    let copy = Holding { writer: None, fragment: None, last: Some(1), ..replica(&known) };
+    let plan = plan(mirror(Some(&known)), vec![(OTHER, copy)]);
+    let fragments = &plan.ledgers[&known.ledger].fragments;
+    assert_eq!([&fragments[0].ensemble, &fragments[1].ensemble], [&[OTHER], &[NAMED]]);
+}
+
+#[test]
+fn a_later_segment_returns_although_no_mirror_was_newer_than_the_backup() {
+    let (first, second) = (segment(5), segment(7));
+    let mut log = LogMetadata::new(&first);
+    let mut now = mirror(Some(&first));
+    let restored = LogMetadata { restored: true, ..log.clone() }.encode().unwrap();
+    now.keys.insert(Key::Log("orders".into()).into(), restored.into());
+    now.keys.insert(Key::BackupRevision.into(), 6_u64.to_le_bytes().to_vec().into());
+    log.segments.push(Segment { ledger: second.ledger, first: 1, ..log.segments[0] });
+    let mut later = replica(&second);
+    later.fragment.as_mut().unwrap().label = Some(LedgerLabel::new(&second, Some(log.link())));
+    let plan = plan(now, vec![(NAMED, later)]);
+    let found = LogMetadata::decode(&plan.snapshot.keys["logs/orders:"]).unwrap();
+    assert_eq!((found.last().ledger, found.restored), (second.ledger, true));
 }

@@ -9,8 +9,8 @@ use tokio::sync::mpsc;
 
 use super::options::OptionChanges;
 use crate::error::CommandError;
-use crate::output::{note, print_line, say_if_long};
 use crate::input::{check_chunk_bytes, parse_size, stdin_entries};
+use crate::output::{note, print_line, say_if_long};
 
 /// How many records may be unconfirmed. The budget of the client bounds their bytes.
 const IN_FLIGHT_MAX: usize = 10_000;

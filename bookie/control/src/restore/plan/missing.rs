@@ -1,0 +1,102 @@
+//! The bookies whose entries a restore may be missing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use inkfast::placement::{Rule, Site};
+use inkfast_catalog::Kind;
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
+
+use super::{Plan, Witness};
+use crate::restore::doubt::{Doubt, Unsure};
+
+impl Plan {
+    /// Finds the bookies that may have acknowledged entries which they have not reported, and the open ledgers that
+    /// this concerns.
+    pub(super) fn find_doubt(&mut self, is_undo: bool) -> Doubt {
+        let open = self.unclosed.keys().filter(|id| !self.ends.contains_key(id));
+        let open: Vec<_> = open.filter_map(|id| self.ledgers.get(id)).collect();
+        let members = || {
+            open.iter().flat_map(|it| it.last_fragment().ensemble.iter().map(|id| (it.ledger, *id)))
+        };
+        let mut absent = self.absent_bookies();
+        absent.extend(members().map(|(_, id)| id).filter(|id| self.is_absent(*id)));
+        let named: BTreeSet<_> = self.ledgers.values().flat_map(LedgerMetadata::bookies).collect();
+        // A backup does not tell what has happened since.
+        let registered = self.snapshot.registered.as_ref().filter(|_| self.inventory.has_mirror);
+        let unsure = |id: BookieId| {
+            let last = self.snapshot.last_registration(id);
+            let is_there =
+                |it: &Witness| last.iter().any(|at| at.addresses.join(", ") == it.address);
+            let unsure = Unsure {
+                site: last.as_ref().map(Site::of),
+                was_registered: !absent.contains(&id)
+                    || self.inventory.failed.contains(&id)
+                    || self.inventory.strangers.contains(&id)
+                    || last.is_none() && named.contains(&id)
+                    || registered.is_none_or(|it| it.contains(&id)),
+                has_ledgers: named.contains(&id),
+                is_replaced: self.inventory.bookies.values().any(is_there),
+            };
+            (id, unsure)
+        };
+        // Such a bookie has stored nothing since, so it counts only in the ensembles that name it.
+        let emptied = |(_, id): (LedgerId, BookieId)| {
+            (id, Unsure { was_registered: false, is_replaced: true, ..unsure(id).1 })
+        };
+        let mut bookies: BTreeMap<_, _> = members()
+            .filter(|(ledger, id)| self.has_lost(*id, *ledger, is_undo))
+            .map(emptied)
+            .collect();
+        bookies.extend(absent.iter().copied().chain(self.incomplete_bookies()).map(unsure));
+        // The snapshot may not know the newest bookies. An idle one explains no address but its own.
+        let silent = &self.inventory.silent_addresses;
+        let may_be_silent = |id: &&BookieId| {
+            let mut addresses =
+                self.snapshot.last_registration(**id).into_iter().flat_map(|it| it.addresses);
+            bookies[*id].may_have_run() || addresses.any(|it| silent.contains(&it))
+        };
+        let explained = absent.difference(&self.inventory.failed).filter(may_be_silent).count();
+        let doubt = Doubt { bookies, unknown: silent.len().saturating_sub(explained) };
+        let can_close = self.inventory.can_close;
+        let is_uncertain = |it: &&&LedgerMetadata| {
+            can_close && doubt.may_hide(Rule::of(it), &it.last_fragment().ensemble)
+        };
+        let (report, snapshot) = (&mut self.report, &self.snapshot);
+        report.uncertain_ledgers = open.iter().filter(is_uncertain).map(|it| it.ledger).collect();
+        report.needs_all_bookies = !can_close && absent.len() + doubt.unknown > 0;
+        let relevant = doubt.bookies.iter().filter(|(_, it)| it.was_registered || it.has_ledgers);
+        report.unsure_bookies = relevant.map(|(id, _)| (*id, snapshot.address_of(*id))).collect();
+        report.unsure_count = report.unsure_bookies.len() + doubt.unknown;
+        doubt
+    }
+
+    /// Returns whether a bookie's replica of an open ledger may be gone, without a refill or a move.
+    ///
+    /// An admin has given the bookie up, or it has got a new disk while a restored backup did not know the ledger.
+    fn has_lost(&self, bookie: BookieId, ledger: LedgerId, is_undo: bool) -> bool {
+        let restored_at = self.first_since_restore.map_or(0, LedgerId::get);
+        let has_new_disk =
+            |it: &Witness| it.oldest_mirror.is_none_or(|revision| revision >= restored_at);
+        let is_gone = self.snapshot.is_decommissioned(bookie)
+            || is_undo
+                && self.precedes_restore(ledger)
+                && self.inventory.bookies.get(&bookie).is_some_and(has_new_disk);
+        // No log continues after an orphan.
+        is_gone && !self.report.orphans.contains(&ledger)
+    }
+
+    /// Returns the bookies of the snapshot, and those of other sources, that have not responded.
+    pub(super) fn absent_bookies(&self) -> BTreeSet<BookieId> {
+        let known = self.snapshot.of_kind(Kind::Cookie).filter_map(|(key, _)| key.bookie());
+        let others = self.inventory.failed.union(&self.inventory.strangers).copied();
+        known.chain(others).filter(|it| self.is_absent(*it)).collect()
+    }
+
+    fn is_absent(&self, bookie: BookieId) -> bool {
+        !self.inventory.bookies.contains_key(&bookie) && !self.snapshot.is_decommissioned(bookie)
+    }
+
+    pub(super) fn incomplete_bookies(&self) -> impl Iterator<Item = BookieId> {
+        self.inventory.bookies.iter().filter(|(_, witness)| !witness.is_complete).map(|(id, _)| *id)
+    }
+}
