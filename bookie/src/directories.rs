@@ -61,8 +61,8 @@ struct Shared {
     open: Arc<[OpenDirectory]>,
     /// Why each of the other directories cannot be used, and which are missing.
     unavailable: Vec<String>,
-    /// Whether some corrupt entries could not be repaired from other replicas.
-    has_lost_replicas: AtomicBool,
+    /// The ledgers with corrupt entries that could not be repaired from other replicas.
+    unrepaired: Mutex<Vec<LedgerId>>,
     /// The revision of the mirror of the catalog, while that is kept up to date.
     mirrored: watch::Sender<Option<u64>>,
     /// Whether a directory has a mirror that was set aside.
@@ -148,7 +148,7 @@ impl LedgerDirectories {
         let directories = Self(Arc::new(Shared {
             open,
             unavailable: unavailable.iter().map(ToString::to_string).collect(),
-            has_lost_replicas: AtomicBool::new(false),
+            unrepaired: Mutex::default(),
             mirrored: watch::Sender::default(),
             has_set_aside: AtomicBool::new(false),
             mirror_awaited: Notify::new(),
@@ -281,12 +281,19 @@ impl LedgerDirectories {
     fn faults(&self) -> Vec<String> {
         let mut faults = self.0.unavailable.clone();
         faults.extend(self.0.open.iter().filter_map(OpenDirectory::fault));
-        if self.0.has_lost_replicas.load(Ordering::Relaxed) {
-            let why = "corrupt entries could not be repaired from other replicas yet; the \
-                       bookie's log lists them";
-            faults.push(why.to_owned());
-        }
+        faults.extend(self.corruption());
         faults
+    }
+
+    /// Returns the fault of corrupt entries, which is the only one that leaves the bookie writable.
+    pub(crate) fn corruption(&self) -> Option<String> {
+        let unrepaired = self.0.unrepaired.lock();
+        let (first, others) = unrepaired.split_first()?;
+        let others = if others.is_empty() { "" } else { " and of others" };
+        Some(format!(
+            "corrupt entries of ledger {first}{others} could not be repaired from other replicas yet: start the \
+             bookies that are down; `inkfast ledger recover {first} --accept-loss` shows what no bookie has"
+        ))
     }
 
     /// Returns whether the directories have every entry that the bookie has acknowledged, as far as they know.
@@ -350,9 +357,9 @@ impl LedgerDirectories {
         self.0.mirrored.send_replace(revision)
     }
 
-    /// Records whether some corrupt entries could not be repaired from other replicas.
-    pub(crate) fn set_has_lost_replicas(&self, has_lost_replicas: bool) {
-        self.0.has_lost_replicas.store(has_lost_replicas, Ordering::Relaxed);
+    /// Records the ledgers with corrupt entries that could not be repaired from other replicas.
+    pub(crate) fn set_unrepaired(&self, ledgers: Vec<LedgerId>) {
+        *self.0.unrepaired.lock() = ledgers;
     }
 
     /// Watches whether the bookie is read-only.

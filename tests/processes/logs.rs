@@ -88,6 +88,7 @@ fn a_takeover_warns_of_a_low_replication_that_nobody_has_set_for_it() {
     let logged = cluster.cli.start_by(script, &[]).wait().stderr;
     assert!(logged.contains("inkfast::log::take_over: log orders inherits"), "{logged}");
 
+    assert!(!warns("options", &["--segment-age", "1h"]) && warns("write", &[]));
     assert!(!warns("options", &single));
     assert!(!warns("write", &["--segment-bytes", "2000"]) && !warns("write", &[]));
     assert!(!warns("write", &["--ack-quorum", "1"]) && warns("write", &[]));

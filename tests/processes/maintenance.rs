@@ -141,6 +141,33 @@ fn a_writer_returns_to_a_bookie_whose_corrupt_disk_was_replaced() {
 }
 
 #[test]
+fn an_entry_that_is_corrupt_on_all_bookies_blocks_no_takeover_and_the_status_has_the_remedy() {
+    let mut cluster = Cluster::start(3);
+    let ledger = cluster.cli.write(UNSTRIPED, lines(0..100));
+    cluster.cli.run(&["log", "write", "orders"]).expect_success();
+    wait_until_healthy(&cluster);
+    for bookie in 0..3 {
+        cluster.bookies[bookie].process().signal(Signal::Terminate);
+        cluster.bookies[bookie].process.take().unwrap().wait().expect_success();
+        let journal = cluster.bookie_dir(bookie).join("log-0000000000000001");
+        let mut bytes = fs::read(&journal).unwrap();
+        let at = bytes.windows(8).position(|text| text == b"line 10\n").unwrap();
+        bytes[at] ^= 1;
+        fs::write(journal, bytes).unwrap();
+    }
+    cluster.restart_killed();
+    let impatient = cluster.cli.with_deadlines(&[("quorum", "2s")]);
+    let remedy = format!("`inkfast ledger recover {ledger} --accept-loss`");
+    wait_until("the status names the ledger for each bookie, and nothing else", || {
+        impatient.run(&["ledger", "read", &ledger]).expect_failure(1);
+        let problems = cluster.cli.run(&["status"]).stderr;
+        problems.matches(&remedy).count() >= 3 && !problems.contains("taken over")
+    });
+    cluster.cli.run(&["ledger", "recover", &ledger, "--accept-loss", "--yes"]).expect_success();
+    wait_until_healthy(&cluster);
+}
+
+#[test]
 fn a_bookie_that_hangs_at_a_close_does_not_count_until_it_has_all_entries() {
     let mut cluster = Cluster::start(3);
     cluster.bookies[0].process().signal(Signal::Stop);

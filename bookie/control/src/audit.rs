@@ -133,6 +133,7 @@ async fn probe(connections: &Connections, bookie: &mut Bookie) {
         {
             Ok(result) => {
                 bookie.faults = result.faults;
+                bookie.is_only_corrupt = result.is_only_corrupt;
                 bookie.has_mirror = result.has_mirror;
                 bookie.has_set_aside = result.has_set_aside;
                 return;

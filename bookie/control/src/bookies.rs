@@ -41,6 +41,8 @@ pub struct Bookie {
     pub unresponsive: Option<Refusal>,
     /// The faults of its data directories that the bookie has reported, if it was asked.
     pub faults: Vec<String>,
+    /// Whether the only fault is that of corrupt entries, so that the bookie still accepts writes.
+    pub is_only_corrupt: bool,
     /// Whether the bookie has responded that it keeps a mirror of the catalog.
     pub has_mirror: bool,
     /// Whether the bookie has responded that it has set aside a mirror that is newer than a restored backup.
@@ -103,12 +105,13 @@ impl Bookies {
     }
 
     /// Returns the roster as the responses correct it: a bookie that has not responded is down, and one with a fault
-    /// is read-only.
+    /// of its disks is read-only.
     pub fn roster(&self) -> Roster {
         let corrected = |bookie: &Bookie| {
             let mut entry = RosterEntry { is_running: !bookie.is_down(), ..bookie.entry.clone() };
             let read_only = &mut entry.registration.read_only;
-            *read_only = read_only.take().or_else(|| bookie.faults.first().cloned());
+            let fault = bookie.faults.first().filter(|_| !bookie.is_only_corrupt);
+            *read_only = read_only.take().or_else(|| fault.cloned());
             (bookie.id, entry)
         };
         Roster { bookies: self.iter().map(corrected).collect(), repair: self.repair }
@@ -160,6 +163,7 @@ impl Bookie {
             incomplete: records.iter().filter_map(|(id, it)| Some((*id, it.missing?))).collect(),
             unresponsive: None,
             faults: Vec::new(),
+            is_only_corrupt: false,
             has_mirror: false,
             has_set_aside: false,
             why_unregistered: None,
@@ -190,7 +194,9 @@ impl Bookie {
 
     /// Returns whether the bookie can be chosen for new ledgers.
     pub const fn is_writable(&self) -> bool {
-        self.is_available() && self.entry.is_writable()
+        !self.is_down()
+            && (self.faults.is_empty() || self.is_only_corrupt)
+            && self.entry.is_writable()
     }
 
     /// Returns an upper bound on the missing payload bytes.

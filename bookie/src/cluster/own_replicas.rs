@@ -176,14 +176,14 @@ impl OwnReplicas {
             {
                 corrupt.entry(ledger).or_default().push(entry);
             }
-            let mut has_lost_replicas = false;
+            let mut unrepaired = Vec::new();
             for (ledger, entries) in corrupt {
                 if let Err(error) = self.replace(ledger, entries).await {
                     tracing::warn!(%ledger, %error, "corrupt replicas not replaced, retrying later");
-                    has_lost_replicas = true;
+                    unrepaired.push(ledger);
                 }
             }
-            self.directories.set_has_lost_replicas(has_lost_replicas);
+            self.directories.set_unrepaired(unrepaired);
         }
     }
 

@@ -16,6 +16,7 @@ impl BookieService {
         let (mut faults, unverified) = tokio::join!(self.directories.probe(), verifying);
         faults.extend(unverified);
         Ok(ProbeResult {
+            is_only_corrupt: self.directories.corruption().is_some_and(|it| faults == [it]),
             faults,
             has_mirror: self.directories.has_mirror(),
             has_set_aside: self.directories.has_set_aside(),

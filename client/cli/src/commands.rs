@@ -75,7 +75,8 @@ enum Command {
     /// Checks whether bookies, metastore members or whole machines can be stopped now
     ///
     /// Exits with 0 if no confirmed record would be lost and all logs would stay available, even if their disks
-    /// were lost too. Otherwise exits with 1, and prints one line per reason on standard error.
+    /// were lost too. Otherwise exits with 1, and prints one line per reason on standard error. Only warns of a log
+    /// without a placement rule whose replication needs these bookies for any takeover.
     CanStop(can_stop::CanStopArgs),
     /// Lists, drains and decommissions bookies, and configures re-replication
     #[command(subcommand)]

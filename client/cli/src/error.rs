@@ -77,6 +77,7 @@ fn next_step(error: &inkfast::Error) -> &'static str {
             "; retry later, or close the ledger with `inkfast ledger recover` if its writer has \
              crashed"
         }
+        Error::Unreadable { .. } => "; `inkfast status` says what to do",
         Error::LogNotFound(_) => "; `inkfast log list` shows the existing logs",
         // A write that a block has interrupted times out.
         Error::Metastore(_) if error.to_string().contains(&denied("")) => "",

@@ -458,6 +458,9 @@ pub struct ProbeResult {
     /// The outcomes of the bookie's last requests to the metastore. They tell why it is not registered.
     #[prost(string, tag = "4")]
     pub metastore: ::prost::alloc::string::String,
+    /// Whether the only fault is that of corrupt entries, so that the bookie still accepts writes.
+    #[prost(bool, tag = "5")]
+    pub is_only_corrupt: bool,
 }
 /// Asks what the bookie can contribute to a restore of the metastore. Only admins may ask. The bookie responds with
 /// SurveyResult.

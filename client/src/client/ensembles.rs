@@ -84,7 +84,10 @@ fn explain_shortage(error: Error, roster: &Roster) -> Error {
             _ if !entry.is_running => "is down".to_owned(),
             reason => format!("is read-only: {}", reason.as_ref()?),
         };
-        Some(format!("; bookie {bookie} at {} {state}", entry.registration.addresses.join(",")))
+        Some(match entry.registration.addresses.join(",") {
+            unknown if unknown.is_empty() => format!("; bookie {bookie} {state}"),
+            addresses => format!("; bookie {bookie} at {addresses} {state}"),
+        })
     });
     why.extend(reasons.take(SHORTAGE_BOOKIES_MAX));
     Error::NotEnoughBookies(why)

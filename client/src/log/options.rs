@@ -154,8 +154,18 @@ impl Log {
     /// Stores the options for later takeovers. The current writer keeps its own, and existing segments do not
     /// change. Requires the permission to write the log.
     pub async fn set_options(&self, options: LogOptions) -> Result<(), Error> {
+        self.store_options(options, true).await
+    }
+
+    /// Like [`set_options`](Self::set_options), for a caller that may only pass the stored replication on.
+    #[doc(hidden)]
+    pub async fn store_options(
+        &self,
+        options: LogOptions,
+        is_replication_set: bool,
+    ) -> Result<(), Error> {
         options.rule().check()?;
-        let stored = options.to_stored(self, true);
+        let stored = options.to_stored(self, is_replication_set);
         let store = async {
             let mut log = self.metadata().await?;
             loop {
@@ -208,8 +218,8 @@ impl Inherited {
         (is_less && !self.is_replication_set).then(|| {
             format!(
                 "log {} inherits the replication {found} from an earlier takeover, which is less than the default \
-                 of {default}: raise or confirm it with `inkfast log options` and --ensemble, --write-quorum and \
-                 --ack-quorum",
+                 of {default}: raise or confirm it with `set_options`, or `inkfast log options` with --ensemble, \
+                 --write-quorum and --ack-quorum",
                 log.name
             )
         })

@@ -62,8 +62,9 @@ pub fn normalise_pem(path: &Path, bytes: &[u8]) -> String {
 /// Returns the normalised text, and the numbers of the lines that begin a block of no use.
 fn split_blocks(bytes: &[u8]) -> (String, Vec<usize>) {
     // PEM is ASCII. So this decodes UTF-16 and drops byte order marks, even in parts that were joined.
-    let ascii = bytes.iter().filter(|byte| matches!(byte, 1..0x80)).copied().map(char::from);
-    let text = String::from_iter(ascii).replace("\r\n", "\n");
+    let bytes =
+        Vec::from_iter(bytes.iter().copied().filter(|byte| !matches!(byte, 0 | 0xfe | 0xff)));
+    let text = String::from_utf8_lossy(&bytes).replace('\u{feff}', "").replace("\r\n", "\n");
     let (mut pem, mut skipped) = (String::new(), Vec::new());
     for (number, line) in (1..).zip(text.split(['\n', '\r'])) {
         let line = line.trim();
@@ -130,7 +131,7 @@ mod tests {
 
     #[test]
     fn a_block_that_will_be_skipped_is_reported_and_not_repaired() {
-        let commented = format!("# {}", BLOCK.trim_end().replace('\n', "\n# "));
+        let commented = format!("\u{a7} {}", BLOCK.trim_end().replace('\n', "\n# "));
         let trusted = BLOCK.replace("CERT", "TRUSTED CERT");
         let text =
             format!("{BLOCK}{commented}\n{trusted}{}", BLOCK.replace("CERTIFICATE", "PRIVATE KEY"));

@@ -152,10 +152,11 @@ fn a_restore_from_a_backup_alone_can_be_undone_for_the_logs_that_were_not_taken_
     // The last segment of a log is not archived while a recovery can replace it.
     run(&cluster, &["archive", "init", "./bucket"]);
     let archive = |cluster: &Cluster, log| {
-        let copied = run(cluster, &["archive", "copy", "./bucket", log, "-o", "json"]);
-        serde_json::from_str::<serde_json::Value>(&copied).unwrap()["records"].clone()
+        let copied = cluster.cli.run(&["archive", "copy", "./bucket", log, "-o", "json"]);
+        let json: serde_json::Value = serde_json::from_slice(&copied.stdout).unwrap();
+        (copied.status.unwrap(), json["records"].as_u64().unwrap())
     };
-    assert_eq!([archive(&cluster, "orders"), archive(&cluster, "taken")], [0, 20]);
+    assert_eq!([archive(&cluster, "orders"), archive(&cluster, "taken")], [(1, 0), (0, 20)]);
     wait_until("the status says what can be recovered", || {
         run(&cluster, &["status", "--wait", "1m"]).contains("later records of 1 log (orders)")
     });
@@ -167,7 +168,7 @@ fn a_restore_from_a_backup_alone_can_be_undone_for_the_logs_that_were_not_taken_
     cluster.metastore.restart();
     write(&cluster, "orders", 20..30);
     assert_log(&cluster, "orders", 0..30);
-    assert_eq!(archive(&cluster, "orders"), 30);
+    assert_eq!(archive(&cluster, "orders"), (0, 30));
     assert_log(&cluster, "new", 10..20);
     let taken = ["log", "read", "taken", "--from", "4294967306"];
     assert_eq!(run(&cluster, &taken).into_bytes(), lines(20..30));

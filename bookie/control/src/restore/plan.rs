@@ -145,7 +145,7 @@ impl Plan {
         for (_, log) in logs.iter_mut().filter(|(name, _)| forked.contains(name)) {
             log.restored |= !log.sealed;
         }
-        let doubt = plan.find_doubt(!set_aside.is_empty());
+        let doubt = plan.find_doubt(set_aside);
         plan.put_logs(logs, unlabelled, &doubt)?;
         Ok(plan)
     }

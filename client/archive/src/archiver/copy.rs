@@ -78,7 +78,7 @@ impl LogCopy<'_> {
         let log = self.archiver.client.log(self.name);
         let reader = log.reader();
         let mut progress = self.read_cursor(&reader).await?;
-        let mut end = log.end().await?;
+        let end = log.end().await?;
         if end <= progress.position {
             return Ok(true);
         }
@@ -88,12 +88,11 @@ impl LogCopy<'_> {
         self.check_archive(&identity, &mut progress).await?;
         let is_provisional = known.value.restored
             && self.archiver.client.catalog().history().await?.is_provisional(&known.value);
-        if is_provisional {
-            end = end.min(known.value.last().first);
-        }
-        while progress.position < end {
-            let error = match self.copy(&reader, &identity, &mut progress, end).await {
-                Ok(is_finished) => return Ok(is_finished),
+        let certain_end = if is_provisional { end.min(known.value.last().first) } else { end };
+        while progress.position < certain_end {
+            let error = match self.copy(&reader, &identity, &mut progress, certain_end).await {
+                Ok(true) => break,
+                Ok(false) => return Ok(false),
                 Err(error) => error,
             };
             match after_error(&known.value, is_provisional, progress.position, &error) {
@@ -105,6 +104,13 @@ impl LogCopy<'_> {
                 AfterError::Wait => break,
                 AfterError::Fail => return Err(error),
             }
+        }
+        if is_provisional && progress.position < end {
+            return Err(Error::Invalid(format!(
+                "the records from position {} are provisional, because the metastore was restored from a backup \
+                 alone: run `inkfast metastore recover`, or take the log over",
+                progress.position
+            )));
         }
         Ok(true)
     }

@@ -14,7 +14,7 @@ use inkfast_control::topology::Topology;
 use crate::config::User;
 use crate::error::{CommandError, ignore_closed_output};
 use crate::input::confirm;
-use crate::output::{Format, Output, note, print_line};
+use crate::output::{Format, Output, escaped, note, print_line};
 use view::LedgerView;
 
 mod loss;
@@ -300,9 +300,9 @@ impl ListArgs {
             if json {
                 let comma = if first { "" } else { "," };
                 let object = serde_json::to_string(&view).map_err(io::Error::from)?;
-                write!(stdout, "{comma}\n  {object}")?;
+                write!(stdout, "{comma}\n  {}", escaped(&object))?;
             } else {
-                write!(stdout, "\n{}", view.row())?;
+                write!(stdout, "\n{}", escaped(&view.row()))?;
             }
             first = false;
         }

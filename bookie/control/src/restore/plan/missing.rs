@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use inkfast::placement::{Rule, Site};
 use inkfast_catalog::Kind;
+use inkfast_catalog::mirror::Snapshot;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 
 use super::{Plan, Witness};
@@ -11,8 +12,12 @@ use crate::restore::doubt::{Doubt, Unsure};
 
 impl Plan {
     /// Finds the bookies that may have acknowledged entries which they have not reported, and the open ledgers that
-    /// this concerns.
-    pub(super) fn find_doubt(&mut self, is_undo: bool) -> Doubt {
+    /// this concerns. `set_aside` has the mirrors by which restores are undone.
+    pub(super) fn find_doubt(&mut self, set_aside: &[Snapshot]) -> Doubt {
+        let restores = set_aside
+            .iter()
+            .flat_map(|it| [it.first_ledger_since_restore(), self.first_since_restore]);
+        let restores: BTreeSet<_> = restores.flatten().collect();
         let open = self.unclosed.keys().filter(|id| !self.ends.contains_key(id));
         let open: Vec<_> = open.filter_map(|id| self.ledgers.get(id)).collect();
         let members = || {
@@ -44,7 +49,7 @@ impl Plan {
             (id, Unsure { was_registered: false, is_replaced: true, ..unsure(id).1 })
         };
         let mut bookies: BTreeMap<_, _> = members()
-            .filter(|(ledger, id)| self.has_lost(*id, *ledger, is_undo))
+            .filter(|(ledger, id)| self.has_lost(*id, *ledger, &restores))
             .map(emptied)
             .collect();
         bookies.extend(absent.iter().copied().chain(self.incomplete_bookies()).map(unsure));
@@ -73,14 +78,14 @@ impl Plan {
     /// Returns whether a bookie's replica of an open ledger may be gone, without a refill or a move.
     ///
     /// An admin has given the bookie up, or it has got a new disk while a restored backup did not know the ledger.
-    fn has_lost(&self, bookie: BookieId, ledger: LedgerId, is_undo: bool) -> bool {
-        let restored_at = self.first_since_restore.map_or(0, LedgerId::get);
-        let has_new_disk =
-            |it: &Witness| it.oldest_mirror.is_none_or(|revision| revision >= restored_at);
+    /// `restores` has the first ledger id of each restore that is undone.
+    fn has_lost(&self, bookie: BookieId, ledger: LedgerId, restores: &BTreeSet<LedgerId>) -> bool {
+        let restored_at = restores.iter().find(|first| ledger < **first);
+        let has_new_disk = |(witness, restored_at): (&Witness, &LedgerId)| {
+            witness.oldest_mirror.is_none_or(|revision| revision >= restored_at.get())
+        };
         let is_gone = self.snapshot.is_decommissioned(bookie)
-            || is_undo
-                && self.precedes_restore(ledger)
-                && self.inventory.bookies.get(&bookie).is_some_and(has_new_disk);
+            || self.inventory.bookies.get(&bookie).zip(restored_at).is_some_and(has_new_disk);
         // No log continues after an orphan.
         is_gone && !self.report.orphans.contains(&ledger)
     }

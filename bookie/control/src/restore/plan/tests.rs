@@ -248,12 +248,16 @@ fn an_undo_keeps_the_gap_if_the_open_segment_was_on_disks_that_were_replaced() {
     let open = LedgerMetadata { state: LedgerState::Open, ..segment(7) };
     let mut earlier = mirror(Some(&open));
     earlier.keys.remove(&Key::FirstLedger.to_string());
+    // The backup was restored twice, and the disks may be from in between.
+    let mut now = mirror(None);
+    now.keys.insert(Key::FirstLedger.into(), (2 * FIRST).to_le_bytes().to_vec().into());
+    let set_aside = [mirror(None), earlier];
     for (oldest_mirror, is_uncertain) in
         [(Some(FIRST - 1), false), (Some(FIRST), true), (None, true)]
     {
         let mut inventory = inventory(Vec::new());
         inventory.bookies.get_mut(&NAMED).unwrap().oldest_mirror = oldest_mirror;
-        let report = Plan::new(mirror(None), slice::from_ref(&earlier), inventory).unwrap().report;
+        let report = Plan::new(now.clone(), &set_aside, inventory).unwrap().report;
         assert_eq!(
             (!report.uncertain_ledgers.is_empty(), report.gaps.contains("orders")),
             (is_uncertain, is_uncertain)
@@ -289,4 +293,26 @@ fn a_later_segment_returns_although_no_mirror_was_newer_than_the_backup() {
     let plan = plan(now, vec![(NAMED, later)]);
     let found = LogMetadata::decode(&plan.snapshot.keys["logs/orders:"]).unwrap();
     assert_eq!((found.last().ledger, found.restored), (second.ledger, true));
+}
+
+#[test]
+fn an_undo_keeps_the_moves_since_the_restore_and_those_before_it() {
+    let on = |bookie| {
+        let mut ledger = segment(5);
+        ledger.fragments[0].ensemble = vec![bookie];
+        let (mut mirror, log) = (mirror(Some(&ledger)), LogMetadata::new(&ledger));
+        let log = LogMetadata { restored: true, ..log }.encode().unwrap();
+        mirror.keys.insert(Key::Log("orders".into()).into(), log.into());
+        mirror
+    };
+    for (is_known, is_drained, expected) in
+        [(true, false, NAMED), (true, true, OTHER), (false, false, OTHER)]
+    {
+        let (mut earlier, mut now) = (on(NAMED), on(OTHER));
+        earlier.keys.extend(is_known.then(|| (Key::Cookie(OTHER).into(), Vec::new().into())));
+        now.keys.extend(is_drained.then(|| (Key::Decommissioned(NAMED).into(), Vec::new().into())));
+        undo(&mut now, &earlier, |_, _| false);
+        let (_, ledger) = now.of_kind(Kind::Ledger).next().unwrap();
+        assert_eq!(LedgerMetadata::decode(ledger).unwrap().bookies(), [expected].into());
+    }
 }

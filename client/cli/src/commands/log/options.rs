@@ -98,7 +98,9 @@ impl OptionsArgs {
         let log = client.log(&self.name);
         let options = self.changes.apply(log.options().await?)?;
         if !self.changes.is_empty() {
-            log.set_options(options).await?;
+            let is_set =
+                self.changes.has_replication() || log.replication_warning().await?.is_none();
+            log.store_options(options, is_set).await?;
         }
         let catalog = client.catalog();
         let known = catalog.log(&self.name).await?;
