@@ -292,7 +292,8 @@ impl LedgerDirectories {
         let others = if others.is_empty() { "" } else { " and of others" };
         Some(format!(
             "corrupt entries of ledger {first}{others} could not be repaired from other replicas yet: start the \
-             bookies that are down; `inkfast ledger recover {first} --accept-loss` shows what no bookie has"
+             bookies that are down; if no replica is intact, `inkfast ledger recover {first} --accept-loss` fences \
+             any writer, and offers to give the entries up"
         ))
     }
 

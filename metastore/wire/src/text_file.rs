@@ -69,7 +69,9 @@ fn split_blocks(bytes: &[u8]) -> (String, Vec<usize>) {
     for (number, line) in (1..).zip(text.split(['\n', '\r'])) {
         let line = line.trim();
         // Only an end marker may precede a block on its line. After other text, it may have been commented out.
-        let end = line.find(BEGIN).filter(|_| line.starts_with("-----END")).unwrap_or(0);
+        let is_end =
+            |text: &str| text.starts_with("-----END") && text.trim_end().ends_with("-----");
+        let end = line.find(BEGIN).filter(|at| is_end(&line[..*at])).unwrap_or(0);
         let (end, line) = line.split_at(end);
         let is_used = |label: &str| {
             ["CERTIFICATE-----", "KEY-----", "PARAMETERS-----"].iter().any(|it| label.contains(it))
@@ -136,5 +138,7 @@ mod tests {
         let text =
             format!("{BLOCK}{commented}\n{trusted}{}", BLOCK.replace("CERTIFICATE", "PRIVATE KEY"));
         assert_eq!(split_blocks(text.as_bytes()), (text.clone(), vec![4, 7]));
+        let joined = format!("{}# {BLOCK}", BLOCK.trim_end());
+        assert_eq!(split_blocks(joined.as_bytes()), (joined.clone(), vec![3]));
     }
 }

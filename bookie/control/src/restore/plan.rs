@@ -110,6 +110,8 @@ impl Plan {
             snapshot.keys.contains_key(&Key::Deleted(ledger).to_string())
                 || holdings.any(|(_, holding)| holding.deleted)
         };
+        // Replicas may have moved since the restore that is undone.
+        let before_undo = if set_aside.is_empty() { Snapshot::default() } else { snapshot.clone() };
         let mut undone: BTreeMap<_, _> =
             set_aside.iter().flat_map(|it| undo(&mut snapshot, it, is_deleted)).collect();
         if !set_aside.is_empty() {
@@ -138,7 +140,7 @@ impl Plan {
         plan.report.foreign_bookies = foreign.map(|it| it.address.clone()).collect();
         plan.report.is_contested =
             !plan.report.foreign_bookies.is_empty() && !plan.inventory.is_original;
-        plan.take_known_ledgers();
+        plan.take_known_ledgers(&before_undo);
         let (links, unlabelled) = plan.add_new_ledgers();
         let mut logs = plan.relink_logs(links)?;
         // Their next positions may have been confirmed, for example in another history.
@@ -203,7 +205,7 @@ impl Plan {
     }
 
     /// Moves the snapshot's ledgers out of its keys, without those that were deleted since.
-    fn take_known_ledgers(&mut self) {
+    fn take_known_ledgers(&mut self, before_undo: &Snapshot) {
         let known = self.snapshot.of_kind(Kind::Ledger);
         let known = known.filter_map(|(_, value)| LedgerMetadata::decode(value).ok());
         let known: Vec<_> = known.filter(|metadata| metadata.encode().is_ok()).collect();
@@ -221,7 +223,10 @@ impl Plan {
                 let is_gone = |it| self.is_complete(it) || self.snapshot.is_decommissioned(it);
                 // A closing finds the entries of the other fragments.
                 let end = metadata.entry_count().map_or(known_from, EntryId::new);
-                follow_moves_from(&mut metadata, end, holdings, is_gone);
+                let later = before_undo.keys.get(&Key::Ledger(id).to_string());
+                let later = later.and_then(|it| LedgerMetadata::decode(it).ok());
+                let hints = later.map(|it| it.fragments).unwrap_or_default();
+                follow_moves_from(&mut metadata, end, &hints, holdings, is_gone);
             }
             let fate = fate::decide(Evidence {
                 is_mirror: self.inventory.has_mirror,

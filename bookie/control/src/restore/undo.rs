@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use inkfast::Bytes;
 use inkfast_catalog::access::ClientAccess;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_catalog::{Key, Kind};
@@ -50,11 +49,8 @@ pub(super) fn undo(
         keys.extend(Key::parse(text).filter(is_lost));
     }
     keys.retain(|key| !matches!(key, Key::Ledger(id) if is_deleted(snapshot, *id)));
-    for key in keys {
-        let moved = with_later_moves(&key, earlier, snapshot);
-        let key = String::from(key);
-        let value = moved.or_else(|| earlier.keys.get(&key).cloned());
-        snapshot.keys.extend(value.map(|value| (key, value)));
+    for key in keys.into_iter().map(String::from) {
+        snapshot.keys.extend(earlier.keys.get(&key).map(|value| (key, value.clone())));
     }
     // The records that return must not be more exposed than they were. But a grant may have been revoked since.
     for (client, acl) in InForce::of(earlier).access {
@@ -64,27 +60,6 @@ pub(super) fn undo(
         }
     }
     undone
-}
-
-/// Returns a ledger of the earlier mirror with the moves that certainly came after it: those to a newer bookie, and
-/// those away from one that was decommissioned since. The bookies' entries do not tell their places in every fragment.
-fn with_later_moves(key: &Key, earlier: &Snapshot, now: &Snapshot) -> Option<Bytes> {
-    let Key::Ledger(_) = key else { return None };
-    let read = |it: &Snapshot| LedgerMetadata::decode(it.keys.get(&key.to_string())?).ok();
-    let (mut ledger, later) = (read(earlier)?, read(now)?);
-    let ends = Vec::from_iter(ledger.fixed_fragments().map(|(_, last)| last));
-    for (fragment, last) in ledger.fragments.iter_mut().zip(ends) {
-        let same = later.fixed_fragments().find(|it| (it.0.first, it.1) == (fragment.first, last));
-        let Some((later, _)) = same else { continue };
-        for (place, target) in later.ensemble.iter().enumerate() {
-            let is_newer = !earlier.keys.contains_key(&Key::Cookie(*target).to_string());
-            let is_gone = now.is_decommissioned(*fragment.ensemble.get(place)?);
-            if (is_newer || is_gone) && !fragment.ensemble.contains(target) {
-                fragment.ensemble[place] = *target;
-            }
-        }
-    }
-    ledger.encode().ok()
 }
 
 /// Returns the logs that were restored from a backup alone, and not taken over since.

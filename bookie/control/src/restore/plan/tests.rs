@@ -305,14 +305,16 @@ fn an_undo_keeps_the_moves_since_the_restore_and_those_before_it() {
         mirror.keys.insert(Key::Log("orders".into()).into(), log.into());
         mirror
     };
-    for (is_known, is_drained, expected) in
-        [(true, false, NAMED), (true, true, OTHER), (false, false, OTHER)]
+    // The samples do not tell the two copies apart, and the one on `OTHER` would come first.
+    let copy = |bookie| (bookie, Holding { writer: None, fragment: None, ..replica(&segment(5)) });
+    for (holders, expected) in
+        [(&[OTHER, FOREIGN][..], FOREIGN), (&[NAMED, FOREIGN], NAMED), (&[], NAMED)]
     {
-        let (mut earlier, mut now) = (on(NAMED), on(OTHER));
-        earlier.keys.extend(is_known.then(|| (Key::Cookie(OTHER).into(), Vec::new().into())));
-        now.keys.extend(is_drained.then(|| (Key::Decommissioned(NAMED).into(), Vec::new().into())));
-        undo(&mut now, &earlier, |_, _| false);
-        let (_, ledger) = now.of_kind(Kind::Ledger).next().unwrap();
-        assert_eq!(LedgerMetadata::decode(ledger).unwrap().bookies(), [expected].into());
+        let holdings = holders.iter().copied().map(copy).collect();
+        let mut inventory = inventory(holdings);
+        // The ledger stays although it has no replica.
+        inventory.bookies.get_mut(&OTHER).unwrap().is_complete = false;
+        let plan = Plan::new(on(FOREIGN), &[on(NAMED)], inventory).unwrap();
+        assert_eq!(plan.ledgers[&segment(5).ledger].bookies(), [expected].into());
     }
 }
