@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-/// The maximum size of such a file. A bundle of all public CAs has a tenth of it.
+/// The maximum size of such a file. A bundle of all public CAs is much smaller.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
 const BEGIN: &str = "-----BEGIN";

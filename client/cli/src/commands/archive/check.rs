@@ -9,8 +9,7 @@ use serde::Serialize;
 use super::UrlArg;
 use super::list::indexes;
 use crate::error::CommandError;
-use crate::output::escaped;
-use crate::output::{Output, Progress, counted};
+use crate::output::{Output, Progress, counted, escaped};
 
 /// How many objects are verified at once.
 const FETCHES_MAX: usize = 4;
