@@ -3,7 +3,8 @@
 //! 1. The newest mirror of the catalog that a bookie has replaces the backup, unless that continues its history.
 //! 2. The bookies fence all writers, so that nothing is confirmed that the next step does not see.
 //! 3. The bookies list their ledgers, by which the [`Plan`] rolls the catalog forward.
-//! 4. Each open ledger is closed at the last entry that may have been confirmed.
+//! 4. Replicas that may have moved since the mirror are located by the entries that each bookie stores.
+//! 5. Each open ledger is closed at the last entry that may have been confirmed.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,11 +15,12 @@ use inkfast::Error;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_metastore::state::LEAP;
 use inkfast_protocol::rebuild::{Closing, set_length};
-use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
+use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata};
 use inkfast_wire::Endpoint;
 
 use outline::Addresses;
 use plan::{Holdings, Inventory, Witness};
+use relocation::{Relocation, Stored};
 use source::Source;
 
 pub use outline::Outline;
@@ -29,12 +31,13 @@ pub(crate) mod doubt;
 pub(crate) mod fate;
 mod outline;
 mod plan;
+mod relocation;
 mod report;
 mod source;
 mod undo;
 
-/// How many ledgers are closed at once.
-const CLOSINGS_MAX: usize = 128;
+/// How many ledgers are relocated or closed at once.
+const LEDGERS_MAX: usize = 128;
 
 /// What to restore from.
 #[derive(Debug, Default)]
@@ -140,12 +143,10 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
         }
         is_trial = false;
     };
-    let closings =
-        plan.closings().map(|(id, closing)| sources.close(id, closing, plan.holdings(id)));
-    let closings =
-        stream::iter(closings.map(FutureExt::boxed)).buffer_unordered(CLOSINGS_MAX).boxed();
-    let closed: Vec<_> = closings.try_collect().await?;
-    closed.into_iter().for_each(|metadata| plan.set_closed(metadata));
+    let relocations = plan.relocations().iter().map(|it| sources.relocate(it, &plan).boxed());
+    run_all(relocations.collect()).await?.into_iter().for_each(|it| plan.set_relocated(it));
+    let closings = plan.closings().map(|(id, it)| sources.close(id, it, plan.holdings(id)).boxed());
+    run_all(closings.collect()).await?.into_iter().for_each(|it| plan.set_closed(it));
     plan.check_segments()?;
     if !is_dry_run && (accepts_loss || !plan.report().risks_loss()) {
         plan.permit_writing(first_number);
@@ -158,6 +159,13 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
         failures: sources.failures,
         is_exact,
     })
+}
+
+/// Runs work on each of many ledgers, and returns their new metadata.
+fn run_all(
+    work: Vec<BoxFuture<'_, Result<LedgerMetadata, Error>>>,
+) -> BoxFuture<'_, Result<Vec<LedgerMetadata>, Error>> {
+    stream::iter(work).buffer_unordered(LEDGERS_MAX).try_collect().boxed()
 }
 
 /// Returns a first number that is above one which the old metastore has issued.
@@ -312,6 +320,7 @@ impl Sources<'_> {
                         name: source.name.clone(),
                         address: source.address.clone(),
                         is_complete: source.is_complete(),
+                        can_list: source.can_close(),
                         is_foreign: source.is_foreign,
                         oldest_mirror: source
                             .mirrors()
@@ -339,23 +348,21 @@ impl Sources<'_> {
         Ok(inventory)
     }
 
+    async fn relocate(&self, ledger: &Relocation, plan: &Plan) -> Result<LedgerMetadata, Error> {
+        let id = ledger.ledger();
+        Ok(ledger.relocate(&self.stored(id, EntryId::FIRST, plan.holdings(id)).await?))
+    }
+
     async fn close(
         &self,
         ledger: LedgerId,
         closing: Closing,
         holdings: &Holdings,
     ) -> Result<LedgerMetadata, Error> {
-        let holders = |entry: u64| {
-            let holders = holdings.iter().filter(move |(_, holding)| holding.last >= Some(entry));
-            holders.filter_map(|(id, _)| self.responding.get(id)).filter(|it| it.can_close())
-        };
-        let mut stored = BTreeMap::new();
-        for source in holders(closing.from().get()).collect::<Vec<_>>() {
-            stored.insert(source.id, source.entries(ledger, closing.from()).await?);
-        }
+        let stored = self.stored(ledger, closing.from(), holdings).await?;
         let (mut closed, unmeasured) = closing.close(&stored);
         for entry in unmeasured {
-            for source in holders(entry.get()).collect::<Vec<_>>() {
+            for source in self.holders(entry, holdings) {
                 if let Some(length) = source.length(ledger, entry).await? {
                     set_length(&mut closed, entry, length);
                     break;
@@ -363,5 +370,25 @@ impl Sources<'_> {
             }
         }
         Ok(closed)
+    }
+
+    /// Lists the entries of a ledger from one on.
+    async fn stored(
+        &self,
+        ledger: LedgerId,
+        from: EntryId,
+        holdings: &Holdings,
+    ) -> Result<Stored, Error> {
+        let mut stored = Stored::new();
+        for source in self.holders(from, holdings) {
+            stored.insert(source.id, source.entries(ledger, from).await?);
+        }
+        Ok(stored)
+    }
+
+    /// Returns the bookies that can list their entries, and have this one or a later one.
+    fn holders(&self, entry: EntryId, holdings: &Holdings) -> Vec<&Source> {
+        let holders = holdings.iter().filter(|(_, holding)| holding.last >= Some(entry.get()));
+        holders.filter_map(|(id, _)| self.responding.get(id)).filter(|it| it.can_close()).collect()
     }
 }

@@ -75,37 +75,14 @@ pub fn roll_forward(metadata: &mut LedgerMetadata, holdings: &BTreeMap<BookieId,
 }
 
 /// Replaces the bookies whose replicas were moved to others since this metadata, by repairs or drains.
-pub fn follow_moves(metadata: &mut LedgerMetadata, holdings: &BTreeMap<BookieId, Holding>) {
-    follow_moves_from(metadata, EntryId::MAX, &[], holdings, |_| true);
-}
-
-/// Like [`follow_moves`], but only in the fragments that begin before `end`, and only for the bookies that
-/// `is_replaceable` accepts.
 ///
-/// `hints` are fragments of other metadata of the ledger. Their bookies come first, because a sample tells the place of
-/// a bookie only in its first fragment.
-pub fn follow_moves_from(
-    metadata: &mut LedgerMetadata,
-    end: EntryId,
-    hints: &[Fragment],
-    holdings: &BTreeMap<BookieId, Holding>,
-    is_replaceable: impl Fn(BookieId) -> bool,
-) {
+/// It guesses from the samples, which a bookie of any release reports.
+pub fn follow_moves(metadata: &mut LedgerMetadata, holdings: &BTreeMap<BookieId, Holding>) {
     let LedgerMetadata { fragments, replication, .. } = metadata;
-    for index in 0..fragments.partition_point(|fragment| fragment.first < end) {
+    for index in 0..fragments.len() {
         let next = fragments.get(index + 1).and_then(|next| next.first.previous());
         let range = fragments[index].first..=next.unwrap_or(EntryId::MAX);
-        let Fragment { first, ensemble, .. } = &mut fragments[index];
-        let hinted =
-            hints.iter().filter(|hint| hint.first == *first).flat_map(|hint| &hint.ensemble);
-        for (place, hint) in (0..ensemble.len()).zip(hinted) {
-            let is_missing =
-                is_replaceable(ensemble[place]) && !has_any(holdings, ensemble[place], &range);
-            if is_missing && !ensemble.contains(hint) && has_any(holdings, *hint, &range) {
-                ensemble[place] = *hint;
-            }
-        }
-        replace_missing(ensemble, &range, *replication, holdings, &is_replaceable);
+        replace_missing(&mut fragments[index].ensemble, &range, *replication, holdings);
     }
 }
 
@@ -127,10 +104,9 @@ fn replace_missing(
     range: &RangeInclusive<EntryId>,
     replication: Replication,
     holdings: &BTreeMap<BookieId, Holding>,
-    is_replaceable: impl Fn(BookieId) -> bool,
 ) {
     for place in 0..ensemble.len() {
-        if !is_replaceable(ensemble[place]) || has_any(holdings, ensemble[place], range) {
+        if has_any(holdings, ensemble[place], range) {
             continue;
         }
         let is_due = |entry: &u64| replication.write_set(*entry).any(|due| due == place);
@@ -147,7 +123,7 @@ fn replace_missing(
 }
 
 /// Returns whether a bookie has entries of a range, or may have some.
-fn has_any(
+pub fn has_any(
     holdings: &BTreeMap<BookieId, Holding>,
     bookie: BookieId,
     range: &RangeInclusive<EntryId>,

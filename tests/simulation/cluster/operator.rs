@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 
+use inkfast::LedgerMetadata;
+use inkfast_catalog::mirror::Snapshot;
+use inkfast_catalog::{Kind, restored};
 use inkfast_control::restore::Plan;
 use inkfast_disk::MemoryDisk;
 use inkfast_metastore::RemoteMetastore;
-use inkfast_metastore_server::prepare_member;
+use inkfast_metastore_server::{NewMember, prepare_member};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use uuid::Uuid;
@@ -141,9 +144,24 @@ impl Cluster {
 
     /// Creates the first member of a new metastore, and starts all members.
     pub(crate) fn restore_metastore(&mut self, cluster: Uuid, first_number: u64, plan: Plan) {
-        let member = prepare_member(&self.world.machines[0].disks(), &dir(0)).unwrap();
-        member.create(cluster, first_number, |rows| plan.write(rows)).unwrap();
+        self.first_member().create(cluster, first_number, |rows| plan.write(rows)).unwrap();
         (0..self.shape.metastores).for_each(|member| self.unmask(member));
+    }
+
+    /// Like [`restore_metastore`](Self::restore_metastore), but from a backup alone.
+    pub(crate) fn restore_backup(&mut self, cluster: Uuid, first_number: u64, backup: &Snapshot) {
+        let ledgers = backup.of_kind(Kind::Ledger).map(|it| LedgerMetadata::decode(it.1).unwrap());
+        let created = self.first_member().create(cluster, first_number, |rows| {
+            restored::write(backup.clone(), ledgers, rows)?;
+            restored::fence_writers(rows)?;
+            restored::note_backup(rows, backup.revision)
+        });
+        created.unwrap();
+        (0..self.shape.metastores).for_each(|member| self.unmask(member));
+    }
+
+    fn first_member(&self) -> NewMember {
+        prepare_member(&self.world.machines[0].disks(), &dir(0)).unwrap()
     }
 
     /// Counts a request that has succeeded.

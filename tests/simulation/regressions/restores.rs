@@ -4,15 +4,20 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use inkfast::{Error, LedgerMetadata, Log};
+use inkfast::{Error, LedgerMetadata, Log, LogOptions, Replication};
 use inkfast_catalog::CatalogError;
+use inkfast_catalog::repair::RepairSettings;
+use inkfast_control::planner::Planner;
 use inkfast_control::restore::{Plan, Prepared, Request, prepare};
 use inkfast_metastore_server::first_number;
 use inkfast_wire::Endpoint;
 use uuid::Uuid;
 
+use super::placement;
+use crate::operator::restore::back_up;
 use crate::process::simulate;
 use crate::scenario::Scenario;
+use crate::workloads::metastore::connect;
 
 const LOG: &str = "orders";
 /// Until the servers have found each other, and the bookies have updated their mirrors and collected garbage.
@@ -105,6 +110,46 @@ fn bookies_that_have_stored_nothing_leave_no_gap() {
         restore(&mut scenario);
         write(&mut scenario, client, "two");
         assert_eq!(call(&mut scenario, client, read).unwrap(), ["one", "two"]);
+    });
+}
+
+/// Two bookies swap their places after a restore from a backup alone, so that each still has entries of the ledger.
+#[test]
+fn an_undo_finds_the_replicas_of_a_striped_ledger() {
+    simulate("regressions::restores::an_undo_finds_the_replicas_of_a_striped_ledger", || {
+        let records = ["one", "two", "three", "four"];
+        let (mut scenario, client, ids) = placement::start(&[(None, None); 3]);
+        let segment = call(&mut scenario, client, async move |log| {
+            let striped = Replication::new(2, 1, 1).unwrap();
+            let log = log.with_options(LogOptions::default().with_replication(striped));
+            let writer = log.take_over().await.unwrap();
+            for record in records {
+                writer.append(record).await.unwrap().await.unwrap();
+            }
+            writer.close().await.unwrap();
+            log.segments().await.unwrap().remove(0).metadata.unwrap()
+        });
+        let config = scenario.cluster.configs(client).admin;
+        let backup = scenario.as_admin(client, async move |admin| {
+            let backup = back_up(&connect(&config, config.metastore.clone())).await.unwrap();
+            // The mirrors become newer than the backup.
+            admin.catalog().set_repair_settings(&RepairSettings::default()).await.unwrap();
+            backup
+        });
+        scenario.run_for(1);
+        let (cluster, first, _) = lose_metastore_and_survey(&mut scenario);
+        scenario.cluster.restore_backup(cluster, first, &backup);
+        scenario.run_for(STEP_SECONDS);
+        let [one, other] = segment.fragments[0].ensemble[..] else { unreachable!() };
+        let spare = ids.into_values().find(|it| ![one, other].contains(it)).unwrap();
+        for step in [(one, spare), (other, one), (spare, other)] {
+            scenario.as_admin(client, async move |admin| {
+                Planner::new(&admin).transfer(segment.ledger, &[step].into()).await.unwrap();
+            });
+            scenario.run_for(STEP_SECONDS);
+        }
+        restore(&mut scenario);
+        assert_eq!(call(&mut scenario, client, read).unwrap(), records);
     });
 }
 

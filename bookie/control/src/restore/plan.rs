@@ -13,14 +13,13 @@ use inkfast_catalog::{CatalogError, Cookie, Key, Kind, restored};
 use inkfast_metastore::state::{RowsMut, StateError};
 use inkfast_protocol::log::{Link, LogMetadata, Relinked, relink};
 use inkfast_protocol::messages::Holding;
-use inkfast_protocol::rebuild::{
-    Closing, End, follow_moves, follow_moves_from, label, rebuild, roll_forward,
-};
+use inkfast_protocol::rebuild::{Closing, End, follow_moves, label, rebuild, roll_forward};
 use inkfast_protocol::{BookieId, EntryId, ForcedEnd, LedgerId, LedgerMetadata, LedgerState};
 use prost::Message;
 
 use super::doubt::Doubt;
 use super::fate::{self, Evidence, Fate};
+use super::relocation::Relocation;
 use super::report::{InForce, Report};
 use super::undo::{changed_acls, restored_from_backup, undo};
 
@@ -67,6 +66,8 @@ pub(super) struct Witness {
     pub(super) address: String,
     /// Whether it has every entry that it has acknowledged.
     pub(super) is_complete: bool,
+    /// Whether it lists the entries of a ledger.
+    pub(super) can_list: bool,
     /// Whether it has followed another history, in which the same ids may name other ledgers.
     pub(super) is_foreign: bool,
     /// The revision of its oldest mirror, since when it has had its disk.
@@ -83,6 +84,8 @@ pub struct Plan {
     unclosed: BTreeMap<LedgerId, EntryId>,
     /// Where those of them end that have a successor.
     ends: BTreeMap<LedgerId, End>,
+    /// The ledgers whose replicas may have moved without the snapshot knowing it.
+    relocations: Vec<Relocation>,
     /// The lowest ledger id since the previous restore, if there was one.
     first_since_restore: Option<LedgerId>,
     /// The logs for which that restore is undone, each with the ledger id from which its links count.
@@ -98,7 +101,8 @@ type Links = BTreeMap<String, Vec<Link>>;
 
 impl Plan {
     /// Rolls a snapshot forward. `set_aside` has the mirrors from before restores that have not asked the bookies,
-    /// the newest first. Afterwards, each of the [`closings`](Self::closings) is to be carried out.
+    /// the newest first. Afterwards, the [`relocations`](Self::relocations) and then the
+    /// [`closings`](Self::closings) are to be carried out.
     pub(super) fn new(
         mut snapshot: Snapshot,
         set_aside: &[Snapshot],
@@ -130,6 +134,7 @@ impl Plan {
             ledgers: BTreeMap::new(),
             unclosed: BTreeMap::new(),
             ends: BTreeMap::new(),
+            relocations: Vec::new(),
             undone,
             inventory,
             report: Report::default(),
@@ -140,7 +145,7 @@ impl Plan {
         plan.report.foreign_bookies = foreign.map(|it| it.address.clone()).collect();
         plan.report.is_contested =
             !plan.report.foreign_bookies.is_empty() && !plan.inventory.is_original;
-        plan.take_known_ledgers(&before_undo);
+        plan.take_known_ledgers();
         let (links, unlabelled) = plan.add_new_ledgers();
         let mut logs = plan.relink_logs(links)?;
         // Their next positions may have been confirmed, for example in another history.
@@ -149,7 +154,20 @@ impl Plan {
         }
         let doubt = plan.find_doubt(set_aside);
         plan.put_logs(logs, unlabelled, &doubt)?;
+        let mirrors = Vec::from_iter(set_aside.iter().chain([&before_undo]));
+        let ledgers = plan.ledgers.values().filter(|_| plan.inventory.has_mirror);
+        plan.relocations = ledgers.filter_map(|it| plan.relocation(it, &mirrors)).collect();
         Ok(plan)
+    }
+
+    /// Returns the ledgers whose ensembles the bookies' entries have to confirm.
+    pub(super) fn relocations(&self) -> &[Relocation] {
+        &self.relocations
+    }
+
+    /// Records the outcome of a relocation.
+    pub(super) fn set_relocated(&mut self, relocated: LedgerMetadata) {
+        self.ledgers.insert(relocated.ledger, relocated);
     }
 
     /// Returns the ledgers that the bookies' entries have to close. The others are recovered later.
@@ -205,7 +223,7 @@ impl Plan {
     }
 
     /// Moves the snapshot's ledgers out of its keys, without those that were deleted since.
-    fn take_known_ledgers(&mut self, before_undo: &Snapshot) {
+    fn take_known_ledgers(&mut self) {
         let known = self.snapshot.of_kind(Kind::Ledger);
         let known = known.filter_map(|(_, value)| LedgerMetadata::decode(value).ok());
         let known: Vec<_> = known.filter(|metadata| metadata.encode().is_ok()).collect();
@@ -218,15 +236,6 @@ impl Plan {
             roll_forward(&mut metadata, holdings);
             if !self.inventory.has_mirror {
                 follow_moves(&mut metadata, holdings);
-            } else {
-                // The mirror may be stale. Only a complete bookie proves that its replica is gone.
-                let is_gone = |it| self.is_complete(it) || self.snapshot.is_decommissioned(it);
-                // A closing finds the entries of the other fragments.
-                let end = metadata.entry_count().map_or(known_from, EntryId::new);
-                let later = before_undo.keys.get(&Key::Ledger(id).to_string());
-                let later = later.and_then(|it| LedgerMetadata::decode(it).ok());
-                let hints = later.map(|it| it.fragments).unwrap_or_default();
-                follow_moves_from(&mut metadata, end, &hints, holdings, is_gone);
             }
             let fate = fate::decide(Evidence {
                 is_mirror: self.inventory.has_mirror,
@@ -243,6 +252,25 @@ impl Plan {
                 self.remove(id, fate == Fate::Delete);
             }
         }
+    }
+
+    /// Returns the relocation that a ledger needs. The snapshot may be stale, or the other `mirrors` may be.
+    fn relocation(&self, metadata: &LedgerMetadata, mirrors: &[&Snapshot]) -> Option<Relocation> {
+        let (key, holdings) = (Key::Ledger(metadata.ledger), self.holdings(metadata.ledger));
+        let versions = mirrors.iter().filter_map(|it| it.keys.get(&key.to_string()));
+        let versions = versions.filter_map(|it| LedgerMetadata::decode(it).ok()).collect();
+        let last = holdings.values().filter_map(|it| it.last).max().map(EntryId::new);
+        let end = match metadata.entry_count() {
+            Some(count) => EntryId::new(count),
+            None if self.inventory.can_close => EntryId::after(last),
+            // A recovery has to fence the last ensemble.
+            None => *self.unclosed.get(&metadata.ledger)?,
+        };
+        let is_sure = |bookie| {
+            self.snapshot.is_decommissioned(bookie)
+                || self.is_complete(bookie) && self.inventory.bookies[&bookie].can_list
+        };
+        Relocation::if_needed(metadata, versions, end, holdings, is_sure)
     }
 
     /// Adds the ledgers that only the bookies know. Also returns the highest id of those without a label: a writer

@@ -69,6 +69,7 @@ fn inventory(holdings: Vec<(BookieId, Holding)>) -> Inventory {
                 name: String::new(),
                 address: String::new(),
                 is_complete: true,
+                can_list: true,
                 is_foreign: bookie == FOREIGN,
                 oldest_mirror: Some(1),
             },
@@ -82,6 +83,15 @@ fn inventory(holdings: Vec<(BookieId, Holding)>) -> Inventory {
         inventory.ledgers.entry(ledger).or_default().insert(bookie, holding);
     }
     inventory
+}
+
+/// Returns the ensembles of a ledger after its relocation. Each bookie stores all entries up to its last one.
+fn ensembles(plan: &Plan, ledger: LedgerId) -> Vec<Vec<BookieId>> {
+    let entries = |it: &Holding| (0..=it.last.unwrap()).map(EntryId::new).collect();
+    let stored = plan.holdings(ledger).iter().map(|(id, it)| (*id, entries(it))).collect();
+    let relocated = plan.relocations().first().map(|it| it.relocate(&stored));
+    let fragments = relocated.unwrap_or_else(|| plan.ledgers[&ledger].clone()).fragments;
+    fragments.into_iter().map(|it| it.ensemble).collect()
 }
 
 fn log_id(plan: &Plan) -> Option<LedgerId> {
@@ -123,9 +133,9 @@ fn a_ledger_with_only_tombstones_stays_deleted() {
 fn a_move_that_the_mirror_lacks_is_followed() {
     let known = segment(FIRST);
     let copy = || (OTHER, Holding { writer: None, fragment: None, ..replica(&known) });
-    let bookies = |holdings| plan(mirror(Some(&known)), holdings).ledgers[&known.ledger].bookies();
-    assert_eq!(bookies(vec![copy()]), [OTHER].into());
-    assert_eq!(bookies(vec![(NAMED, replica(&known)), copy()]), [NAMED].into());
+    let found = |holdings| ensembles(&plan(mirror(Some(&known)), holdings), known.ledger);
+    assert_eq!(found(vec![copy()]), [[OTHER]]);
+    assert_eq!(found(vec![(NAMED, replica(&known)), copy()]), [[NAMED]]);
 }
 
 #[test]
@@ -136,7 +146,7 @@ fn a_bookie_that_is_down_keeps_its_place() {
     known.fragments[0].ensemble = vec![down, NAMED];
     let copy = Holding { writer: None, fragment: None, ..replica(&known) };
     let plan = plan(mirror(Some(&known)), vec![(OTHER, copy)]);
-    assert_eq!(plan.ledgers[&known.ledger].fragments[0].ensemble, [down, OTHER]);
+    assert_eq!(ensembles(&plan, known.ledger), [[down, OTHER]]);
 }
 
 #[test]
@@ -151,8 +161,7 @@ fn a_bookie_that_is_down_takes_no_other_place() {
     });
     let copy = Holding { writer: None, fragment: None, ..replica(&known) };
     let plan = plan(mirror(Some(&known)), vec![(OTHER, copy)]);
-    let fragments = &plan.ledgers[&known.ledger].fragments;
-    assert_eq!([&fragments[0].ensemble, &fragments[1].ensemble], [&[OTHER], &[down]]);
+    assert_eq!(ensembles(&plan, known.ledger), [[OTHER], [down]]);
 }
 
 #[test]
@@ -266,7 +275,7 @@ fn an_undo_keeps_the_gap_if_the_open_segment_was_on_disks_that_were_replaced() {
 }
 
 #[test]
-fn a_move_is_followed_in_the_fixed_fragments_of_an_open_ledger() {
+fn a_move_is_not_followed_in_a_fragment_that_a_recovery_has_to_fence() {
     let mut known = LedgerMetadata { state: LedgerState::Open, ..segment(FIRST) };
     known.fragments.push(Fragment {
         first: EntryId::new(1),
@@ -274,9 +283,11 @@ fn a_move_is_followed_in_the_fixed_fragments_of_an_open_ledger() {
         ensemble: vec![NAMED],
     });
     let copy = Holding { writer: None, fragment: None, last: Some(1), ..replica(&known) };
-    let plan = plan(mirror(Some(&known)), vec![(OTHER, copy)]);
-    let fragments = &plan.ledgers[&known.ledger].fragments;
-    assert_eq!([&fragments[0].ensemble, &fragments[1].ensemble], [&[OTHER], &[NAMED]]);
+    for (can_close, last) in [(true, OTHER), (false, NAMED)] {
+        let inventory = Inventory { can_close, ..inventory(vec![(OTHER, copy.clone())]) };
+        let plan = Plan::new(mirror(Some(&known)), &[], inventory).unwrap();
+        assert_eq!(ensembles(&plan, known.ledger), [[OTHER], [last]]);
+    }
 }
 
 #[test]
@@ -305,16 +316,14 @@ fn an_undo_keeps_the_moves_since_the_restore_and_those_before_it() {
         mirror.keys.insert(Key::Log("orders".into()).into(), log.into());
         mirror
     };
-    // The samples do not tell the two copies apart, and the one on `OTHER` would come first.
     let copy = |bookie| (bookie, Holding { writer: None, fragment: None, ..replica(&segment(5)) });
-    for (holders, expected) in
-        [(&[OTHER, FOREIGN][..], FOREIGN), (&[NAMED, FOREIGN], NAMED), (&[], NAMED)]
-    {
+    for (source, holders, expected) in [
+        (NAMED, &[OTHER][..], OTHER),
+        (NAMED, &[NAMED, OTHER], NAMED),
+        (BookieId(Uuid::from_u128(3)), &[OTHER], OTHER),
+    ] {
         let holdings = holders.iter().copied().map(copy).collect();
-        let mut inventory = inventory(holdings);
-        // The ledger stays although it has no replica.
-        inventory.bookies.get_mut(&OTHER).unwrap().is_complete = false;
-        let plan = Plan::new(on(FOREIGN), &[on(NAMED)], inventory).unwrap();
-        assert_eq!(plan.ledgers[&segment(5).ledger].bookies(), [expected].into());
+        let plan = plan_with(on(OTHER), &[on(source)], holdings);
+        assert_eq!(ensembles(&plan, segment(5).ledger), [[expected]]);
     }
 }

@@ -1,0 +1,143 @@
+//! Finds the replicas that were moved without the restored mirror knowing it, by the entries that each bookie stores.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use inkfast_protocol::rebuild::has_any;
+use inkfast_protocol::{BookieId, EntryId, Fragment, LedgerId, LedgerMetadata, Replication};
+use pathfinding::prelude::{Matrix, kuhn_munkres};
+
+use super::plan::Holdings;
+
+#[cfg(test)]
+mod tests;
+
+/// The ascending entries of a ledger, for each bookie that has listed them.
+pub(super) type Stored = BTreeMap<BookieId, Vec<EntryId>>;
+
+/// A ledger whose replicas may be on other bookies than its metadata says.
+#[derive(Clone, Debug)]
+pub(super) struct Relocation {
+    metadata: LedgerMetadata,
+    /// The ledger in other mirrors, where it has other fragments.
+    versions: Vec<LedgerMetadata>,
+    /// The entry before which the ensembles may change.
+    end: EntryId,
+    /// The named bookies that may have entries which they do not list.
+    unsure: BTreeSet<BookieId>,
+}
+
+impl Relocation {
+    /// Returns a relocation if another version has other fragments, or if a bookie is sure to have no entry of its
+    /// fragment while an outsider may have some.
+    pub(super) fn if_needed(
+        metadata: &LedgerMetadata,
+        mut versions: Vec<LedgerMetadata>,
+        end: EntryId,
+        holdings: &Holdings,
+        is_sure: impl Fn(BookieId) -> bool,
+    ) -> Option<Self> {
+        versions.retain(|it| {
+            (it.writer, it.replication) == (metadata.writer, metadata.replication)
+                && it.fragments != metadata.fragments
+        });
+        let has_moved = |fragment: &Fragment| {
+            let next = metadata.next_fragment_after(fragment.first).map_or(end, |it| it.min(end));
+            let has_any = |bookie: &BookieId| {
+                let last = next.previous().filter(|last| fragment.first <= *last);
+                last.is_some_and(|last| has_any(holdings, *bookie, &(fragment.first..=last)))
+            };
+            fragment.ensemble.iter().any(|it| is_sure(*it) && !has_any(it))
+                && holdings.keys().any(|it| !fragment.ensemble.contains(it) && has_any(it))
+        };
+        if versions.is_empty() && !metadata.fragments.iter().any(has_moved) {
+            return None;
+        }
+        let named = versions.iter().chain([metadata]).flat_map(LedgerMetadata::bookies);
+        let unsure = named.filter(|it| !is_sure(*it)).collect();
+        Some(Self { metadata: metadata.clone(), versions, end, unsure })
+    }
+
+    pub(super) const fn ledger(&self) -> LedgerId {
+        self.metadata.ledger
+    }
+
+    /// Returns the metadata with the ensembles that lead to the most replicas.
+    pub(super) fn relocate(&self, stored: &Stored) -> LedgerMetadata {
+        let Self { metadata, versions, end, .. } = self;
+        // Each fragment of another version has moved by itself. A new last one would make its predecessors confirmed.
+        let fixed_end =
+            metadata.entry_count().map_or_else(|| metadata.last_fragment().first, EntryId::new);
+        let others = versions.iter().flat_map(|it| &it.fragments).filter(|it| it.first < fixed_end);
+        let parts: BTreeMap<_, _> =
+            others.chain(&metadata.fragments).map(|it| (it.first, it.length_before)).collect();
+        let ends = parts.keys().skip(1).chain([end]).map(|it| *it.min(end));
+        let mut fragments = Vec::<Fragment>::new();
+        for ((&first, &length_before), end) in parts.iter().zip(ends) {
+            let known = metadata.fragment_of(first);
+            let ensemble = self.ensemble(&known.ensemble, first..end.max(first), stored);
+            if known.first == first || fragments.last().is_none_or(|it| it.ensemble != ensemble) {
+                fragments.push(Fragment { first, length_before, ensemble });
+            }
+        }
+        let relocated = LedgerMetadata { fragments, ..metadata.clone() };
+        // The new fragments may exceed the limit.
+        if relocated.encode().is_ok() { relocated } else { metadata.clone() }
+    }
+
+    /// Assigns the places in a range of entries. No fewer entries can be read from the result than from `known`.
+    fn ensemble(
+        &self,
+        known: &[BookieId],
+        range: Range<EntryId>,
+        stored: &Stored,
+    ) -> Vec<BookieId> {
+        if range.is_empty() {
+            return known.to_vec();
+        }
+        let replication = self.metadata.replication;
+        let within = |bookie: &BookieId| {
+            let entries = stored.get(bookie).map_or(&[][..], Vec::as_slice);
+            let position = |entry: EntryId| entries.partition_point(|it| *it < entry);
+            &entries[position(range.start)..position(range.end)]
+        };
+        let bookies = BTreeSet::from_iter(known.iter().chain(stored.keys()).chain(&self.unsure));
+        let bookies = Vec::from_iter(bookies);
+        let replicas = |it| count_by_place(replication, within(it).iter().map(|it| it.get()));
+        let replicas: Vec<_> = bookies.iter().copied().map(replicas).collect();
+        let due = count_by_place(replication, range.start.get()..range.end.get());
+        let claims = Vec::from_iter(self.versions.iter().map(|it| it.fragment_of(range.start)));
+        let weights = Matrix::from_fn(known.len(), bookies.len(), |(place, index)| {
+            let bookie = bookies[index];
+            let is_known = known[place] == *bookie;
+            let is_claimed = claims.iter().any(|it| it.ensemble[place] == *bookie);
+            // In half entries: an unsure bookie yields its place only to one that has every entry of it. Where only
+            // another version names it, it precedes the bookies that have none.
+            let presumed = match self.unsure.contains(bookie) {
+                true if is_known => 2 * due[place] - 1,
+                true if is_claimed && due[place] > 0 => 1,
+                _ => 0,
+            };
+            (presumed.max(2 * replicas[index][place]) << TIE_BITS) + i64::from(is_known)
+        });
+        let found = Vec::from_iter(kuhn_munkres(&weights).1.into_iter().map(|it| *bookies[it]));
+        let readable = |ensemble: &[BookieId]| {
+            let has = |place: usize, entry| {
+                within(&ensemble[place]).binary_search(&EntryId::new(entry)).is_ok()
+            };
+            let entries = range.start.get()..range.end.get();
+            entries.filter(|it| replication.write_set(*it).any(|place| has(place, *it))).count()
+        };
+        if readable(&found) >= readable(known) { found } else { known.to_vec() }
+    }
+}
+
+/// The low bits of a weight, which prefer the known places among assignments with equally many replicas.
+const TIE_BITS: u32 = 8;
+
+/// Returns how many of these entries are due at each place.
+fn count_by_place(replication: Replication, entries: impl Iterator<Item = u64>) -> Vec<i64> {
+    let mut counts = vec![0; replication.ensemble()];
+    entries.flat_map(|entry| replication.write_set(entry)).for_each(|place| counts[place] += 1);
+    counts
+}
