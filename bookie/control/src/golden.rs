@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use goldenscript::{Command, Context};
-use inkfast_catalog::moves::{Intent, Intents, Move};
+use inkfast_catalog::moves::{Intent, Intents, Move, Outcome};
 use inkfast_catalog::retention::LogRetention;
 use inkfast_protocol::Refusal;
 use inkfast_protocol::messages::FenceStatus;
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use crate::health::{Severity, causes, stop};
 use crate::placement::Due;
 use crate::planner::plans::{self, Targets};
-use crate::repair::due::Outages;
+use crate::repair::due::{FailedTargets, Outages};
 use crate::restore::fate::{self, Evidence};
 use crate::retention::decision::{self, LogState};
 use crate::topology::Topology;
@@ -101,8 +101,8 @@ impl Runner {
         or("harmless", found.blocked.into_iter().chain(found.misplaced).chain(flags).collect())
     }
 
-    /// `repairs [after=SECONDS] [returned=BOOKIE]`: what each running bookie repairs, in order. The watched roster does
-    /// not know yet that a bookie has returned.
+    /// `repairs [after=SECONDS] [returned=BOOKIE] [failures=COUNT]`: what each running bookie repairs, in order, after
+    /// so many failed attempts. The watched roster does not know yet that a bookie has returned.
     fn repairs(&mut self, command: &Command) -> Vec<String> {
         self.now += Duration::from_secs(option(command, "after").unwrap_or(0));
         let watched = self.outages.on_roster(&self.cluster.bookies().roster(), self.now);
@@ -118,7 +118,17 @@ impl Runner {
             for due in roles.due(*own, &bookies) {
                 let id = due.ledger;
                 let ledger = self.cluster.ledgers.iter().find(|it| it.ledger == id).unwrap();
-                let plan = match due.plan(&targets, ledger, &Intent::default()) {
+                let (mut before, mut failed) = (Intent::default(), FailedTargets::default());
+                let mut attempt = || {
+                    let planned =
+                        due.plan(&targets, ledger, &before, &failed.on_intent(id, &before));
+                    before = planned.0.clone();
+                    let failure = Some(Outcome::Failed(String::new()));
+                    before.moves.iter_mut().for_each(|it| it.outcome.clone_from(&failure));
+                    planned
+                };
+                (0..option(command, "failures").unwrap_or(0)).for_each(|_: u32| drop(attempt()));
+                let plan = match attempt() {
                     (intent, Ok(())) => intent.moves.iter().map(describe).collect(),
                     (_, Err(error)) => vec![error.to_string()],
                 };

@@ -26,7 +26,7 @@ use crate::planner::Planner;
 use crate::planner::plans::{self, Targets};
 use crate::topology::Topology;
 
-use due::{Due, Outages, Roles};
+use due::{Due, FailedTargets, Outages, Roles};
 use owner::owner;
 
 mod abandoned;
@@ -44,6 +44,7 @@ struct Repairs {
     bookie: BookieId,
     /// The ledgers that cannot be repaired before they are recovered.
     awaiting_recovery: Mutex<BTreeSet<LedgerId>>,
+    failed_targets: Mutex<FailedTargets>,
     /// Whether some of them were recovered since the last round of repairs.
     has_recovered: AtomicBool,
 }
@@ -68,6 +69,7 @@ pub async fn run(
         planner,
         bookie,
         awaiting_recovery: Mutex::default(),
+        failed_targets: Mutex::default(),
         has_recovered: AtomicBool::new(false),
     };
     tokio::join!(repairs.plan_all(), repairs.recover_abandoned(awaiting_end));
@@ -158,6 +160,7 @@ impl Repairs {
     async fn round(&self, watched: &Roles) -> Result<usize, Error> {
         let (roles, mut due) = self.find_due(watched).await?;
         let count = due.len();
+        self.failed_targets.lock().keep(&due);
         let mut failed: BTreeSet<_> = {
             let intents = self.planner.intents.borrow();
             let failed = intents.all.iter().filter(|(_, it)| it.value.failure().is_some());
@@ -238,7 +241,8 @@ impl Repairs {
             };
         }
         *is_open = known.value.must_be_recovered(&due.leaving);
-        let (intent, planned) = due.plan(&round.targets, &known.value, &before);
+        let failed = self.failed_targets.lock().on_intent(due.ledger, &before);
+        let (intent, planned) = due.plan(&round.targets, &known.value, &before, &failed);
         if intent.moves != before.moves {
             catalog.plan_moves(&known, version, &intent, &round.targets.roster).await?;
         }

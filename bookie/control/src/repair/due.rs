@@ -17,6 +17,10 @@ use crate::planner::plans::{self, Targets};
 #[derive(Default)]
 pub(crate) struct Outages(BTreeMap<BookieId, Instant>);
 
+/// The targets that have failed at each ledger. Its intent has only the last ones.
+#[derive(Default)]
+pub(crate) struct FailedTargets(BTreeMap<LedgerId, BTreeSet<BookieId>>);
+
 /// The bookies by what repairs do with them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Roles {
@@ -47,6 +51,26 @@ impl Outages {
             lost: lost.map(|(bookie, _)| *bookie).collect(),
             drained: roster.select(|entry| entry.is_drained).collect(),
         }
+    }
+}
+
+impl FailedTargets {
+    /// Notes the failures of an intent, and returns the targets to avoid.
+    pub(crate) fn on_intent(&mut self, ledger: LedgerId, intent: &Intent) -> BTreeSet<BookieId> {
+        let failed = intent.moves.iter().filter(|it| it.failure().is_some());
+        let mut failed: BTreeSet<_> = failed.map(|it| it.target).collect();
+        let earlier = self.0.remove(&ledger).unwrap_or_default();
+        // A target is chosen again only when all have failed. Each then gets another turn.
+        if failed.is_disjoint(&earlier) {
+            failed.extend(earlier);
+        }
+        self.0.extend((!failed.is_empty()).then(|| (ledger, failed.clone())));
+        failed
+    }
+
+    /// Forgets the ledgers that need no repair any more.
+    pub(crate) fn keep(&mut self, due: &[Due]) {
+        self.0 = due.iter().filter_map(|it| self.0.remove_entry(&it.ledger)).collect();
     }
 }
 
@@ -123,11 +147,10 @@ impl Due {
         targets: &Targets,
         ledger: &LedgerMetadata,
         before: &Intent,
+        failed: &BTreeSet<BookieId>,
     ) -> (Intent, Result<(), Error>) {
-        let failed = before.moves.iter().filter(|it| it.failure().is_some());
-        let failed: BTreeSet<_> = failed.map(|it| it.target).collect();
         // A ledger that has failed may fail again, and must not delay the others.
-        let urgency = if failed.is_empty() { self.urgency } else { 1 };
+        let urgency = if before.failure().is_none() { self.urgency } else { 1 };
         let kept = before.moves.iter().filter(|it| before.urgency > 0 && it.failure().is_none());
         let mut intent = Intent { moves: kept.cloned().collect(), urgency, rebalance_bytes: None };
         intent.prune(ledger);
@@ -136,9 +159,9 @@ impl Due {
         let mut rest = intent.clone();
         let after = rest.apply(ledger, |_| true);
         if !rest.moves.is_empty() {
-            return self.plan(targets, ledger, &Intent::default());
+            return self.plan(targets, ledger, &Intent::default(), failed);
         }
-        let planned = plans::replace(targets, &after, &leaving, &failed);
+        let planned = plans::replace(targets, &after, &leaving, failed);
         let planned = planned.map(|moves| intent.moves.extend(moves));
         (intent, planned)
     }
