@@ -127,7 +127,10 @@ fn load(authority: &Path, certificate: &Path, role: Role) -> Result<(), Identity
         Some(role),
     )?;
     let key = certificate.with_extension("key");
-    let Ok(bytes) = read(&key) else { return Ok(()) };
+    if fs::File::open(&key).is_err() {
+        return Ok(());
+    }
+    let bytes = read(&key)?;
     chain.with_key(Part { path: &key, bytes: &bytes }).map(drop)
 }
 

@@ -33,6 +33,13 @@ fn assert_rejected(certs: &Certs, cause: &str) {
     assert!(warning.contains(cause), "{cause}: {warning}");
 }
 
+#[test]
+fn a_key_file_that_is_too_large_is_rejected() {
+    let certs = Certs::new("main");
+    fs::write(certs.dir.path().join("metastore.key"), vec![b'\n'; 8 << 20]).unwrap();
+    assert_rejected(&certs, "large");
+}
+
 #[tokio::test]
 async fn a_server_keeps_its_certificate_if_peers_would_reject_the_new_one() {
     use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
