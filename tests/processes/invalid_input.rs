@@ -134,7 +134,8 @@ fn files_from_windows_work_and_a_skipped_certificate_is_reported() {
 fn control_characters_in_names_are_escaped() {
     let cluster = Cluster::start(0);
     let grant = ["access", "grant", "shop", "a\x1b[2J\u{202e}", "--namespace", "--read"];
-    for args in [&grant[..], &["access", "list"], &["log", "show", "a\u{202e}"]] {
+    let unknown = ["log", "a\u{202e}"];
+    for args in [&grant[..], &["access", "list"], &["log", "show", "a\u{202e}"], &unknown] {
         let outcome = cluster.cli.run(args);
         let printed = String::from_utf8_lossy(&outcome.stdout) + outcome.stderr.as_str();
         assert!(

@@ -61,7 +61,19 @@ fn main() -> ExitCode {
     if let Err(error) = std::env::args_os().try_for_each(|it| check_no_key("an argument", it)) {
         return fail(&CommandError::Usage(error.to_string()));
     }
-    let arguments = Arguments::parse();
+    let is_unsafe = |it: &str| output::escaped(it) != it;
+    let arguments = match Arguments::try_parse() {
+        Ok(arguments) => arguments,
+        // The parser quotes an argument as it is.
+        Err(error)
+            if error.use_stderr()
+                && std::env::args_os().any(|it| is_unsafe(&it.to_string_lossy())) =>
+        {
+            output::note(error.to_string().trim_end());
+            return ExitCode::from(2);
+        }
+        Err(error) => error.exit(),
+    };
     let levels = if arguments.starts_servers() { SERVER_LEVELS } else { COMMAND_LEVELS };
     log_to_stderr(levels, &arguments);
     let mut runtime = Builder::new_multi_thread();

@@ -52,7 +52,7 @@ pub(super) async fn accept(
         note(format_args!("the entries of ledger {id} that will count as lost:{lost}"));
         match yes {
             true => reader = client.accept_losses(&remains).await?,
-            false => note("warning: nothing was changed: add --yes to accept this"),
+            false => note("warning: these entries were not given up: add --yes to accept this"),
         }
     }
     warn_of_awaited(id, &remains);
