@@ -17,6 +17,7 @@ use inkfast_metastore::state::LEAP;
 use inkfast_protocol::rebuild::{Closing, set_length};
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata};
 use inkfast_wire::Endpoint;
+use tokio::sync::Semaphore;
 
 use outline::Addresses;
 use plan::{Holdings, Inventory, Witness};
@@ -38,6 +39,8 @@ mod undo;
 
 /// How many ledgers are relocated or closed at once.
 const LEDGERS_MAX: usize = 128;
+/// How many entries the relocations list at once, unless a single ledger has more. Each takes 8 bytes.
+const LISTED_MAX: u32 = 16 << 20;
 
 /// What to restore from.
 #[derive(Debug, Default)]
@@ -124,9 +127,10 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
     sources.check(is_dry_run)?;
     let seen = sources.responding.values().map(Source::highest_number);
     let mut first_number = above(first_number, seen.fold(snapshot.revision, u64::max))?;
+    let set_aside = sources.set_aside(&snapshot).await?;
+    undo::readmit(&mut snapshot, &set_aside, sources.responding.keys().copied());
     sources.responding.retain(|id, _| !snapshot.is_decommissioned(*id));
     sources.responding.values_mut().for_each(|source| source.compare(&snapshot));
-    let set_aside = sources.set_aside(&snapshot).await?;
     let is_anyone_unsure =
         !sources.failures.is_empty() || !sources.responding.values().all(Source::is_complete);
     // A restore that is refused should fence no writer.
@@ -143,10 +147,13 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
         }
         is_trial = false;
     };
-    let relocations = plan.relocations().iter().map(|it| sources.relocate(it, &plan).boxed());
+    let memory = Semaphore::new(LISTED_MAX as usize);
+    let relocations =
+        plan.relocations().iter().map(|it| sources.relocate(it, &plan, &memory).boxed());
     run_all(relocations.collect()).await?.into_iter().for_each(|it| plan.set_relocated(it));
     let closings = plan.closings().map(|(id, it)| sources.close(id, it, plan.holdings(id)).boxed());
     run_all(closings.collect()).await?.into_iter().for_each(|it| plan.set_closed(it));
+    plan.readmit_named(&set_aside);
     plan.check_segments()?;
     if !is_dry_run && (accepts_loss || !plan.report().risks_loss()) {
         plan.permit_writing(first_number);
@@ -348,9 +355,17 @@ impl Sources<'_> {
         Ok(inventory)
     }
 
-    async fn relocate(&self, ledger: &Relocation, plan: &Plan) -> Result<LedgerMetadata, Error> {
-        let id = ledger.ledger();
-        Ok(ledger.relocate(&self.stored(id, EntryId::FIRST, plan.holdings(id)).await?))
+    async fn relocate(
+        &self,
+        ledger: &Relocation,
+        plan: &Plan,
+        memory: &Semaphore,
+    ) -> Result<LedgerMetadata, Error> {
+        let holdings = plan.holdings(ledger.ledger());
+        let listed = holdings.values().filter_map(|it| it.last).fold(0, u64::saturating_add);
+        let listed = u32::try_from(listed).map_or(LISTED_MAX, |it| it.min(LISTED_MAX));
+        let _reserved = memory.acquire_many(listed).await;
+        Ok(ledger.relocate(&self.stored(ledger.ledger(), EntryId::FIRST, holdings).await?))
     }
 
     async fn close(

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use inkfast::{Error, LedgerMetadata, Log, LogOptions, Replication};
 use inkfast_catalog::CatalogError;
+use inkfast_catalog::mirror::Snapshot;
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_control::planner::Planner;
 use inkfast_control::restore::{Plan, Prepared, Request, prepare};
@@ -117,29 +118,16 @@ fn bookies_that_have_stored_nothing_leave_no_gap() {
 #[test]
 fn an_undo_finds_the_replicas_of_a_striped_ledger() {
     simulate("regressions::restores::an_undo_finds_the_replicas_of_a_striped_ledger", || {
-        let records = ["one", "two", "three", "four"];
+        let records = &["one", "two", "three", "four"];
         let (mut scenario, client, ids) = placement::start(&[(None, None); 3]);
-        let segment = call(&mut scenario, client, async move |log| {
-            let striped = Replication::new(2, 1, 1).unwrap();
-            let log = log.with_options(LogOptions::default().with_replication(striped));
-            let writer = log.take_over().await.unwrap();
-            for record in records {
-                writer.append(record).await.unwrap().await.unwrap();
-            }
-            writer.close().await.unwrap();
-            log.segments().await.unwrap().remove(0).metadata.unwrap()
-        });
-        let config = scenario.cluster.configs(client).admin;
-        let backup = scenario.as_admin(client, async move |admin| {
-            let backup = back_up(&connect(&config, config.metastore.clone())).await.unwrap();
-            // The mirrors become newer than the backup.
+        let segment = write_with(&mut scenario, client, [2, 1, 1], records);
+        let backup = take_backup(&mut scenario, client);
+        // The mirrors become newer than the backup.
+        scenario.as_admin(client, async |admin| {
             admin.catalog().set_repair_settings(&RepairSettings::default()).await.unwrap();
-            backup
         });
         scenario.run_for(1);
-        let (cluster, first, _) = lose_metastore_and_survey(&mut scenario);
-        scenario.cluster.restore_backup(cluster, first, &backup);
-        scenario.run_for(STEP_SECONDS);
+        restore_backup(&mut scenario, &backup);
         let [one, other] = segment.fragments[0].ensemble[..] else { unreachable!() };
         let spare = ids.into_values().find(|it| ![one, other].contains(it)).unwrap();
         for step in [(one, spare), (other, one), (spare, other)] {
@@ -149,8 +137,88 @@ fn an_undo_finds_the_replicas_of_a_striped_ledger() {
             scenario.run_for(STEP_SECONDS);
         }
         restore(&mut scenario);
-        assert_eq!(call(&mut scenario, client, read).unwrap(), records);
+        assert_eq!(call(&mut scenario, client, read).unwrap(), *records);
     });
+}
+
+#[test]
+fn an_undo_readmits_a_running_bookie() {
+    simulate("regressions::restores::an_undo_readmits_a_running_bookie", || {
+        undo_a_decommission(true)
+    });
+}
+
+#[test]
+fn an_undo_readmits_a_bookie_that_is_down() {
+    simulate("regressions::restores::an_undo_readmits_a_bookie_that_is_down", || {
+        undo_a_decommission(false)
+    });
+}
+
+/// Decommissions the only bookie of a log that a restored backup lacks, and undoes the restore.
+fn undo_a_decommission(is_running: bool) {
+    let (mut scenario, client, ids) = placement::start(&[(None, None); 2]);
+    let backup = take_backup(&mut scenario, client);
+    let segment = write_with(&mut scenario, client, [1, 1, 1], &["one"]);
+    let [holder] = scenario.ensemble(client, segment.ledger);
+    scenario.run_for(1);
+    restore_backup(&mut scenario, &backup);
+    scenario.cluster.stop(holder);
+    scenario.cluster.mask(holder);
+    scenario.run_for(STEP_SECONDS);
+    let bookie = ids[&holder];
+    scenario.as_admin(client, async move |admin| {
+        admin.catalog().remove_bookie(bookie).await.unwrap();
+    });
+    scenario.run_for(1);
+    scenario.cluster.destroy_metastore();
+    if is_running {
+        scenario.cluster.unmask(holder);
+    }
+    scenario.run_for(STEP_SECONDS);
+    let bookies = ids.keys().map(|it| scenario.cluster.address(*it)).collect();
+    let request = Request { bookies, accepts_loss: !is_running, ..Request::default() };
+    let (cluster, found) = survey_with(&mut scenario, request).unwrap();
+    scenario.cluster.restore_metastore(cluster, found.first_number, found.plan);
+    if !is_running {
+        scenario.cluster.unmask(holder);
+    }
+    scenario.run_for(STEP_SECONDS);
+    let first = call(&mut scenario, client, async |log| log.read(0..1).try_next().await);
+    assert_eq!(first.unwrap().unwrap().bytes, "one");
+}
+
+/// Writes a segment with this ensemble, write quorum and ack quorum, and returns it.
+fn write_with(
+    scenario: &mut Scenario,
+    client: usize,
+    [ensemble, write, ack]: [usize; 3],
+    records: &'static [&'static str],
+) -> LedgerMetadata {
+    call(scenario, client, async move |log| {
+        let replication = Replication::new(ensemble, write, ack).unwrap();
+        let log = log.with_options(LogOptions::default().with_replication(replication));
+        let writer = log.take_over().await.unwrap();
+        for record in records {
+            writer.append(*record).await.unwrap().await.unwrap();
+        }
+        writer.close().await.unwrap();
+        log.segments().await.unwrap().pop().unwrap().metadata.unwrap()
+    })
+}
+
+fn take_backup(scenario: &mut Scenario, client: usize) -> Snapshot {
+    let config = scenario.cluster.configs(client).admin;
+    scenario.finish(scenario.begin(client, async move {
+        back_up(&connect(&config, config.metastore.clone())).await.unwrap()
+    }))
+}
+
+/// Destroys the metastore, and restores a backup alone.
+fn restore_backup(scenario: &mut Scenario, backup: &Snapshot) {
+    let (cluster, first, _) = lose_metastore_and_survey(scenario);
+    scenario.cluster.restore_backup(cluster, first, backup);
+    scenario.run_for(STEP_SECONDS);
 }
 
 /// Restores the metastore without the only bookie that knows the log's second segment. Returns a client, and that

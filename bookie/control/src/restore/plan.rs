@@ -21,7 +21,7 @@ use super::doubt::Doubt;
 use super::fate::{self, Evidence, Fate};
 use super::relocation::Relocation;
 use super::report::{InForce, Report};
-use super::undo::{changed_acls, restored_from_backup, undo};
+use super::undo::{changed_acls, readmit, restored_from_backup, undo};
 
 mod check;
 mod histories;
@@ -186,6 +186,12 @@ impl Plan {
         self.inventory.ledgers.get(&ledger).unwrap_or(&NONE)
     }
 
+    /// Lets the bookies return that were decommissioned since an undone restore, and that a ledger names.
+    pub(super) fn readmit_named(&mut self, set_aside: &[Snapshot]) {
+        let named: BTreeSet<_> = self.ledgers.values().flat_map(LedgerMetadata::bookies).collect();
+        readmit(&mut self.snapshot, set_aside, named);
+    }
+
     /// Records the outcome of a closing.
     pub(super) fn set_closed(&mut self, mut closed: LedgerMetadata) {
         if self.report.uncertain_ledgers.contains(&closed.ledger) {
@@ -260,7 +266,11 @@ impl Plan {
         let versions = mirrors.iter().filter_map(|it| it.keys.get(&key.to_string()));
         let versions = versions.filter_map(|it| LedgerMetadata::decode(it).ok()).collect();
         let last = holdings.values().filter_map(|it| it.last).max().map(EntryId::new);
-        let end = match metadata.entry_count() {
+        let count = match self.ends.get(&metadata.ledger) {
+            Some(End::Exactly(count)) => Some(*count),
+            _ => None,
+        };
+        let end = match metadata.entry_count().or(count) {
             Some(count) => EntryId::new(count),
             None if self.inventory.can_close => EntryId::after(last),
             // A recovery has to fence the last ensemble.

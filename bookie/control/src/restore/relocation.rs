@@ -105,30 +105,38 @@ impl Relocation {
         let bookies = Vec::from_iter(bookies);
         let replicas = |it| count_by_place(replication, within(it).iter().map(|it| it.get()));
         let replicas: Vec<_> = bookies.iter().copied().map(replicas).collect();
-        let due = count_by_place(replication, range.start.get()..range.end.get());
+        let due = due_by_place(replication, &range);
         let claims = Vec::from_iter(self.versions.iter().map(|it| it.fragment_of(range.start)));
+        // A bookie also has some entries of the places beside its own.
+        let is_held = |place: usize| {
+            let counts = &replicas[bookies.partition_point(|it| **it < known[place])];
+            counts[place] > 0 && counts.iter().max() == Some(&counts[place])
+        };
         let weights = Matrix::from_fn(known.len(), bookies.len(), |(place, index)| {
             let bookie = bookies[index];
             let is_known = known[place] == *bookie;
             let is_claimed = claims.iter().any(|it| it.ensemble[place] == *bookie);
-            // In half entries: an unsure bookie yields its place only to one that has every entry of it. Where only
-            // another version names it, it precedes the bookies that have none.
+            // In thirds of an entry: an unsure bookie yields its place only to one that has every entry of it. So does
+            // one that another version names, unless the known bookie still holds the place.
             let presumed = match self.unsure.contains(bookie) {
-                true if is_known => 2 * due[place] - 1,
-                true if is_claimed && due[place] > 0 => 1,
+                true if is_known => 3 * due[place] - 1,
+                true if is_claimed && !is_held(place) => 3 * due[place] - 2,
                 _ => 0,
             };
-            (presumed.max(2 * replicas[index][place]) << TIE_BITS) + i64::from(is_known)
+            (presumed.max(3 * replicas[index][place]) << TIE_BITS) + i64::from(is_known)
         });
         let found = Vec::from_iter(kuhn_munkres(&weights).1.into_iter().map(|it| *bookies[it]));
         let readable = |ensemble: &[BookieId]| {
-            let has = |place: usize, entry| {
-                within(&ensemble[place]).binary_search(&EntryId::new(entry)).is_ok()
+            let serves = |place: usize, entry: &EntryId| {
+                let has_it = |at: &usize| within(&ensemble[*at]).binary_search(entry).is_ok();
+                replication.write_set(entry.get()).find(has_it) == Some(place)
             };
-            let entries = range.start.get()..range.end.get();
-            entries.filter(|it| replication.write_set(*it).any(|place| has(place, *it))).count()
+            let served = |place: usize| {
+                within(&ensemble[place]).iter().filter(|it| serves(place, it)).count()
+            };
+            (0..ensemble.len()).map(served).sum::<usize>()
         };
-        if readable(&found) >= readable(known) { found } else { known.to_vec() }
+        if found == known || readable(&found) >= readable(known) { found } else { known.to_vec() }
     }
 }
 
@@ -140,4 +148,14 @@ fn count_by_place(replication: Replication, entries: impl Iterator<Item = u64>) 
     let mut counts = vec![0; replication.ensemble()];
     entries.flat_map(|entry| replication.write_set(entry)).for_each(|place| counts[place] += 1);
     counts
+}
+
+/// Returns how many entries of a range are due at each place. A writer can declare any number of entries.
+fn due_by_place(replication: Replication, range: &Range<EntryId>) -> Vec<i64> {
+    let (first, size) = (range.start.get(), replication.ensemble() as u64);
+    let count = range.end.get() - first;
+    let rounds = i64::from(u32::try_from(count / size).unwrap_or(u32::MAX));
+    let in_round = count_by_place(replication, 0..size);
+    let rest = count_by_place(replication, first..first + count % size);
+    in_round.iter().zip(rest).map(|(in_round, rest)| in_round * rounds + rest).collect()
 }

@@ -6,7 +6,7 @@ use inkfast_catalog::access::ClientAccess;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_catalog::{Key, Kind};
 use inkfast_protocol::log::LogMetadata;
-use inkfast_protocol::{LedgerId, LedgerMetadata};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 use prost::Message;
 
 use super::InForce;
@@ -60,6 +60,19 @@ pub(super) fn undo(
         }
     }
     undone
+}
+
+/// Takes back the decommission of each of these bookies, if it was decided since the oldest of the `earlier` mirrors.
+/// A metastore that was restored from a backup alone does not know all ledgers of a bookie.
+pub(super) fn readmit(
+    snapshot: &mut Snapshot,
+    earlier: &[Snapshot],
+    bookies: impl IntoIterator<Item = BookieId>,
+) {
+    let Some(oldest) = earlier.last() else { return };
+    for bookie in bookies.into_iter().filter(|it| !oldest.is_decommissioned(*it)) {
+        snapshot.keys.remove(&Key::Decommissioned(bookie).to_string());
+    }
 }
 
 /// Returns the logs that were restored from a backup alone, and not taken over since.

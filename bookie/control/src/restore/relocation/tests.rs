@@ -107,6 +107,22 @@ fn a_target_that_is_down_replaces_only_an_empty_source() {
 }
 
 #[test]
+fn targets_that_are_down_do_not_yield_to_their_neighbours() {
+    let (known, moved) = (ledger(2, &[(0, &[1, 2, 3, 4])]), ledger(2, &[(0, &[5, 6, 7, 8])]));
+    let listed = |(it, _): &(BookieId, EntryId)| ![1, 2, 5, 6].map(bookie).contains(it);
+    let stored = stored(replicas(&known).chain(replicas(&moved)).filter(listed));
+    assert_eq!(relocate(&known, &moved, &[5, 6], &stored), ledger(2, &[(0, &[5, 6, 3, 4])]));
+}
+
+#[test]
+fn entries_that_are_only_declared_take_no_time() {
+    let (known, moved) = (ledger(1, &[(0, &[1, 2])]), ledger(1, &[(0, &[3, 2])]));
+    let (versions, unsure) = (Vec::new(), [bookie(2)].into());
+    let relocation = Relocation { metadata: known, versions, end: EntryId::MAX, unsure };
+    assert_eq!(relocation.relocate(&stored(replicas(&moved))), moved);
+}
+
+#[test]
 fn more_replicas_do_not_make_up_for_the_only_one_of_an_entry() {
     let known = ledger(2, &[(0, &[1, 2])]);
     let held = [(1, 0..1), (2, 1..COUNT), (3, 1..COUNT)];
