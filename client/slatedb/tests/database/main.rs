@@ -187,10 +187,14 @@ async fn the_newest_instance_opens_although_an_older_one_takes_the_log_from_it()
         _ = &mut newest => panic!("the instance has opened without a quorum"),
         begun = timeout(TIMEOUT, begun) => begun??,
     }
-    // Nothing polls it now, so the log is taken over while it does that itself.
+    // Its takeover completes by itself. Nothing polls the instance now, so it loses the log before it has used it.
     for bookie in [0, 1] {
         setup.cluster.resume_bookie(bookie);
     }
+    let mut leaders = log.leaders();
+    while timeout(TIMEOUT, leaders.next()).await?.expect("leaders never end")?.epoch
+        == Some(ledger.get())
+    {}
     let _older = timeout(TIMEOUT, log.take_over()).await??;
 
     let newest = timeout(TIMEOUT, newest).await??;
