@@ -117,6 +117,7 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
     outlines.push(Outline::of(&snapshot));
     let given = outlines.len();
     let mirror = sources.find_catalog(&mut snapshot, &mut outlines).await?;
+    let set_aside = sources.find_set_aside(&mut snapshot).await?;
     let history = snapshot.history();
     let is_foreign = |outline: &&Outline| !history.includes(outline.mark);
     let has_foreign_source = outlines[..given].iter().any(|it| is_foreign(&it));
@@ -127,8 +128,6 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
     sources.check(is_dry_run)?;
     let seen = sources.responding.values().map(Source::highest_number);
     let mut first_number = above(first_number, seen.fold(snapshot.revision, u64::max))?;
-    let set_aside = sources.set_aside(&snapshot).await?;
-    undo::readmit(&mut snapshot, &set_aside, sources.responding.keys().copied());
     sources.responding.retain(|id, _| !snapshot.is_decommissioned(*id));
     sources.responding.values_mut().for_each(|source| source.compare(&snapshot));
     let is_anyone_unsure =
@@ -153,7 +152,6 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
     run_all(relocations.collect()).await?.into_iter().for_each(|it| plan.set_relocated(it));
     let closings = plan.closings().map(|(id, it)| sources.close(id, it, plan.holdings(id)).boxed());
     run_all(closings.collect()).await?.into_iter().for_each(|it| plan.set_closed(it));
-    plan.readmit_named(&set_aside);
     plan.check_segments()?;
     if !is_dry_run && (accepts_loss || !plan.report().risks_loss()) {
         plan.permit_writing(first_number);
@@ -262,6 +260,20 @@ impl Sources<'_> {
             }
         }
         Ok(mirror)
+    }
+
+    /// Returns the mirrors that were [set aside](Self::set_aside), and adds their bookies to the snapshot.
+    async fn find_set_aside(&mut self, snapshot: &mut Snapshot) -> Result<Vec<Snapshot>, Error> {
+        loop {
+            let mirrors = self.set_aside(snapshot).await?;
+            let returned = mirrors.iter().filter(|it| undo::readmit(snapshot, it)).count();
+            // A bookie that returns may have a newer mirror.
+            if returned == 0
+                || !self.add_named(&[Outline::of(snapshot)], &mut Addresses::new()).await
+            {
+                return Ok(mirrors);
+            }
+        }
     }
 
     /// Reads the newest mirror from before each restore that has not asked the bookies. Returns the last one first.

@@ -176,9 +176,10 @@ fn undo_a_decommission(is_running: bool) {
         scenario.cluster.unmask(holder);
     }
     scenario.run_for(STEP_SECONDS);
-    let bookies = ids.keys().map(|it| scenario.cluster.address(*it)).collect();
+    let bookies = vec![scenario.cluster.address(3 - holder)];
     let request = Request { bookies, accepts_loss: !is_running, ..Request::default() };
     let (cluster, found) = survey_with(&mut scenario, request).unwrap();
+    assert_eq!(found.plan.report().risks_loss(), !is_running);
     scenario.cluster.restore_metastore(cluster, found.first_number, found.plan);
     if !is_running {
         scenario.cluster.unmask(holder);

@@ -21,7 +21,7 @@ use super::doubt::Doubt;
 use super::fate::{self, Evidence, Fate};
 use super::relocation::Relocation;
 use super::report::{InForce, Report};
-use super::undo::{changed_acls, readmit, restored_from_backup, undo};
+use super::undo::{changed_acls, restored_from_backup, undo};
 
 mod check;
 mod histories;
@@ -184,12 +184,6 @@ impl Plan {
     pub(super) fn holdings(&self, ledger: LedgerId) -> &Holdings {
         static NONE: Holdings = BTreeMap::new();
         self.inventory.ledgers.get(&ledger).unwrap_or(&NONE)
-    }
-
-    /// Lets the bookies return that were decommissioned since an undone restore, and that a ledger names.
-    pub(super) fn readmit_named(&mut self, set_aside: &[Snapshot]) {
-        let named: BTreeSet<_> = self.ledgers.values().flat_map(LedgerMetadata::bookies).collect();
-        readmit(&mut self.snapshot, set_aside, named);
     }
 
     /// Records the outcome of a closing.

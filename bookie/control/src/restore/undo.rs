@@ -6,7 +6,7 @@ use inkfast_catalog::access::ClientAccess;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_catalog::{Key, Kind};
 use inkfast_protocol::log::LogMetadata;
-use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
+use inkfast_protocol::{LedgerId, LedgerMetadata};
 use prost::Message;
 
 use super::InForce;
@@ -62,17 +62,21 @@ pub(super) fn undo(
     undone
 }
 
-/// Takes back the decommission of each of these bookies, if it was decided since the oldest of the `earlier` mirrors.
-/// A metastore that was restored from a backup alone does not know all ledgers of a bookie.
-pub(super) fn readmit(
-    snapshot: &mut Snapshot,
-    earlier: &[Snapshot],
-    bookies: impl IntoIterator<Item = BookieId>,
-) {
-    let Some(oldest) = earlier.last() else { return };
-    for bookie in bookies.into_iter().filter(|it| !oldest.is_decommissioned(*it)) {
-        snapshot.keys.remove(&Key::Decommissioned(bookie).to_string());
+/// Gives a snapshot the bookies of an earlier mirror, which may have ledgers that the restored backup did not know.
+/// Those that were decommissioned since return, and those that were registered count as such. Returns whether one has
+/// returned.
+pub(super) fn readmit(snapshot: &mut Snapshot, earlier: &Snapshot) -> bool {
+    let both = snapshot.registered.as_ref().zip(earlier.registered.as_ref());
+    snapshot.registered = both.map(|(now, before)| now | before);
+    let known = earlier.of_kind(Kind::Cookie).filter_map(|(key, _)| key.bookie());
+    let returning: Vec<_> = known.filter(|it| snapshot.is_decommissioned(*it)).collect();
+    for bookie in &returning {
+        snapshot.keys.remove(&Key::Decommissioned(*bookie).to_string());
+        for key in [Key::Cookie(*bookie), Key::LastRegistration(*bookie)].map(String::from) {
+            snapshot.keys.extend(earlier.keys.get(&key).map(|value| (key, value.clone())));
+        }
     }
+    !returning.is_empty()
 }
 
 /// Returns the logs that were restored from a backup alone, and not taken over since.

@@ -7,6 +7,7 @@ use inkfast_protocol::{Fragment, Replication};
 use uuid::Uuid;
 
 use super::*;
+use crate::restore::undo::readmit;
 use crate::test_support::open_ledger;
 
 /// The bookie of all test ledgers, and another one.
@@ -326,4 +327,14 @@ fn an_undo_keeps_the_moves_since_the_restore_and_those_before_it() {
         let plan = plan_with(on(OTHER), &[on(source)], holdings);
         assert_eq!(ensembles(&plan, segment(5).ledger), [[expected]]);
     }
+}
+
+#[test]
+fn a_bookie_that_has_stopped_since_an_undone_restore_is_missing() {
+    let stopped = BookieId(Uuid::from_u128(3));
+    let mut now = Snapshot { registered: Some(BTreeSet::new()), ..mirror(None) };
+    now.keys.insert(Key::Cookie(stopped).into(), Cookie::default().encode_to_vec().into());
+    let earlier = Snapshot { registered: Some([stopped].into()), ..now.clone() };
+    assert!(!readmit(&mut now, &earlier));
+    assert_eq!(plan(now, Vec::new()).report.unsure_count, 1);
 }
