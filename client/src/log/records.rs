@@ -260,7 +260,19 @@ impl Scan {
     async fn read_log(&mut self) -> Result<Arc<VersionedLog>, Error> {
         let Log { client, name, .. } = &self.chain.log;
         check_name(name).map_err(Error::Invalid)?;
-        let (found, _) = client.catalog().log_at(name).await?;
+        let known = self.chain.cached().map(|log| log.version);
+        let deleted = self.deleted.take();
+        let (found, revision) = client.catalog().log_at(name).await?;
+        // Such a metastore lacks ledgers that its recovery brings back, so their records are not lost.
+        if Some(found.as_ref().map_or_else(|| MetadataVersion(revision.get()), |log| log.version))
+            < known
+        {
+            let why = format!(
+                "it has an older state of log {name} than before: if it was rolled back, run `inkfast metastore recover`"
+            );
+            return Err(inkfast_metastore::Error::Unavailable { why }.into());
+        }
+        self.deleted = deleted;
         Ok(Arc::clone(self.log.insert(self.chain.note_log(found)?)))
     }
 

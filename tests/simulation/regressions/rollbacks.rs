@@ -45,6 +45,29 @@ fn assert_recoverable(scenario: &mut Scenario, client: usize) {
     assert_eq!(call(scenario, client, read).unwrap(), ["one", "two", "three"]);
 }
 
+#[test]
+fn a_reader_takes_a_missing_segment_for_no_loss() {
+    simulate("regressions::rollbacks::a_reader_takes_a_missing_segment_for_no_loss", || {
+        let (mut scenario, [client]) = Scenario::start(3);
+        let copies = write_past_a_copy(&mut scenario, client);
+        let mut records = call(&mut scenario, client, async |log| {
+            let mut records = log.read(0..);
+            assert_eq!(records.next().await.unwrap().unwrap().bytes, "one");
+            records
+        });
+        scenario.cluster.roll_back_metastore(copies);
+        scenario.run_for(STEP_SECONDS);
+        let mut records = call(&mut scenario, client, move |_| async move {
+            let error = records.next().await.unwrap().unwrap_err();
+            assert!(error.is_retryable(), "{error}");
+            records
+        });
+        restore(&mut scenario);
+        let next = call(&mut scenario, client, move |_| async move { records.next().await });
+        assert_eq!(next.unwrap().unwrap().bytes, "two");
+    });
+}
+
 /// The bookies have not noticed the rollback yet, and the new ledger has an id that they do not know.
 #[test]
 fn no_position_is_confirmed_twice() {
