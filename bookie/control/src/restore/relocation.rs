@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use inkfast_protocol::messages::Holding;
 use inkfast_protocol::rebuild::has_any;
 use inkfast_protocol::{BookieId, EntryId, Fragment, LedgerId, LedgerMetadata, Replication};
 use pathfinding::prelude::{Matrix, kuhn_munkres};
-
-use super::plan::Holdings;
 
 #[cfg(test)]
 mod tests;
@@ -34,7 +33,7 @@ impl Relocation {
         metadata: &LedgerMetadata,
         mut versions: Vec<LedgerMetadata>,
         end: EntryId,
-        holdings: &Holdings,
+        holdings: &BTreeMap<BookieId, Holding>,
         is_sure: impl Fn(BookieId) -> bool,
     ) -> Option<Self> {
         versions.retain(|it| {
