@@ -236,6 +236,11 @@ impl Scan {
                 return Err(Error::Lost { log: name.to_string(), from, to });
             }
             (Ok(Readable::Nothing), _) => return Ok(Opened::End),
+            // A metastore that was rolled back may have given the id to another ledger.
+            (Ok(Readable::Ended(_)), Some(_)) if !is_new => {
+                self.chain.forget_ledger(segment.ledger);
+                self.log = None;
+            }
             (Ok(Readable::Ended(from)), Some(next)) => {
                 return Err(Error::Lost { log: name.to_string(), from, to: next.first });
             }
@@ -263,16 +268,16 @@ impl Scan {
         let known = self.chain.cached().map(|log| log.version);
         let deleted = self.deleted.take();
         let (found, revision) = client.catalog().log_at(name).await?;
-        // Such a metastore lacks ledgers that its recovery brings back, so their records are not lost.
-        if Some(found.as_ref().map_or_else(|| MetadataVersion(revision.get()), |log| log.version))
-            < known
-        {
+        let version =
+            found.as_ref().map_or_else(|| MetadataVersion(revision.get()), |it| it.version);
+        // A rolled-back metastore lacks ledgers that its recovery brings back, so their records are not lost.
+        if Some(version) < known {
             let why = format!(
                 "it has an older state of log {name} than before: if it was rolled back, run `inkfast metastore recover`"
             );
             return Err(inkfast_metastore::Error::Unavailable { why }.into());
         }
-        self.deleted = deleted;
+        self.deleted = deleted.filter(|_| Some(version) == known);
         Ok(Arc::clone(self.log.insert(self.chain.note_log(found)?)))
     }
 
@@ -283,7 +288,9 @@ impl Scan {
         loop {
             let found = client.while_permitted(name, versions.next().err_into()).await?;
             if found.as_ref().is_none_or(|found| found.version != known) {
-                self.log = Some(self.chain.note_log(found)?);
+                // Only a read tells a deletion from a rollback.
+                let newer = found.filter(|found| found.version > known);
+                self.log = newer.map(|it| self.chain.note_log(Some(it))).transpose()?;
                 return Ok(());
             }
         }

@@ -6,7 +6,7 @@ use inkfast_catalog::access::ClientAccess;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_catalog::{Key, Kind};
 use inkfast_protocol::log::LogMetadata;
-use inkfast_protocol::{LedgerId, LedgerMetadata};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 use prost::Message;
 
 use super::InForce;
@@ -63,13 +63,17 @@ pub(super) fn undo(
 }
 
 /// Gives a snapshot the bookies of an earlier mirror, which may have ledgers that the restored backup did not know.
-/// Those that were decommissioned since return, and those that were registered count as such. Returns whether one has
-/// returned.
+/// Those that the backup lacks or that were decommissioned since return, and those that were registered count as such.
+/// Returns whether one has returned.
 pub(super) fn readmit(snapshot: &mut Snapshot, earlier: &Snapshot) -> bool {
     let both = snapshot.registered.as_ref().zip(earlier.registered.as_ref());
     snapshot.registered = both.map(|(now, before)| now | before);
     let known = earlier.of_kind(Kind::Cookie).filter_map(|(key, _)| key.bookie());
-    let returning: Vec<_> = known.filter(|it| snapshot.is_decommissioned(*it)).collect();
+    let is_unknown = |it: BookieId| {
+        snapshot.is_decommissioned(it) || !snapshot.keys.contains_key(&Key::Cookie(it).to_string())
+    };
+    let returning: Vec<_> =
+        known.filter(|it| !earlier.is_decommissioned(*it) && is_unknown(*it)).collect();
     for bookie in &returning {
         snapshot.keys.remove(&Key::Decommissioned(*bookie).to_string());
         for key in [Key::Cookie(*bookie), Key::LastRegistration(*bookie)].map(String::from) {

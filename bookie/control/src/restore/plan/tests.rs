@@ -338,3 +338,17 @@ fn a_bookie_that_has_stopped_since_an_undone_restore_is_missing() {
     assert!(!readmit(&mut now, &earlier));
     assert_eq!(plan(now, Vec::new()).report.unsure_count, 1);
 }
+
+#[test]
+fn an_undo_brings_back_a_bookie_that_the_backup_lacks_unless_it_was_given_up() {
+    let joined = BookieId(Uuid::from_u128(3));
+    for is_given_up in [false, true] {
+        let (mut now, mut earlier) = (mirror(None), mirror(None));
+        earlier.keys.insert(Key::Cookie(joined).into(), Cookie::default().encode_to_vec().into());
+        for mirror in [&mut now, &mut earlier].into_iter().filter(|_| is_given_up) {
+            mirror.keys.insert(Key::Decommissioned(joined).into(), Vec::new().into());
+        }
+        assert_eq!(readmit(&mut now, &earlier), !is_given_up);
+        assert_eq!(plan(now, Vec::new()).report.unsure_count, usize::from(!is_given_up));
+    }
+}
