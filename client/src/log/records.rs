@@ -144,8 +144,8 @@ impl Scan {
                 }
                 // It was trimmed, or the log was deleted.
                 Some(Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_))) => {
-                    self.chain.forget_ledger(segment.ledger);
-                    self.log = None;
+                    let ledger = segment.ledger;
+                    self.forget(ledger);
                 }
                 Some(Err(Error::EntriesLost { from, to, .. })) => {
                     let [from, to] = [from, to].map(|entry| segment.first + entry.get());
@@ -237,10 +237,7 @@ impl Scan {
             }
             (Ok(Readable::Nothing), _) => return Ok(Opened::End),
             // A metastore that was rolled back may have given the id to another ledger.
-            (Ok(Readable::Ended(_)), Some(_)) if !is_new => {
-                self.chain.forget_ledger(segment.ledger);
-                self.log = None;
-            }
+            (Ok(Readable::Ended(_)), Some(_)) if !is_new => self.forget(segment.ledger),
             (Ok(Readable::Ended(from)), Some(next)) => {
                 return Err(Error::Lost { log: name.to_string(), from, to: next.first });
             }
@@ -260,6 +257,12 @@ impl Scan {
             (Err(error), _) => return Err(error),
         }
         Ok(Opened::Nothing)
+    }
+
+    /// Makes the next attempt read the log and this ledger again.
+    fn forget(&mut self, ledger: LedgerId) {
+        self.chain.forget_ledger(ledger);
+        self.log = None;
     }
 
     async fn read_log(&mut self) -> Result<Arc<VersionedLog>, Error> {
