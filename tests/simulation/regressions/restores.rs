@@ -114,7 +114,8 @@ fn bookies_that_have_stored_nothing_leave_no_gap() {
     });
 }
 
-/// Two bookies swap their places after a restore from a backup alone, so that each still has entries of the ledger.
+/// Two bookies swap their places and get new disks after a restore from a backup alone, so that
+/// each still has entries of the ledger.
 #[test]
 fn an_undo_finds_the_replicas_of_a_striped_ledger() {
     simulate("regressions::restores::an_undo_finds_the_replicas_of_a_striped_ledger", || {
@@ -129,11 +130,17 @@ fn an_undo_finds_the_replicas_of_a_striped_ledger() {
         scenario.run_for(1);
         restore_backup(&mut scenario, &backup);
         let [one, other] = segment.fragments[0].ensemble[..] else { unreachable!() };
-        let spare = ids.into_values().find(|it| ![one, other].contains(it)).unwrap();
+        let spare = ids.values().copied().find(|it| ![one, other].contains(it)).unwrap();
         for step in [(one, spare), (other, one), (spare, other)] {
             scenario.as_admin(client, async move |admin| {
                 Planner::new(&admin).transfer(segment.ledger, &[step].into()).await.unwrap();
             });
+            // A source keeps a replica from before a restore. The spare keeps its disk, and so the earlier mirror.
+            for (&machine, _) in ids.iter().filter(|(_, id)| **id == step.0 && **id != spare) {
+                scenario.cluster.kill(machine, None);
+                scenario.cluster.empty_disks(machine);
+                scenario.cluster.start(machine);
+            }
             scenario.run_for(STEP_SECONDS);
         }
         restore(&mut scenario);
