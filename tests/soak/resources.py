@@ -25,8 +25,6 @@ class Limit(NamedTuple):
 
 MEMORY, DESCRIPTORS = "MiB of memory", "descriptors"
 LIMITS = {MEMORY: Limit(ceiling=400, slack=32), DESCRIPTORS: Limit(ceiling=200, slack=4)}
-# A member's caches and recent changes take hours to fill at this load, so only growth beyond them is a leak.
-MEMBER_MEMORY_MIB = 192
 
 
 def measure(process: Process) -> dict[str, int]:
@@ -46,11 +44,10 @@ def disk_usage(directory: Path) -> int:
     return size
 
 
-def has_grown(samples: Sequence[int], slack: int, floor: int) -> bool:
+def has_grown(samples: Sequence[int], slack: int) -> bool:
     """Compares the lowest value of the last quarter with the highest of the second: the first is the warm-up."""
     quarter = len(samples) // 4
-    before = max([floor, *samples[quarter : 2 * quarter]])
-    return len(samples) >= TREND_SAMPLES and min(samples[-quarter:]) > before + slack
+    return len(samples) >= TREND_SAMPLES and min(samples[-quarter:]) > max(samples[quarter : 2 * quarter]) + slack
 
 
 class ResourceWatch:
@@ -85,9 +82,7 @@ class ResourceWatch:
         samples = self.samples[process, resource]
         samples.append(value)
         trend = samples[:: max(1, len(samples) // 10)]
-        is_member = any(member.process is process for member in self.cluster.members)
-        floor = MEMBER_MEMORY_MIB if is_member and resource == MEMORY else 0
-        require(not has_grown(samples, LIMITS[resource].slack, floor), f"{process.name} leaks: {trend} {resource}")
+        require(not has_grown(samples, LIMITS[resource].slack), f"{process.name} leaks: {trend} {resource}")
 
     def _disk_limit(self, daemon: Daemon) -> int:
         if daemon.kind == "metastore":
