@@ -102,7 +102,7 @@ impl Runner {
     }
 
     /// `repairs [after=SECONDS] [returned=BOOKIE] [failures=COUNT]`: what each running bookie repairs, in order, after
-    /// so many failed attempts. The watched roster does not know yet that a bookie has returned.
+    /// COUNT failed attempts. The watched roster does not know yet that a bookie has returned.
     fn repairs(&mut self, command: &Command) -> Vec<String> {
         self.now += Duration::from_secs(option(command, "after").unwrap_or(0));
         let watched = self.outages.on_roster(&self.cluster.bookies().roster(), self.now);

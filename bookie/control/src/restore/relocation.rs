@@ -64,7 +64,8 @@ impl Relocation {
     /// Returns the metadata with the ensembles that lead to the most replicas.
     pub(super) fn relocate(&self, stored: &Stored) -> LedgerMetadata {
         let Self { metadata, versions, end, .. } = self;
-        // Each fragment of another version has moved by itself. A new last one would make its predecessors confirmed.
+        // The fragments of another version were moved independently, so they split the known ones. The last fragment of
+        // an open ledger is not split, because all entries before a fragment count as confirmed.
         let fixed_end =
             metadata.entry_count().map_or_else(|| metadata.last_fragment().first, EntryId::new);
         let others = versions.iter().flat_map(|it| &it.fragments).filter(|it| it.first < fixed_end);

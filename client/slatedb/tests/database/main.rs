@@ -187,7 +187,7 @@ async fn the_newest_instance_opens_although_an_older_one_takes_the_log_from_it()
         _ = &mut newest => panic!("the instance has opened without a quorum"),
         begun = timeout(TIMEOUT, begun) => begun??,
     }
-    // Its takeover completes by itself. Nothing polls the instance now, so it loses the log before it has used it.
+    // Its takeover runs in a background task. Nothing polls the instance now, so it is fenced before it uses the log.
     for bookie in [0, 1] {
         setup.cluster.resume_bookie(bookie);
     }
