@@ -33,12 +33,14 @@ use crate::storage::state_store::StateStore;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long one request may take.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(1);
-/// How long the requests to a new member may take.
+/// How long the requests to a new member continue if none of them is fast enough.
 const MEASUREMENT_DEADLINE: Duration = Duration::from_secs(5);
 /// How long a new member may take to measure its distance to all others.
 const REPORT_DEADLINE: Duration = Duration::from_secs(10);
-/// How many requests are made if none of them is fast enough.
+/// How many requests must be slow for a warning, or fail to end a measurement.
 const REQUESTS: usize = 10;
+/// How many slow answers show that a new member is too far. A single one may have waited for a connection.
+const SLOW_ANSWERS_MIN: usize = 3;
 /// How often a measurement checks that this process runs.
 const STOPWATCH_STEP: Duration = Duration::from_millis(10);
 
@@ -154,22 +156,25 @@ impl FreeSpace {
 
 impl Network {
     /// Returns the round trip to a member, and the longest one that both members are set to. Returns
-    /// none if the member does not answer.
+    /// none if the member answers too seldom.
     async fn measure(&self, id: Uuid, address: &str) -> Option<(Duration, Duration)> {
         let deadline = Instant::now() + MEASUREMENT_DEADLINE;
-        let mut found = None;
-        for _ in 0..REQUESTS {
-            let asked = self.timed_report(id, address);
-            let Ok(answer) = timeout_at(deadline, asked).await else { break };
-            let Ok((report, round_trip)) = answer else { continue };
+        let (mut slow, mut failures) = (Vec::new(), 0);
+        while failures < REQUESTS
+            && let Ok(answer) = timeout_at(deadline, self.timed_report(id, address)).await
+        {
+            let Ok((report, round_trip)) = answer else {
+                failures += 1;
+                continue;
+            };
             let limit = self.timing.round_trip().min(report.round_trip_max());
-            let shortest = found.map_or(round_trip, |(before, _)| round_trip.min(before));
-            found = Some((shortest, limit));
-            if shortest <= limit {
-                break;
+            if round_trip <= limit {
+                return Some((round_trip, limit));
             }
+            slow.push((round_trip, limit));
         }
-        found
+        tracing::info!(member = %id, ?slow, failures, "no fast response of a member");
+        slow.iter().min().copied().filter(|_| slow.len() >= SLOW_ANSWERS_MIN)
     }
 
     /// Asks a member for its report, and returns the round trip too.

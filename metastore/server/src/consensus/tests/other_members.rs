@@ -87,6 +87,36 @@ fn distant_member_is_refused_without_the_setting() {
     });
 }
 
+#[test]
+fn member_that_is_slow_for_a_while_is_not_refused() {
+    block_on(async {
+        let network = LocalTransport::default();
+        let (storage, leader) = network.found(MemoryDisk::new(), Executor::Inline).await;
+        let joining = network.join(&storage).await;
+        network.state().round_trip = FAR;
+        let (checked, ()) = tokio::join!(leader.check_distance(joining, "busy:1"), async {
+            sleep(Duration::from_secs(4)).await;
+            network.state().round_trip = Duration::ZERO;
+        });
+        checked.unwrap();
+    });
+}
+
+#[test]
+fn one_slow_answer_among_failures_shows_no_distance() {
+    block_on(async {
+        let network = LocalTransport::default();
+        let (storage, leader) = network.found(MemoryDisk::new(), Executor::Inline).await;
+        let joining = network.join(&storage).await;
+        network.state().round_trip = FAR;
+        let (checked, ()) = tokio::join!(leader.check_distance(joining, "gone:1"), async {
+            sleep(FAR).await;
+            network.state().members.remove(&joining);
+        });
+        checked.unwrap();
+    });
+}
+
 /// Both need the setting: the new member may lead one day.
 #[test]
 fn new_member_needs_the_setting_of_the_others() {
