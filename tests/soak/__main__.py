@@ -59,6 +59,7 @@ class Soak:
             await self.supervisor.close()
             self._summarise()
         require_no_panics(self.supervisor.logs)
+        self.resources.require_no_leaks()
 
     async def _phases(self) -> None:
         workloads, spawn = self.workloads, self.supervisor.spawn

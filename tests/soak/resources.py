@@ -55,6 +55,8 @@ class ResourceWatch:
         self.cluster, self.logs = cluster, logs
         self.samples: defaultdict[tuple[Process, str], list[int]] = defaultdict(list)
         self.peaks: dict[str, tuple[int, str]] = {}
+        # These fail the run at its end, so that the records are still verified.
+        self.leaks: dict[tuple[Process, str], str] = {}
 
     async def run(self) -> None:
         with (self.cluster.supervisor.logs / "resources.tsv").open("w", buffering=1) as table:
@@ -81,8 +83,13 @@ class ResourceWatch:
         self._check(process.name, resource, value, LIMITS[resource].ceiling)
         samples = self.samples[process, resource]
         samples.append(value)
-        trend = samples[:: max(1, len(samples) // 10)]
-        require(not has_grown(samples, LIMITS[resource].slack), f"{process.name} leaks: {trend} {resource}")
+        if (process, resource) not in self.leaks and has_grown(samples, LIMITS[resource].slack):
+            trend = samples[:: max(1, len(samples) // 10)]
+            self.leaks[process, resource] = leak = f"{process.name} leaks: {trend} {resource}"
+            report(leak)
+
+    def require_no_leaks(self) -> None:
+        require(not self.leaks, "; ".join(self.leaks.values()))
 
     def _disk_limit(self, daemon: Daemon) -> int:
         if daemon.kind == "metastore":
