@@ -275,6 +275,8 @@ fn shorten(test: &str, seed: u64) {
         SERVICE => " --service",
         RACKS => " --racks",
         FAILOVER => " --failover",
+        MOVES => " --moves",
+        ARCHIVE => " --archive",
         _ => "",
     };
     println!("for its events: INKFAST_FAULTS={list} scripts/simulate {seed}{option}");
