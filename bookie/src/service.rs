@@ -56,6 +56,8 @@ pub(crate) struct BookieService {
     unsent: Arc<Semaphore>,
     /// Whether the bookie still waits for the metastore, and serves only a restore.
     is_standby: bool,
+    /// Whether the operator has declared the directories rolled back, which they do not record yet.
+    is_rolled_back: bool,
     /// The endpoint of the bookie's connections to the metastore.
     metastore: Option<Endpoint>,
     history: Option<HistoryCheck>,
@@ -138,6 +140,7 @@ impl BookieService {
             access,
             unsent,
             is_standby: false,
+            is_rolled_back: false,
             metastore: None,
             history: None,
             unenforced: None,
@@ -145,8 +148,8 @@ impl BookieService {
     }
 
     /// Returns the service of a bookie that waits for the metastore. It knows no ACLs, so it serves only admins.
-    pub(crate) fn standby(directories: LedgerDirectories) -> Self {
-        Self { is_standby: true, ..Self::new(directories, LedgerAccess::default()) }
+    pub(crate) fn standby(directories: LedgerDirectories, is_rolled_back: bool) -> Self {
+        Self { is_standby: true, is_rolled_back, ..Self::new(directories, LedgerAccess::default()) }
     }
 
     /// Sets the writers, which the bookie's repairs also look at.

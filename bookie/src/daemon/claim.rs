@@ -7,7 +7,7 @@ use std::time::Duration;
 use inkfast::internal::unix_time_ms;
 use inkfast_catalog::directories::DirectoryState;
 use inkfast_catalog::{Catalog, Cookie};
-use inkfast_metastore::{Metastore, RemoteMetastore, Version};
+use inkfast_metastore::{Metastore, RemoteMetastore};
 use inkfast_protocol::BookieId;
 use inkfast_protocol::admission::Admission;
 use inkfast_wire::Endpoint;
@@ -25,7 +25,9 @@ use crate::cluster::registration::fence_writers;
 use crate::cluster::stale_directories::{self, Start};
 use crate::directories::LedgerDirectories;
 use crate::directories::open_directory::OpenDirectory;
-use crate::directories::ownership::{self, CheckedDirectories, ClaimedDirectories};
+use crate::directories::ownership::{
+    self, CheckedDirectories, ClaimedDirectories, GivenDirectories,
+};
 use crate::service::writers::Writers;
 
 /// How often a starting bookie looks again at a metastore that it refuses.
@@ -56,36 +58,22 @@ pub(super) async fn claim_directories(
     let (generation, mut checked) = executor.run(check).await?;
     let disks = checked.usable().into_iter().map(|(directory, _)| directory.disk).collect();
     let history = HistoryCheck::load(Arc::clone(metastore) as _, disks, executor).await;
-    let finding = async {
-        loop {
-            find_metastore(config, endpoint, metastore, checked.cluster(), generation).await?;
-            match history.verify().await {
-                Ok(_) => return Ok::<_, Error>(()),
-                Err(error) => tracing::debug!(%error, "metastore not verified, retrying"),
-            }
-            sleep(REFUSAL_INTERVAL).await;
-        }
-    };
-    standby::serve_until(config, &checked, (endpoint, &history), finding).await?;
+    let search = Search { config, options, endpoint, metastore, history: &history, generation };
     let cluster = loop {
-        match metastore.cluster().await {
-            Ok(cluster) => break cluster,
-            Err(error) => wait_if_unavailable(metastore, error.into()).await?,
+        search.stand_by(&checked).await?;
+        let admitted = async {
+            let cluster = metastore.cluster().await.map_err(inkfast::Error::from)?;
+            admit(config, options, endpoint, catalog, &mut checked).await.map(|()| cluster)
+        };
+        match admitted.await {
+            Err(Error::Catalog(error)) if error.is_metastore_unavailable() => {}
+            admitted => break admitted?,
         }
     };
-    while let Err(error) = admit(config, options, endpoint, catalog, &mut checked).await {
-        match error {
-            Error::Catalog(error) => wait_if_unavailable(metastore, error).await?,
-            error => return Err(error),
-        }
-    }
     let own_name = name.clone();
     let claim = move || ownership::claim(checked, cluster, &own_name);
     let claimed = executor.run(claim).await?;
     history.record_on(claimed.usable.iter().map(|(it, _)| Arc::clone(&it.disk)).collect());
-    while let Err(error) = add_cookie(catalog, claimed.bookie.id, &name).await {
-        wait_if_unavailable(metastore, error).await?;
-    }
     let mut predecessor = Predecessor {
         catalog: catalog.clone(),
         endpoint: endpoint.clone(),
@@ -93,8 +81,52 @@ pub(super) async fn claim_directories(
         ended: claimed.ended.clone(),
         was_running: false,
     };
-    wait_until_ended(&mut predecessor, metastore).await?;
-    Ok((claimed, predecessor, history))
+    loop {
+        let waited = async {
+            add_cookie(catalog, claimed.bookie.id, &name).await?;
+            predecessor.wait_until_ended().await
+        };
+        match waited.await {
+            Ok(_) => return Ok((claimed, predecessor, history)),
+            // A copy must not respond to a restore in the place of the original.
+            Err(error) if error.is_metastore_unavailable() && !predecessor.was_running => {
+                let opened = claimed.usable.iter().map(|(it, _)| it.clone()).collect();
+                let given = GivenDirectories { opened, unavailable: Vec::new() };
+                let checked = executor.run(move || ownership::check(given, None)).await?;
+                search.stand_by(&checked).await?;
+            }
+            Err(error) => wait_if_unavailable(metastore, error).await?,
+        }
+    }
+}
+
+/// The search of a starting bookie for its metastore.
+struct Search<'a> {
+    config: &'a Config,
+    options: Options,
+    endpoint: &'a Endpoint,
+    metastore: &'a RemoteMetastore,
+    history: &'a HistoryCheck,
+    /// The newest generation of the metastore that the directories know.
+    generation: u64,
+}
+
+impl Search<'_> {
+    /// Waits for a metastore that was not rolled back, and serves a restore in the meantime.
+    async fn stand_by(&self, checked: &CheckedDirectories) -> Result<(), Error> {
+        let Self { config, options, endpoint, metastore, history, generation } = *self;
+        let finding = async {
+            loop {
+                find_metastore(config, endpoint, metastore, checked.cluster(), generation).await?;
+                match history.verify().await {
+                    Ok(_) => return Ok(()),
+                    Err(error) => tracing::debug!(%error, "metastore not verified, retrying"),
+                }
+                sleep(REFUSAL_INTERVAL).await;
+            }
+        };
+        standby::serve_until((config, options), checked, (endpoint, history), finding).await
+    }
 }
 
 /// Fails unless the metastore lets these directories start, as a known bookie or as a new one. Records which lost
@@ -158,20 +190,6 @@ async fn find_metastore(
     })
 }
 
-/// Waits until no other process of the bookie is registered, and for the metastore. Returns the version of
-/// the registration that an ended process has left.
-async fn wait_until_ended(
-    predecessor: &mut Predecessor,
-    metastore: &RemoteMetastore,
-) -> Result<Option<Version>, Error> {
-    loop {
-        match predecessor.wait_until_ended().await {
-            Ok(registration) => return Ok(registration),
-            Err(error) => wait_if_unavailable(metastore, error).await?,
-        }
-    }
-}
-
 /// Determines which records may be missing because the directories or the metastore were rolled
 /// back, and records that this process now uses the directories. Returns their states, and the
 /// writers that may be admitted. Waits for the metastore.
@@ -194,7 +212,13 @@ pub(super) async fn check_directories(
     };
     read_only::apply(&roster, predecessor.bookie, directories);
     loop {
-        let registration = wait_until_ended(&mut predecessor, metastore).await?;
+        let registration = match predecessor.wait_until_ended().await {
+            Ok(registration) => registration,
+            Err(error) => {
+                wait_if_unavailable(metastore, error).await?;
+                continue;
+            }
+        };
         let Predecessor { bookie, was_running, .. } = predecessor;
         let is_copy = was_running || options.is_rolled_back;
         let start = Start { bookie, process, registration, is_copy };

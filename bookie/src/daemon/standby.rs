@@ -7,7 +7,7 @@ use std::time::Duration;
 use inkfast_wire::{DEFAULT_MAX_CLIENTS, Endpoint, serve_with};
 use tokio::time::{sleep, timeout};
 
-use super::config::Config;
+use super::config::{Config, Options};
 use crate::Error;
 use crate::cluster::history::HistoryCheck;
 use crate::directories::ownership::CheckedDirectories;
@@ -23,7 +23,7 @@ const RELEASE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Waits for the metastore. Afterwards the directories and the listen address are free again.
 pub(super) async fn serve_until<T>(
-    config: &Config,
+    (config, options): (&Config, Options),
     checked: &CheckedDirectories,
     (outgoing, history): (&Endpoint, &HistoryCheck),
     metastore: impl Future<Output = T>,
@@ -42,7 +42,7 @@ pub(super) async fn serve_until<T>(
             );
             let serving = serve_with(
                 endpoint.clone(),
-                BookieService::standby(directories)
+                BookieService::standby(directories, options.is_rolled_back)
                     .with_metastore(outgoing.clone(), history.clone()),
                 DEFAULT_MAX_CLIENTS,
             );

@@ -41,7 +41,7 @@ impl BookieService {
         }
         let mut result = SurveyResult {
             has_metastore,
-            is_complete: self.directories.has_all_entries().await,
+            is_complete: !self.is_rolled_back && self.directories.has_all_entries().await,
             generation: self.metastore.as_ref().map_or(0, Endpoint::newest_generation),
             ..SurveyResult::default()
         };
