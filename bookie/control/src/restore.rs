@@ -266,7 +266,8 @@ impl Sources<'_> {
     async fn find_set_aside(&mut self, snapshot: &mut Snapshot) -> Result<Vec<Snapshot>, Error> {
         loop {
             let mirrors = self.set_aside(snapshot).await?;
-            let returned = mirrors.iter().filter(|it| undo::readmit(snapshot, it)).count();
+            let returned = mirrors.iter().filter(|it| undo::readmit(snapshot, it)).count()
+                + usize::from(undo::readmit_later(snapshot, &mirrors));
             // A bookie that returns may have a newer mirror.
             if returned == 0
                 || !self.add_named(&[Outline::of(snapshot)], &mut Addresses::new()).await

@@ -83,6 +83,11 @@ impl Cluster {
         self.nodes[bookie].is_serving = Arc::default();
     }
 
+    /// Gives a bookie `--rolled-back`, from its next start on.
+    pub(crate) fn declare_rollback(&mut self, bookie: usize) {
+        self.nodes[bookie].is_rolled_back = true;
+    }
+
     /// Gives a bookie a rack and a group, from its next start on.
     pub(crate) fn label(&mut self, bookie: usize, rack: Option<&'static str>, group: Option<&str>) {
         self.nodes[bookie].labels = (rack, group.map(|name| name.parse().unwrap()));

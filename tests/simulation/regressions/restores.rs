@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use inkfast::{Error, LedgerMetadata, Log, LogOptions, Replication};
+use inkfast::{BookieId, Error, LedgerMetadata, Log, LogOptions, Replication};
 use inkfast_catalog::CatalogError;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_catalog::repair::RepairSettings;
@@ -83,6 +83,43 @@ fn no_record_is_confirmed_after_the_survey() {
         let outcome = scenario.finish(late);
         assert!(outcome.is_err(), "{outcome:?}");
         assert_eq!(call(&mut scenario, new, read).unwrap(), ["one"]);
+    });
+}
+
+/// After a power loss, each bookie waits for the lease of its previous process.
+#[test]
+fn bookies_that_are_starting_take_part() {
+    simulate("regressions::restores::bookies_that_are_starting_take_part", || {
+        let (mut scenario, [client]) = Scenario::start(3);
+        write(&mut scenario, client, "one");
+        for bookie in scenario.cluster.shape.bookies() {
+            scenario.cluster.kill(bookie, Some(0));
+            scenario.cluster.start(bookie);
+        }
+        scenario.run_for(1);
+        assert!(!scenario.cluster.shape.bookies().any(|it| scenario.cluster.is_serving(it)));
+        scenario.cluster.destroy_metastore();
+        scenario.run_for(STEP_SECONDS);
+        restore(&mut scenario);
+        assert_eq!(call(&mut scenario, client, read).unwrap(), ["one"]);
+    });
+}
+
+#[test]
+fn bookies_with_a_declared_rollback_are_missing() {
+    simulate("regressions::restores::bookies_with_a_declared_rollback_are_missing", || {
+        let (mut scenario, [client]) = Scenario::start(3);
+        write(&mut scenario, client, "one");
+        scenario.cluster.destroy_metastore();
+        for bookie in scenario.cluster.shape.bookies().take(2) {
+            scenario.cluster.kill(bookie, None);
+            scenario.cluster.declare_rollback(bookie);
+            scenario.cluster.start(bookie);
+        }
+        scenario.run_for(STEP_SECONDS);
+        let (_, found) = survey(&mut scenario).unwrap();
+        assert!(found.failures.is_empty(), "{:?}", found.failures);
+        assert_eq!(found.plan.report().uncertain_logs, [LOG]);
     });
 }
 
@@ -194,6 +231,85 @@ fn undo_a_decommission(is_running: bool) {
     scenario.run_for(STEP_SECONDS);
     let first = call(&mut scenario, client, async |log| log.read(0..1).try_next().await);
     assert_eq!(first.unwrap().unwrap().bytes, "one");
+}
+
+#[test]
+fn an_undo_misses_a_bookie_that_the_mirror_lacks() {
+    simulate("regressions::restores::an_undo_misses_a_bookie_that_the_mirror_lacks", || {
+        undo_with_an_old_mirror(false)
+    });
+}
+
+#[test]
+fn an_undo_readmits_a_bookie_that_the_mirror_lacks() {
+    simulate("regressions::restores::an_undo_readmits_a_bookie_that_the_mirror_lacks", || {
+        undo_with_an_old_mirror(true)
+    });
+}
+
+#[test]
+fn bookies_that_have_left_do_not_count_once_all_logs_are_taken_over() {
+    let name =
+        "regressions::restores::bookies_that_have_left_do_not_count_once_all_logs_are_taken_over";
+    simulate(name, || {
+        let (mut scenario, client, _) = placement::start(&[(None, None); 1]);
+        let backup = take_backup(&mut scenario, client);
+        write_with(&mut scenario, client, [1, 1, 1], &["one"]);
+        scenario.run_for(1);
+        restore_backup(&mut scenario, &backup);
+        write_with(&mut scenario, client, [1, 1, 1], &["two"]);
+        scenario.as_admin(client, async move |admin| {
+            admin.catalog().remove_bookie(BookieId(Uuid::new_v4())).await.unwrap();
+        });
+        scenario.run_for(1);
+        restore(&mut scenario);
+        assert_eq!(call(&mut scenario, client, read).unwrap(), ["two"]);
+    });
+}
+
+/// One bookie stops before the other joins. The later one meets the restored metastore, and is down during the undo.
+fn undo_with_an_old_mirror(is_decommissioned: bool) {
+    let (mut scenario, client, _) = placement::start(&[(None, None); 2]);
+    let [first, later] = [1, 2];
+    let id_of_later = |scenario: &mut Scenario| {
+        let address = scenario.cluster.address(later);
+        let backup = take_backup(scenario, client);
+        backup.addresses().find(|(_, at)| at.contains(&address)).unwrap().0
+    };
+    let remove_later = |scenario: &mut Scenario, is_decommissioned: bool| {
+        let id = id_of_later(scenario);
+        scenario.cluster.stop(later);
+        scenario.cluster.mask(later);
+        scenario.run_for(STEP_SECONDS);
+        if is_decommissioned {
+            scenario
+                .as_admin(client, async move |it| it.catalog().remove_bookie(id).await.unwrap());
+        }
+        scenario.run_for(1);
+    };
+    remove_later(&mut scenario, true);
+    let backup = take_backup(&mut scenario, client);
+    write_with(&mut scenario, client, [1, 1, 1], &["one"]);
+    scenario.run_for(1);
+    scenario.cluster.kill(first, None);
+    scenario.cluster.empty_disks(later);
+    scenario.cluster.unmask(later);
+    scenario.run_for(STEP_SECONDS);
+    write_with(&mut scenario, client, [1, 1, 1], &["two"]);
+    scenario.run_for(1);
+    scenario.cluster.destroy_metastore();
+    scenario.cluster.start(first);
+    restore_backup(&mut scenario, &backup);
+    remove_later(&mut scenario, is_decommissioned);
+    scenario.cluster.destroy_metastore();
+    scenario.run_for(STEP_SECONDS);
+    let bookies = vec![scenario.cluster.address(first)];
+    let (_, found) = survey_with(&mut scenario, Request { bookies, ..Request::default() }).unwrap();
+    assert_eq!(found.plan.report().uncertain_logs, [LOG]);
+    scenario.cluster.unmask(later);
+    scenario.run_for(STEP_SECONDS);
+    restore(&mut scenario);
+    assert_eq!(call(&mut scenario, client, read).unwrap(), ["one", "two"]);
 }
 
 /// Writes a segment with this ensemble, write quorum and ack quorum, and returns it.

@@ -216,8 +216,12 @@ impl Plan {
         names.extend(self.inventory.bookies.into_iter().map(|(id, witness)| (id, witness.name)));
         drop(self.inventory.ledgers);
         for (bookie, name) in names {
-            let cookie = || Cookie { name, formatted_at_ms: 0 }.encode_to_vec().into();
-            snapshot.keys.entry(Key::Cookie(bookie).into()).or_insert_with(cookie);
+            let known = snapshot.keys.entry(Key::Cookie(bookie).into());
+            let cookie = Cookie { name, formatted_at_ms: 0 }.encode_to_vec();
+            let known = known.or_insert_with(|| cookie.clone().into());
+            if Cookie::decode(&known[..]).is_ok_and(|it| !it.has_name()) {
+                *known = cookie.into();
+            }
         }
         restored::write(snapshot, self.ledgers.into_values(), rows)
     }

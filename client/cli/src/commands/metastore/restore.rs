@@ -32,7 +32,7 @@ pub(crate) struct RecoverArgs {
     /// The new member's data directory, which must be empty or not exist
     #[arg(long, required_unless_present = "dry_run")]
     dir: Option<PathBuf>,
-    /// Addresses of bookies, separated by commas. One is enough if there is no source: it knows the others
+    /// Addresses of bookies, separated by commas. One that was running when the metastore was lost is enough: it knows the others
     #[arg(long, value_delimiter = ',', value_name = "ADDR")]
     bookies: Vec<String>,
     /// Prints what the recovery would find. Creates nothing, and fences no writer
