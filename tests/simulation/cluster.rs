@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use inkfast::{Budgets, Group};
 use inkfast_bookie::MinFree;
-use inkfast_disk::{Disk, MemoryDisk};
+use inkfast_disk::MemoryDisk;
 use inkfast_metastore::guard::Guard;
 use inkfast_metastore_server::LogLimits;
 use inkfast_wire::{CertificateAuthority, Identity, Role};
@@ -36,8 +36,6 @@ use servers::{run_bookie, run_metastore};
 const PORT: u16 = 7000;
 /// The pause after which a process that has ended by itself is started again, as systemd does.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
-/// The default of `--round-trip`.
-const ROUND_TRIP_MAX_MS: u64 = 80;
 /// Each disk of a server. Small, so that a run fills it.
 pub(crate) const DISK_BYTES: usize = 64 << 20;
 
@@ -178,36 +176,9 @@ impl Cluster {
             node.start_at = elapsed() + RESTART_PAUSE;
             if let Err(why) = end {
                 tracing::error!(why, "process failed");
-                if !self.is_refusal_to_format(index, &why) && !self.is_refusal_to_join(index, &why)
-                {
-                    self.failures.push(Failure { server: index, why });
-                }
+                self.failures.push(Failure { server: index, why });
             }
         }
-    }
-
-    /// Returns whether a bookie has ended because a new directory is full. It must start on a full one that it has used.
-    fn is_refusal_to_format(&self, index: usize, why: &str) -> bool {
-        let is_refused = |number| {
-            let names = self.disk(index, number).list();
-            why.starts_with(&format!("cannot use directory {}:", dir(number).display()))
-                && why.ends_with("no storage space")
-                && names.is_ok_and(|names| !names.iter().any(|name| name == "bookie"))
-        };
-        self.nodes[index].role == Role::Bookie && self.shape.dirs(index).any(is_refused)
-    }
-
-    /// Returns whether a new member has ended because it is too far from another one, and its link is indeed so long.
-    fn is_refusal_to_join(&self, index: usize, why: &str) -> bool {
-        let mut is_far = false;
-        for other in 0..self.shape.metastores {
-            self.change_link(index, other, |link| {
-                is_far |= 2 * link.distance_ms > ROUND_TRIP_MAX_MS
-            });
-        }
-        is_far
-            && why.starts_with("cannot join the cluster")
-            && why.contains("the round trip between")
     }
 
     /// Returns the servers that have failed since the last call.
