@@ -236,14 +236,21 @@ fn undo_a_decommission(is_running: bool) {
 #[test]
 fn an_undo_misses_a_bookie_that_the_mirror_lacks() {
     simulate("regressions::restores::an_undo_misses_a_bookie_that_the_mirror_lacks", || {
-        undo_with_an_old_mirror(false)
+        undo_with_an_old_mirror(Later::Joins)
     });
 }
 
 #[test]
 fn an_undo_readmits_a_bookie_that_the_mirror_lacks() {
     simulate("regressions::restores::an_undo_readmits_a_bookie_that_the_mirror_lacks", || {
-        undo_with_an_old_mirror(true)
+        undo_with_an_old_mirror(Later::JoinsAndIsDecommissioned)
+    });
+}
+
+#[test]
+fn an_undo_misses_a_bookie_that_is_idle_in_the_mirror() {
+    simulate("regressions::restores::an_undo_misses_a_bookie_that_is_idle_in_the_mirror", || {
+        undo_with_an_old_mirror(Later::Restarts)
     });
 }
 
@@ -267,8 +274,16 @@ fn bookies_that_have_left_do_not_count_once_all_logs_are_taken_over() {
     });
 }
 
-/// One bookie stops before the other joins. The later one meets the restored metastore, and is down during the undo.
-fn undo_with_an_old_mirror(is_decommissioned: bool) {
+/// What a bookie does after the last mirror of another one.
+#[derive(Clone, Copy, PartialEq)]
+enum Later {
+    Restarts,
+    Joins,
+    JoinsAndIsDecommissioned,
+}
+
+/// One bookie stops before the other starts. The later one meets the restored metastore, and is down during the undo.
+fn undo_with_an_old_mirror(case: Later) {
     let (mut scenario, client, _) = placement::start(&[(None, None); 2]);
     let [first, later] = [1, 2];
     let id_of_later = |scenario: &mut Scenario| {
@@ -287,12 +302,14 @@ fn undo_with_an_old_mirror(is_decommissioned: bool) {
         }
         scenario.run_for(1);
     };
-    remove_later(&mut scenario, true);
+    remove_later(&mut scenario, case != Later::Restarts);
     let backup = take_backup(&mut scenario, client);
     write_with(&mut scenario, client, [1, 1, 1], &["one"]);
     scenario.run_for(1);
     scenario.cluster.kill(first, None);
-    scenario.cluster.empty_disks(later);
+    if case != Later::Restarts {
+        scenario.cluster.empty_disks(later);
+    }
     scenario.cluster.unmask(later);
     scenario.run_for(STEP_SECONDS);
     write_with(&mut scenario, client, [1, 1, 1], &["two"]);
@@ -300,7 +317,7 @@ fn undo_with_an_old_mirror(is_decommissioned: bool) {
     scenario.cluster.destroy_metastore();
     scenario.cluster.start(first);
     restore_backup(&mut scenario, &backup);
-    remove_later(&mut scenario, is_decommissioned);
+    remove_later(&mut scenario, case == Later::JoinsAndIsDecommissioned);
     scenario.cluster.destroy_metastore();
     scenario.run_for(STEP_SECONDS);
     let bookies = vec![scenario.cluster.address(first)];

@@ -83,8 +83,8 @@ pub(super) fn readmit(snapshot: &mut Snapshot, earlier: &Snapshot) -> bool {
     !returning.is_empty()
 }
 
-/// While a restore can be undone, counts the bookies that the oldest earlier mirror lacks as registered, because they may
-/// have a newer one. Those that were decommissioned return. Returns whether one has.
+/// While a restore can be undone, counts every bookie as registered: one that is idle or unknown in the earlier mirrors
+/// may have a newer one. Those that the oldest mirror lacks return if they were decommissioned. Returns whether one has.
 pub(super) fn readmit_later(snapshot: &mut Snapshot, earlier: &[Snapshot]) -> bool {
     let mut logs = earlier.iter().flat_map(|it| it.of_kind(Kind::Log));
     let can_be_undone = restored_from_backup(snapshot).next().is_some()
@@ -97,9 +97,9 @@ pub(super) fn readmit_later(snapshot: &mut Snapshot, earlier: &[Snapshot]) -> bo
         kinds.into_iter().flat_map(|it| snapshot.of_kind(it)).filter_map(|it| it.0.bookie());
     let later: BTreeSet<_> =
         known.filter(|it| !has_cookie(oldest, *it) && !oldest.is_decommissioned(*it)).collect();
+    snapshot.registered = None;
     let mut has_returned = false;
     for bookie in later {
-        snapshot.registered.iter_mut().for_each(|it| _ = it.insert(bookie));
         has_returned |= snapshot.keys.remove(&Key::Decommissioned(bookie).to_string()).is_some();
         let cookie = Cookie { name: Cookie::UNKNOWN_NAME.to_owned(), formatted_at_ms: 0 };
         let entry = snapshot.keys.entry(Key::Cookie(bookie).into());

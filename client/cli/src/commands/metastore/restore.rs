@@ -64,7 +64,8 @@ pub(crate) struct RestoreArgs {
 impl RecoverArgs {
     pub(super) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         if self.sources.is_empty() && self.bookies.is_empty() {
-            let why = "pass a backup or a member's directory, or else --bookies with the address of any bookie";
+            let why = "pass a backup or a member's directory, or else --bookies with the address of a bookie \
+                       that was running when the metastore was lost";
             return Err(CommandError::Usage(why.to_owned()));
         }
         let endpoint = config::endpoint(User::Admin, config)?;
