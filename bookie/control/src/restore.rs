@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::future::{BoxFuture, FutureExt, join_all};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast::Error;
+use inkfast_catalog::Kind;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_metastore::state::LEAP;
 use inkfast_protocol::rebuild::{Closing, set_length};
@@ -88,6 +89,8 @@ struct Sources<'a> {
     failed: BTreeSet<BookieId>,
     /// The silent bookies of another history.
     strangers: BTreeSet<BookieId>,
+    /// The decommissioned bookies that have responded.
+    retired: BTreeSet<BookieId>,
 }
 
 /// Asks the bookies for everything that they know. Fails if none responds, or if one still reaches a metastore.
@@ -111,6 +114,7 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
         silent_addresses: BTreeSet::new(),
         failed: BTreeSet::new(),
         strangers: BTreeSet::new(),
+        retired: BTreeSet::new(),
     };
     sources.add(bookies.into_iter().map(|address| (None, vec![address])).collect()).await;
     sources.silent_addresses = sources.failures.keys().cloned().collect();
@@ -264,14 +268,17 @@ impl Sources<'_> {
 
     /// Returns the mirrors that were [set aside](Self::set_aside), and adds their bookies to the snapshot.
     async fn find_set_aside(&mut self, snapshot: &mut Snapshot) -> Result<Vec<Snapshot>, Error> {
+        let decommissioned: BTreeSet<_> =
+            snapshot.of_kind(Kind::Decommissioned).filter_map(|it| it.0.bookie()).collect();
         loop {
             let mirrors = self.set_aside(snapshot).await?;
-            let returned = mirrors.iter().filter(|it| undo::readmit(snapshot, it)).count()
-                + usize::from(undo::readmit_later(snapshot, &mirrors));
+            let returned = mirrors.iter().filter(|it| undo::readmit(snapshot, it)).count();
             // A bookie that returns may have a newer mirror.
             if returned == 0
                 || !self.add_named(&[Outline::of(snapshot)], &mut Addresses::new()).await
             {
+                let complete = self.responding.values().filter(|it| it.is_complete());
+                self.retired = &decommissioned & &complete.map(|it| it.id).collect();
                 return Ok(mirrors);
             }
         }
@@ -364,6 +371,7 @@ impl Sources<'_> {
         inventory.silent_addresses = self.silent_addresses.clone();
         inventory.failed = self.failed.clone();
         inventory.strangers = self.strangers.clone();
+        inventory.retired = self.retired.clone();
         inventory.can_close = self.responding.values().all(Source::can_close);
         Ok(inventory)
     }

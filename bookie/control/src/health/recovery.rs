@@ -47,7 +47,7 @@ pub(super) fn of_backup(bookies: &Bookies, logs: &Logs) -> Option<Finding> {
     };
     let text = format!(
         "the metastore was restored from a backup alone, and the bookies can still recover the logs that were \
-         created after it{known}: before you follow other advice, stop all members, and run {}",
+         created after it{known}: before you follow other advice, stop all members, start all bookies, and run {}",
         command(bookies)
     );
     Some(Finding::warning(text).about(&waiting))

@@ -46,6 +46,8 @@ pub(super) struct Inventory {
     pub(super) failed: BTreeSet<BookieId>,
     /// The silent bookies of another history.
     pub(super) strangers: BTreeSet<BookieId>,
+    /// The bookies that have responded although they were decommissioned. They take part only if an undo readmits them.
+    pub(super) retired: BTreeSet<BookieId>,
     /// Whether the snapshot is a mirror, which knows where the replicas are.
     pub(super) has_mirror: bool,
     /// Whether a bookie of the snapshot's history has refused a rolled-back metastore, and no foreign one has.
@@ -153,7 +155,8 @@ impl Plan {
             log.restored |= !log.sealed;
         }
         let doubt = plan.find_doubt(set_aside);
-        plan.put_logs(logs, unlabelled, &doubt)?;
+        let doubt_of_undo = plan.find_doubt_of_undo(doubt.clone(), set_aside);
+        plan.put_logs(logs, unlabelled, &doubt, &doubt_of_undo)?;
         let mirrors = Vec::from_iter(set_aside.iter().chain([&before_undo]));
         let ledgers = plan.ledgers.values().filter(|_| plan.inventory.has_mirror);
         plan.relocations = ledgers.filter_map(|it| plan.relocation(it, &mirrors)).collect();
@@ -208,13 +211,14 @@ impl Plan {
     /// Panics if the plan is that of a dry run, or risks a loss that was not accepted.
     pub fn write(self, rows: &mut impl RowsMut) -> Result<(), StateError> {
         assert!(self.may_be_written, "the restore is a dry run, or its loss was not accepted");
-        let mut snapshot = self.snapshot;
         let named = self.ledgers.values().flat_map(LedgerMetadata::bookies);
+        let named = named.chain(self.known_bookies());
         // A bookie that is lost must be known, so that its ledgers are repaired.
         let mut names: BTreeMap<_, _> =
             named.map(|bookie| (bookie, Cookie::UNKNOWN_NAME.to_owned())).collect();
         names.extend(self.inventory.bookies.into_iter().map(|(id, witness)| (id, witness.name)));
         drop(self.inventory.ledgers);
+        let mut snapshot = self.snapshot;
         for (bookie, name) in names {
             let known = snapshot.keys.entry(Key::Cookie(bookie).into());
             let cookie = Cookie { name, formatted_at_ms: 0 }.encode_to_vec();
@@ -295,9 +299,12 @@ impl Plan {
             let label = label(holdings);
             let link = label.map(|label| label.link(*id));
             // It is of another history, or an earlier restore has left it out and its log has continued without it.
+            // A readmitted bookie has missed the deletions since that restore.
             let undone = link.flatten().and_then(|(_, link)| self.undone.get(&link.log));
             let is_abandoned = Some(*id) < *undone.unwrap_or(&self.first_since_restore)
-                || self.inventory.is_foreign(holdings);
+                || self.inventory.is_foreign(holdings)
+                || !self.precedes_restore(*id)
+                    && holdings.keys().all(|it| self.inventory.retired.contains(it));
             match link {
                 _ if is_abandoned => {}
                 Some(Some((name, link))) => links.entry(name.to_owned()).or_default().push(link),
@@ -382,6 +389,7 @@ impl Plan {
         logs: Vec<(String, LogMetadata)>,
         unlabelled: Option<LedgerId>,
         doubt: &Doubt,
+        doubt_of_undo: &Doubt,
     ) -> Result<(), CatalogError> {
         self.report.logs = logs.len();
         for (name, mut log) in logs {
@@ -391,6 +399,7 @@ impl Plan {
             let stored =
                 stored.and_then(|it| Rule::of_stored(&StoredOptions::decode(&it[..]).ok()?));
             let mut rules = last.map(Rule::of).into_iter().chain(stored);
+            let doubt = if self.undone.contains_key(&log.id) { doubt_of_undo } else { doubt };
             let may_miss_entries = !log.sealed
                 && (self.report.uncertain_ledgers.contains(&log.last().ledger)
                     || rules.any(|rule| doubt.may_hide(rule, &[])));

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use inkfast_catalog::access::ClientAccess;
 use inkfast_catalog::mirror::Snapshot;
-use inkfast_catalog::{Cookie, Key, Kind};
+use inkfast_catalog::{Key, Kind};
 use inkfast_protocol::log::LogMetadata;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 use prost::Message;
@@ -81,31 +81,6 @@ pub(super) fn readmit(snapshot: &mut Snapshot, earlier: &Snapshot) -> bool {
         }
     }
     !returning.is_empty()
-}
-
-/// While a restore can be undone, counts every bookie as registered: one that is idle or unknown in the earlier mirrors
-/// may have a newer one. Those that the oldest mirror lacks return if they were decommissioned. Returns whether one has.
-pub(super) fn readmit_later(snapshot: &mut Snapshot, earlier: &[Snapshot]) -> bool {
-    let mut logs = earlier.iter().flat_map(|it| it.of_kind(Kind::Log));
-    let can_be_undone = restored_from_backup(snapshot).next().is_some()
-        || logs.any(|(key, _)| !snapshot.keys.contains_key(&key.to_string()));
-    let Some(oldest) = earlier.last().filter(|_| can_be_undone) else { return false };
-    let has_cookie = |at: &Snapshot, it| at.keys.contains_key(&Key::Cookie(it).to_string());
-    // A bookie that the backup lacks has no cookie until it restarts.
-    let kinds = [Kind::Cookie, Kind::LastRegistration, Kind::Decommissioned];
-    let known =
-        kinds.into_iter().flat_map(|it| snapshot.of_kind(it)).filter_map(|it| it.0.bookie());
-    let later: BTreeSet<_> =
-        known.filter(|it| !has_cookie(oldest, *it) && !oldest.is_decommissioned(*it)).collect();
-    snapshot.registered = None;
-    let mut has_returned = false;
-    for bookie in later {
-        has_returned |= snapshot.keys.remove(&Key::Decommissioned(bookie).to_string()).is_some();
-        let cookie = Cookie { name: Cookie::UNKNOWN_NAME.to_owned(), formatted_at_ms: 0 };
-        let entry = snapshot.keys.entry(Key::Cookie(bookie).into());
-        entry.or_insert_with(|| cookie.encode_to_vec().into());
-    }
-    has_returned
 }
 
 /// Returns the logs that were restored from a backup alone, and not taken over since.

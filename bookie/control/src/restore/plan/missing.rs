@@ -18,8 +18,7 @@ impl Plan {
             .iter()
             .flat_map(|it| [it.first_ledger_since_restore(), self.first_since_restore]);
         let restores: BTreeSet<_> = restores.flatten().collect();
-        let open = self.unclosed.keys().filter(|id| !self.ends.contains_key(id));
-        let open: Vec<_> = open.filter_map(|id| self.ledgers.get(id)).collect();
+        let open = Vec::from_iter(self.open_ledgers());
         let members = || {
             open.iter().flat_map(|it| it.last_fragment().ensemble.iter().map(|id| (it.ledger, *id)))
         };
@@ -62,17 +61,51 @@ impl Plan {
         };
         let explained = absent.difference(&self.inventory.failed).filter(may_be_silent).count();
         let doubt = Doubt { bookies, unknown: silent.len().saturating_sub(explained) };
-        let can_close = self.inventory.can_close;
-        let is_uncertain = |it: &&&LedgerMetadata| {
-            can_close && doubt.may_hide(Rule::of(it), &it.last_fragment().ensemble)
+        self.report.needs_all_bookies =
+            !self.inventory.can_close && absent.len() + doubt.unknown > 0;
+        self.report_doubt(&doubt, |_, _| true);
+        doubt
+    }
+
+    /// Widens the doubt for the logs and ledgers that an undo concerns. Its mirrors may be outdated, so every bookie
+    /// that has not responded may have run before the restore, even one that is idle or decommissioned now.
+    pub(super) fn find_doubt_of_undo(&mut self, mut doubt: Doubt, set_aside: &[Snapshot]) -> Doubt {
+        let is_undone =
+            |plan: &Self, id| plan.precedes_restore(id) && !plan.report.orphans.contains(&id);
+        let is_any_undone =
+            !self.undone.is_empty() || self.open_ledgers().any(|it| is_undone(self, it.ledger));
+        let Some(oldest) = set_aside.last().filter(|_| is_any_undone) else { return doubt };
+        let decommissioned = self.bookies_of(Kind::Decommissioned);
+        let silent = decommissioned.filter(|it| !self.inventory.retired.contains(it));
+        for bookie in silent.chain(self.absent_bookies()) {
+            if !oldest.is_decommissioned(bookie) {
+                doubt.bookies.entry(bookie).or_default().was_registered = true;
+            }
+        }
+        self.report_doubt(&doubt, is_undone);
+        doubt
+    }
+
+    /// Reports the bookies of a doubt, and the open ledgers whose entries they may hide, among those that it concerns.
+    fn report_doubt(&mut self, doubt: &Doubt, concerns: impl Fn(&Self, LedgerId) -> bool) {
+        let is_uncertain = |it: &&LedgerMetadata| {
+            self.inventory.can_close
+                && concerns(self, it.ledger)
+                && doubt.may_hide(Rule::of(it), &it.last_fragment().ensemble)
         };
+        let uncertain =
+            Vec::from_iter(self.open_ledgers().filter(is_uncertain).map(|it| it.ledger));
         let (report, snapshot) = (&mut self.report, &self.snapshot);
-        report.uncertain_ledgers = open.iter().filter(is_uncertain).map(|it| it.ledger).collect();
-        report.needs_all_bookies = !can_close && absent.len() + doubt.unknown > 0;
+        report.uncertain_ledgers.extend(uncertain);
         let relevant = doubt.bookies.iter().filter(|(_, it)| it.was_registered || it.has_ledgers);
         report.unsure_bookies = relevant.map(|(id, _)| (*id, snapshot.address_of(*id))).collect();
         report.unsure_count = report.unsure_bookies.len() + doubt.unknown;
-        doubt
+    }
+
+    /// Returns the ledgers whose end neither the snapshot nor a successor tells.
+    fn open_ledgers(&self) -> impl Iterator<Item = &LedgerMetadata> {
+        let open = self.unclosed.keys().filter(|id| !self.ends.contains_key(id));
+        open.filter_map(|id| self.ledgers.get(id))
     }
 
     /// Returns whether a bookie's replica of an open ledger may be gone, without a refill or a move.
@@ -92,9 +125,17 @@ impl Plan {
 
     /// Returns the bookies of the snapshot, and those of other sources, that have not responded.
     pub(super) fn absent_bookies(&self) -> BTreeSet<BookieId> {
-        let known = self.snapshot.of_kind(Kind::Cookie).filter_map(|(key, _)| key.bookie());
         let others = self.inventory.failed.union(&self.inventory.strangers).copied();
-        known.chain(others).filter(|it| self.is_absent(*it)).collect()
+        self.known_bookies().chain(others).filter(|it| self.is_absent(*it)).collect()
+    }
+
+    /// Returns the bookies of the snapshot. One that a restored backup lacks has no cookie until it restarts.
+    pub(super) fn known_bookies(&self) -> impl Iterator<Item = BookieId> {
+        self.bookies_of(Kind::Cookie).chain(self.bookies_of(Kind::LastRegistration))
+    }
+
+    fn bookies_of(&self, kind: Kind) -> impl Iterator<Item = BookieId> {
+        self.snapshot.of_kind(kind).filter_map(|(key, _)| key.bookie())
     }
 
     fn is_absent(&self, bookie: BookieId) -> bool {

@@ -352,3 +352,66 @@ fn an_undo_brings_back_a_bookie_that_the_backup_lacks_unless_it_was_given_up() {
         assert_eq!(plan(now, Vec::new()).report.unsure_count, usize::from(!is_given_up));
     }
 }
+
+#[test]
+fn an_undo_misses_a_decommissioned_bookie_unless_it_has_left_earlier_or_responds() {
+    let gone = BookieId(Uuid::from_u128(3));
+    let plain = open_ledger(LedgerId::new(5).unwrap());
+    for ledger in [segment(5), plain] {
+        for (has_left_earlier, responds) in [(false, false), (true, false), (false, true)] {
+            let (mut now, mut earlier) = (mirror(None), mirror(Some(&ledger)));
+            earlier.keys.retain(|key, _| ledger.log.is_some() || key != "logs/orders:");
+            now.keys.insert(Key::Decommissioned(gone).into(), Vec::new().into());
+            if has_left_earlier {
+                earlier.keys.extend(now.keys.clone());
+            }
+            let mut inventory = inventory(vec![(NAMED, replica(&segment(5)))]);
+            inventory.bookies.remove(&FOREIGN);
+            inventory.retired.extend(responds.then_some(gone));
+            let report = Plan::new(now, &[earlier], inventory).unwrap().report;
+            assert_eq!(report.risks_loss(), !has_left_earlier && !responds, "{report:?}");
+        }
+    }
+}
+
+#[test]
+fn a_log_that_was_deleted_since_a_restore_casts_no_doubt_on_the_others() {
+    let (deleted, current) = (segment(5), segment(FIRST));
+    let mut earlier = mirror(Some(&deleted));
+    let log = earlier.keys.remove("logs/orders:").unwrap();
+    earlier.keys.insert(Key::Log("deleted".into()).into(), log);
+    let mut now = mirror(Some(&current));
+    now.keys.insert(Key::Decommissioned(BookieId(Uuid::from_u128(3))).into(), Vec::new().into());
+    let tombstone = Holding { ledger: 5, deleted: true, ..Holding::default() };
+    let plan = plan_with(now, &[earlier], vec![(NAMED, tombstone), (NAMED, replica(&current))]);
+    assert_eq!((plan.report.uncertain_logs.len(), plan.report.unsure_count), (0, 0));
+}
+
+#[test]
+fn an_idle_bookie_explains_no_silent_address_in_an_undo() {
+    let idle = BookieId(Uuid::from_u128(3));
+    let mut now = Snapshot { registered: Some(BTreeSet::new()), ..mirror(None) };
+    now.keys.insert(Key::Cookie(idle).into(), Cookie::default().encode_to_vec().into());
+    let mut inventory = inventory(vec![(NAMED, replica(&segment(5)))]);
+    inventory.silent_addresses.insert("unknown:1".to_owned());
+    let plan = Plan::new(now, &[mirror(Some(&segment(5)))], inventory).unwrap();
+    assert_eq!(plan.report.unsure_count, 2);
+}
+
+#[test]
+fn a_readmitted_bookie_brings_back_no_log_from_after_the_restore() {
+    for (known, returns) in [(segment(5), true), (segment(FIRST), false)] {
+        let inventory = inventory(vec![(NAMED, replica(&known))]);
+        let inventory = Inventory { retired: [NAMED].into(), ..inventory };
+        let earlier = mirror(returns.then_some(&known));
+        let plan = Plan::new(mirror(None), &[earlier], inventory).unwrap();
+        assert_eq!((log_id(&plan).is_some(), plan.report.orphans.is_empty()), (returns, returns));
+    }
+}
+
+#[test]
+fn a_bookie_without_a_cookie_is_missing_if_it_has_registered() {
+    let mut now = mirror(None);
+    now.keys.insert(Key::LastRegistration(BookieId(Uuid::from_u128(3))).into(), Vec::new().into());
+    assert_eq!(plan(now, Vec::new()).report.unsure_count, 1);
+}
