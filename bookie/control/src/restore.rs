@@ -89,8 +89,8 @@ struct Sources<'a> {
     failed: BTreeSet<BookieId>,
     /// The silent bookies of another history.
     strangers: BTreeSet<BookieId>,
-    /// The decommissioned bookies that have responded.
-    retired: BTreeSet<BookieId>,
+    /// The decommissioned bookies that have responded, each with whether it is complete.
+    retired: BTreeMap<BookieId, bool>,
 }
 
 /// Asks the bookies for everything that they know. Fails if none responds, or if one still reaches a metastore.
@@ -114,7 +114,7 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
         silent_addresses: BTreeSet::new(),
         failed: BTreeSet::new(),
         strangers: BTreeSet::new(),
-        retired: BTreeSet::new(),
+        retired: BTreeMap::new(),
     };
     sources.add(bookies.into_iter().map(|address| (None, vec![address])).collect()).await;
     sources.silent_addresses = sources.failures.keys().cloned().collect();
@@ -134,8 +134,10 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
     let mut first_number = above(first_number, seen.fold(snapshot.revision, u64::max))?;
     sources.responding.retain(|id, _| !snapshot.is_decommissioned(*id));
     sources.responding.values_mut().for_each(|source| source.compare(&snapshot));
-    let is_anyone_unsure =
-        !sources.failures.is_empty() || !sources.responding.values().all(Source::is_complete);
+    // An undo also misses decommissioned bookies, which have no address to fail at.
+    let is_anyone_unsure = !sources.failures.is_empty()
+        || !sources.responding.values().all(Source::is_complete)
+        || !set_aside.is_empty();
     // A restore that is refused should fence no writer.
     let mut is_trial = is_dry_run || is_anyone_unsure && !accepts_loss;
     let (mut plan, is_exact) = loop {
@@ -277,8 +279,8 @@ impl Sources<'_> {
             if returned == 0
                 || !self.add_named(&[Outline::of(snapshot)], &mut Addresses::new()).await
             {
-                let complete = self.responding.values().filter(|it| it.is_complete());
-                self.retired = &decommissioned & &complete.map(|it| it.id).collect();
+                let retired = self.responding.values().filter(|it| decommissioned.contains(&it.id));
+                self.retired = retired.map(|it| (it.id, it.is_complete())).collect();
                 return Ok(mirrors);
             }
         }

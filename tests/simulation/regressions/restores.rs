@@ -320,9 +320,12 @@ fn undo_with_an_old_mirror(case: Later) {
     remove_later(&mut scenario, case == Later::JoinsAndIsDecommissioned);
     scenario.cluster.destroy_metastore();
     scenario.run_for(STEP_SECONDS);
-    let bookies = vec![scenario.cluster.address(first)];
-    let (_, found) = survey_with(&mut scenario, Request { bookies, ..Request::default() }).unwrap();
+    let [found, again] = [(); 2].map(|()| {
+        let bookies = vec![scenario.cluster.address(first)];
+        survey_with(&mut scenario, Request { bookies, ..Request::default() }).unwrap().1
+    });
     assert_eq!(found.plan.report().uncertain_logs, [LOG]);
+    assert_eq!(found.first_number, again.first_number, "the refused undo has fenced the bookie");
     scenario.cluster.unmask(later);
     scenario.run_for(STEP_SECONDS);
     restore(&mut scenario);

@@ -74,11 +74,14 @@ impl Plan {
             |plan: &Self, id| plan.precedes_restore(id) && !plan.report.orphans.contains(&id);
         let is_any_undone =
             !self.undone.is_empty() || self.open_ledgers().any(|it| is_undone(self, it.ledger));
-        let Some(oldest) = set_aside.last().filter(|_| is_any_undone) else { return doubt };
+        if set_aside.is_empty() || !is_any_undone {
+            return doubt;
+        }
         let decommissioned = self.bookies_of(Kind::Decommissioned);
-        let silent = decommissioned.filter(|it| !self.inventory.retired.contains(it));
+        let silent = decommissioned.filter(|it| self.inventory.retired.get(it) != Some(&true));
         for bookie in silent.chain(self.absent_bookies()) {
-            if !oldest.is_decommissioned(bookie) {
+            // A restore brings back the bookies that were decommissioned after its backup.
+            if !set_aside.iter().all(|it| it.is_decommissioned(bookie)) {
                 doubt.bookies.entry(bookie).or_default().was_registered = true;
             }
         }

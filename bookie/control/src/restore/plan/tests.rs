@@ -367,11 +367,22 @@ fn an_undo_misses_a_decommissioned_bookie_unless_it_has_left_earlier_or_responds
             }
             let mut inventory = inventory(vec![(NAMED, replica(&segment(5)))]);
             inventory.bookies.remove(&FOREIGN);
-            inventory.retired.extend(responds.then_some(gone));
+            inventory.retired.extend(responds.then_some((gone, true)));
             let report = Plan::new(now, &[earlier], inventory).unwrap().report;
             assert_eq!(report.risks_loss(), !has_left_earlier && !responds, "{report:?}");
         }
     }
+}
+
+#[test]
+fn an_undo_misses_a_bookie_that_was_back_between_two_restores() {
+    let back = BookieId(Uuid::from_u128(3));
+    let (mut now, between, mut oldest) = (mirror(None), mirror(Some(&segment(5))), mirror(None));
+    for mirror in [&mut now, &mut oldest] {
+        mirror.keys.insert(Key::Decommissioned(back).into(), Vec::new().into());
+    }
+    let plan = plan_with(now, &[between, oldest], vec![(NAMED, replica(&segment(5)))]);
+    assert_eq!(plan.report.uncertain_logs, ["orders"]);
 }
 
 #[test]
@@ -402,7 +413,7 @@ fn an_idle_bookie_explains_no_silent_address_in_an_undo() {
 fn a_readmitted_bookie_brings_back_no_log_from_after_the_restore() {
     for (known, returns) in [(segment(5), true), (segment(FIRST), false)] {
         let inventory = inventory(vec![(NAMED, replica(&known))]);
-        let inventory = Inventory { retired: [NAMED].into(), ..inventory };
+        let inventory = Inventory { retired: [(NAMED, false)].into(), ..inventory };
         let earlier = mirror(returns.then_some(&known));
         let plan = Plan::new(mirror(None), &[earlier], inventory).unwrap();
         assert_eq!((log_id(&plan).is_some(), plan.report.orphans.is_empty()), (returns, returns));
