@@ -125,6 +125,11 @@ impl Arguments {
         matches!(self.command, Command::Start(Metastore(_) | Bookie(_)))
     }
 
+    /// Returns whether the process is one member of the metastore.
+    pub(crate) const fn starts_one_member(&self) -> bool {
+        matches!(self.command, Command::Start(start::StartCommand::Metastore(_)))
+    }
+
     pub(crate) async fn run(self) -> Result<(), CommandError> {
         let config = self.config.as_deref();
         match self.command {

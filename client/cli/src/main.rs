@@ -44,6 +44,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use commands::{Arguments, LogFormat, stage_layer};
 use error::CommandError;
 
+mod allocator;
 mod commands;
 mod config;
 mod error;
@@ -76,6 +77,9 @@ fn main() -> ExitCode {
     };
     let levels = if arguments.starts_servers() { SERVER_LEVELS } else { COMMAND_LEVELS };
     log_to_stderr(levels, &arguments);
+    if arguments.starts_one_member() {
+        allocator::limit_arenas();
+    }
     let mut runtime = Builder::new_multi_thread();
     if arguments.starts_one_server() {
         runtime.worker_threads(server_threads());
