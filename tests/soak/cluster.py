@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal
 
+from . import network
 from .processes import DEADLINE, Failure, Process, Supervisor, report, require, within
 
 RACKS = ("r1", "r2", "r3")
@@ -120,6 +121,8 @@ class Cluster:
         if not (ready := re.match(r"ready .*?(127\.0\.0\.1:\d+)", line or "")):
             raise Failure(f"{daemon.name} printed {line!r} instead of `ready`: {process.last_words()}")
         daemon.address = ready[1]
+        # The placeholder leaves the port free while a daemon starts, which is when others open sockets too.
+        network.reserve(it.port for it in self.daemons if it.port)
         self.supervisor.spawn(self._watch(process))
 
     async def _watch(self, process: Process) -> None:

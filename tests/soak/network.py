@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterable
+from pathlib import Path
 
 from .processes import report, require
 
@@ -39,6 +40,12 @@ def isolate() -> None:
 
 def can_partition() -> bool:
     return IS_ISOLATED in os.environ
+
+
+def reserve(ports: Iterable[int]) -> None:
+    """Keeps the system from picking these ports, if the run has a namespace of its own."""
+    if can_partition():
+        Path("/proc/sys/net/ipv4/ip_local_reserved_ports").write_text(",".join(map(str, ports)))
 
 
 def cut(dropped: Iterable[Link], kept: Iterable[Link] = ()) -> None:
