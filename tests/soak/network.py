@@ -1,5 +1,6 @@
 """Network partitions. The run has a network namespace of its own, whose loopback device silently drops datagrams."""
 
+import contextlib
 import os
 import subprocess
 import sys
@@ -45,7 +46,9 @@ def can_partition() -> bool:
 def reserve(ports: Iterable[int]) -> None:
     """Keeps the system from picking these ports, if the run has a namespace of its own."""
     if can_partition():
-        Path("/proc/sys/net/ipv4/ip_local_reserved_ports").write_text(",".join(map(str, ports)))
+        # A container may have a read-only /proc/sys.
+        with contextlib.suppress(OSError):
+            Path("/proc/sys/net/ipv4/ip_local_reserved_ports").write_text(",".join(map(str, ports)))
 
 
 def cut(dropped: Iterable[Link], kept: Iterable[Link] = ()) -> None:

@@ -1,6 +1,7 @@
 //! Configures the system's memory allocator.
 
-/// Limits glibc to one arena for each core, unless `MALLOC_ARENA_MAX` is set. Call it before any thread starts.
+/// Limits glibc to one arena for each core, but at least two, unless `MALLOC_ARENA_MAX` is set. It must run before any
+/// thread starts.
 ///
 /// The default is eight for each core. An arena keeps much of what it has freed, so a process that reads its database
 /// from a pool of threads grows until every arena has served a burst.

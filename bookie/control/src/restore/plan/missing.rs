@@ -7,7 +7,7 @@ use inkfast_catalog::Kind;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 
-use super::{Plan, Witness};
+use super::{Inventory, Plan, Witness};
 use crate::restore::doubt::{Doubt, Unsure};
 
 impl Plan {
@@ -77,9 +77,11 @@ impl Plan {
         if set_aside.is_empty() || !is_any_undone {
             return doubt;
         }
-        let decommissioned = self.bookies_of(Kind::Decommissioned);
-        let silent = decommissioned.filter(|it| self.inventory.retired.get(it) != Some(&true));
-        for bookie in silent.chain(self.absent_bookies()) {
+        let kinds = [Kind::Cookie, Kind::LastRegistration, Kind::Decommissioned];
+        let known = set_aside.iter().chain([&self.snapshot]).flat_map(|it| bookies_of(it, &kinds));
+        let Inventory { bookies, retired, .. } = &self.inventory;
+        for bookie in known.filter(|it| !bookies.contains_key(it) && retired.get(it) != Some(&true))
+        {
             // A restore brings back the bookies that were decommissioned after its backup.
             if !set_aside.iter().all(|it| it.is_decommissioned(bookie)) {
                 doubt.bookies.entry(bookie).or_default().was_registered = true;
@@ -134,11 +136,7 @@ impl Plan {
 
     /// Returns the bookies of the snapshot. One that a restored backup lacks has no cookie until it restarts.
     pub(super) fn known_bookies(&self) -> impl Iterator<Item = BookieId> {
-        self.bookies_of(Kind::Cookie).chain(self.bookies_of(Kind::LastRegistration))
-    }
-
-    fn bookies_of(&self, kind: Kind) -> impl Iterator<Item = BookieId> {
-        self.snapshot.of_kind(kind).filter_map(|(key, _)| key.bookie())
+        bookies_of(&self.snapshot, &[Kind::Cookie, Kind::LastRegistration])
     }
 
     fn is_absent(&self, bookie: BookieId) -> bool {
@@ -148,4 +146,9 @@ impl Plan {
     pub(super) fn incomplete_bookies(&self) -> impl Iterator<Item = BookieId> {
         self.inventory.bookies.iter().filter(|(_, witness)| !witness.is_complete).map(|(id, _)| *id)
     }
+}
+
+/// Returns the bookies that have a key of one of these kinds.
+fn bookies_of(snapshot: &Snapshot, kinds: &[Kind]) -> impl Iterator<Item = BookieId> {
+    kinds.iter().flat_map(|kind| snapshot.of_kind(*kind)).filter_map(|(key, _)| key.bookie())
 }

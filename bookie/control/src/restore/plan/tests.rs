@@ -375,14 +375,22 @@ fn an_undo_misses_a_decommissioned_bookie_unless_it_has_left_earlier_or_responds
 }
 
 #[test]
-fn an_undo_misses_a_bookie_that_was_back_between_two_restores() {
-    let back = BookieId(Uuid::from_u128(3));
-    let (mut now, between, mut oldest) = (mirror(None), mirror(Some(&segment(5))), mirror(None));
-    for mirror in [&mut now, &mut oldest] {
-        mirror.keys.insert(Key::Decommissioned(back).into(), Vec::new().into());
+fn an_undo_misses_a_bookie_that_may_have_run_between_two_restores() {
+    let bookie = BookieId(Uuid::from_u128(3));
+    // The indexes are those of the current mirror, the one in between, and the oldest.
+    for (key, indexes) in [
+        (Key::Decommissioned(bookie), &[0, 2][..]),
+        (Key::Decommissioned(bookie), &[1]),
+        (Key::LastRegistration(bookie), &[1]),
+    ] {
+        let mut mirrors = [mirror(None), mirror(Some(&segment(5))), mirror(None)];
+        for index in indexes {
+            mirrors[*index].keys.insert(key.to_string(), Vec::new().into());
+        }
+        let [now, set_aside @ ..] = mirrors;
+        let plan = plan_with(now, &set_aside, vec![(NAMED, replica(&segment(5)))]);
+        assert_eq!(plan.report.uncertain_logs, ["orders"], "{key} in {indexes:?}");
     }
-    let plan = plan_with(now, &[between, oldest], vec![(NAMED, replica(&segment(5)))]);
-    assert_eq!(plan.report.uncertain_logs, ["orders"]);
 }
 
 #[test]
