@@ -1,6 +1,5 @@
 """Network partitions. The run has a network namespace of its own, whose loopback device silently drops datagrams."""
 
-import contextlib
 import os
 import subprocess
 import sys
@@ -46,9 +45,11 @@ def can_partition() -> bool:
 def reserve(ports: Iterable[int]) -> None:
     """Keeps the system from picking these ports, if the run has a namespace of its own."""
     if can_partition():
-        # A container may have a read-only /proc/sys.
-        with contextlib.suppress(OSError):
+        try:
             Path("/proc/sys/net/ipv4/ip_local_reserved_ports").write_text(",".join(map(str, ports)))
+        except OSError as error:
+            # A container may have a read-only /proc/sys.
+            report(f"  skipped: reserving ports, so a daemon may find its own in use: {error}")
 
 
 def cut(dropped: Iterable[Link], kept: Iterable[Link] = ()) -> None:
