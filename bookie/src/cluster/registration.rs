@@ -5,9 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use inkfast::internal::unix_time_ms;
 use inkfast::placement::Site;
 use inkfast_catalog::processes::Registered as Outcome;
-use inkfast_catalog::{Catalog, Registration};
+use inkfast_catalog::{Catalog, Cookie, Registration};
 use inkfast_disk::Space;
 use inkfast_metastore::{Error as StoreError, LeaseId, Metastore};
 use inkfast_protocol::BookieId;
@@ -180,7 +181,11 @@ impl Registrar {
         if registered.is_none() {
             // After the lease was granted: if the metastore is restored from a backup after this,
             // it does not know the lease, and refuses the registration.
-            fence_writers(&catalog, &self.directories).await?;
+            let was_restored = fence_writers(&catalog, &self.directories).await?;
+            // The backup may be older than the bookie.
+            if let Some(name) = registration.certificate.as_ref().filter(|_| was_restored) {
+                add_cookie(&catalog, self.bookie, name).await?;
+            }
         }
         // An update keeps the lease, so that the bookie is registered all the time.
         let outcome =
@@ -219,7 +224,7 @@ fn keep_alive(lease: Duration) -> Duration {
 }
 
 /// Refuses the writers of all ledgers from before the metastore was last restored from a backup: it
-/// may have forgotten that they were fenced.
+/// may have forgotten that they were fenced. Returns whether it was ever restored.
 ///
 /// Also remembers the generation of the metastore, so that a restart does not lead back to old members.
 ///
@@ -228,7 +233,7 @@ fn keep_alive(lease: Duration) -> Duration {
 pub(crate) async fn fence_writers(
     catalog: &Catalog,
     directories: &LedgerDirectories,
-) -> Result<(), inkfast::Error> {
+) -> Result<bool, inkfast::Error> {
     let first = catalog.first_ledger_since_restore().await?;
     for directory in directories.open_directories() {
         directory.remember_generation(catalog.newest_generation()).await;
@@ -240,7 +245,20 @@ pub(crate) async fn fence_writers(
             tracing::warn!(%refusal, "writers from before a restore may get late acknowledgements");
         }
     }
-    Ok(())
+    Ok(first.is_some())
+}
+
+/// Writes the cookie of a bookie that has none in the metastore. The metastore refuses that of a decommissioned one.
+pub(crate) async fn add_cookie(
+    catalog: &Catalog,
+    id: BookieId,
+    name: &str,
+) -> Result<(), inkfast::Error> {
+    if catalog.cookie(id).await?.is_some_and(|cookie| cookie.has_name()) {
+        return Ok(());
+    }
+    let formatted_at_ms = unix_time_ms();
+    Ok(catalog.add_cookie(id, &Cookie { name: name.to_owned(), formatted_at_ms }).await?)
 }
 
 /// Returns whether the difference matters for the placement of ledgers, or for operators.

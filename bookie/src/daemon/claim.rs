@@ -4,11 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use inkfast::internal::unix_time_ms;
+use inkfast_catalog::Catalog;
 use inkfast_catalog::directories::DirectoryState;
-use inkfast_catalog::{Catalog, Cookie};
 use inkfast_metastore::{Metastore, RemoteMetastore};
-use inkfast_protocol::BookieId;
 use inkfast_protocol::admission::Admission;
 use inkfast_wire::Endpoint;
 use tokio::time::sleep;
@@ -21,7 +19,7 @@ use crate::cluster::history::HistoryCheck;
 use crate::cluster::newcomer::NewBookie;
 use crate::cluster::predecessor::Predecessor;
 use crate::cluster::read_only;
-use crate::cluster::registration::fence_writers;
+use crate::cluster::registration::{add_cookie, fence_writers};
 use crate::cluster::stale_directories::{self, Start};
 use crate::directories::LedgerDirectories;
 use crate::directories::open_directory::OpenDirectory;
@@ -269,13 +267,4 @@ async fn wait_if_unavailable(
         return Err(error.into());
     }
     Ok(metastore.wait_until_available().await.map_err(inkfast::Error::from)?)
-}
-
-/// Writes the cookie of a bookie that has none in the metastore.
-async fn add_cookie(catalog: &Catalog, id: BookieId, name: &str) -> Result<(), inkfast::Error> {
-    if catalog.cookie(id).await?.is_some_and(|cookie| cookie.has_name()) {
-        return Ok(());
-    }
-    let formatted_at_ms = unix_time_ms();
-    Ok(catalog.add_cookie(id, &Cookie { name: name.to_owned(), formatted_at_ms }).await?)
 }
