@@ -21,4 +21,5 @@ mod rollbacks;
 mod runs;
 mod stale_bookie;
 mod tail_of_a_log;
+mod undos;
 mod watch;

@@ -89,8 +89,8 @@ struct Sources<'a> {
     failed: BTreeSet<BookieId>,
     /// The silent bookies of another history.
     strangers: BTreeSet<BookieId>,
-    /// The decommissioned bookies that have responded, each with whether it is complete.
-    retired: BTreeMap<BookieId, bool>,
+    /// The decommissioned bookies that have responded.
+    retired: BTreeSet<BookieId>,
 }
 
 /// Asks the bookies for everything that they know. Fails if none responds, or if one still reaches a metastore.
@@ -114,7 +114,7 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
         silent_addresses: BTreeSet::new(),
         failed: BTreeSet::new(),
         strangers: BTreeSet::new(),
-        retired: BTreeMap::new(),
+        retired: BTreeSet::new(),
     };
     sources.add(bookies.into_iter().map(|address| (None, vec![address])).collect()).await;
     sources.silent_addresses = sources.failures.keys().cloned().collect();
@@ -279,8 +279,8 @@ impl Sources<'_> {
             if returned == 0
                 || !self.add_named(&[Outline::of(snapshot)], &mut Addresses::new()).await
             {
-                let retired = self.responding.values().filter(|it| decommissioned.contains(&it.id));
-                self.retired = retired.map(|it| (it.id, it.is_complete())).collect();
+                self.retired = &decommissioned & &self.responding.keys().copied().collect();
+                undo::readmit_responding(snapshot, &mirrors, &self.retired);
                 return Ok(mirrors);
             }
         }

@@ -46,9 +46,8 @@ pub(super) struct Inventory {
     pub(super) failed: BTreeSet<BookieId>,
     /// The silent bookies of another history.
     pub(super) strangers: BTreeSet<BookieId>,
-    /// The bookies that have responded although they were decommissioned, each with whether it is complete. They take
-    /// part only if an undo readmits them.
-    pub(super) retired: BTreeMap<BookieId, bool>,
+    /// The bookies that have responded although they were decommissioned. Only an undo lets them take part.
+    pub(super) retired: BTreeSet<BookieId>,
     /// Whether the snapshot is a mirror, which knows where the replicas are.
     pub(super) has_mirror: bool,
     /// Whether a bookie of the snapshot's history has refused a rolled-back metastore, and no foreign one has.
@@ -305,7 +304,7 @@ impl Plan {
             let is_abandoned = Some(*id) < *undone.unwrap_or(&self.first_since_restore)
                 || self.inventory.is_foreign(holdings)
                 || !self.precedes_restore(*id)
-                    && holdings.keys().all(|it| self.inventory.retired.contains_key(it));
+                    && holdings.keys().all(|it| self.inventory.retired.contains(it));
             match link {
                 _ if is_abandoned => {}
                 Some(Some((name, link))) => links.entry(name.to_owned()).or_default().push(link),

@@ -83,6 +83,24 @@ pub(super) fn readmit(snapshot: &mut Snapshot, earlier: &Snapshot) -> bool {
     !returning.is_empty()
 }
 
+/// Readmits the decommissioned bookies that have responded, even if no earlier mirror knows them. A bookie can store
+/// records before it has written its first mirror.
+pub(super) fn readmit_responding(
+    snapshot: &mut Snapshot,
+    earlier: &[Snapshot],
+    retired: &BTreeSet<BookieId>,
+) {
+    for bookie in retired.iter().filter(|it| may_have_run(**it, earlier)) {
+        snapshot.keys.remove(&Key::Decommissioned(*bookie).to_string());
+    }
+}
+
+/// Returns whether a bookie may have run before one of the restores, each of which brings back the bookies that were
+/// decommissioned after its backup.
+pub(super) fn may_have_run(bookie: BookieId, earlier: &[Snapshot]) -> bool {
+    !earlier.iter().all(|it| it.is_decommissioned(bookie))
+}
+
 /// Returns the logs that were restored from a backup alone, and not taken over since.
 pub(super) fn restored_from_backup(
     snapshot: &Snapshot,

@@ -7,8 +7,9 @@ use inkfast_catalog::Kind;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 
-use super::{Inventory, Plan, Witness};
+use super::{Plan, Witness};
 use crate::restore::doubt::{Doubt, Unsure};
+use crate::restore::undo::may_have_run;
 
 impl Plan {
     /// Finds the bookies that may have acknowledged entries which they have not reported, and the open ledgers that
@@ -79,11 +80,8 @@ impl Plan {
         }
         let kinds = [Kind::Cookie, Kind::LastRegistration, Kind::Decommissioned];
         let known = set_aside.iter().chain([&self.snapshot]).flat_map(|it| bookies_of(it, &kinds));
-        let Inventory { bookies, retired, .. } = &self.inventory;
-        for bookie in known.filter(|it| !bookies.contains_key(it) && retired.get(it) != Some(&true))
-        {
-            // A restore brings back the bookies that were decommissioned after its backup.
-            if !set_aside.iter().all(|it| it.is_decommissioned(bookie)) {
+        for bookie in known.filter(|it| !self.inventory.bookies.contains_key(it)) {
+            if may_have_run(bookie, set_aside) {
                 doubt.bookies.entry(bookie).or_default().was_registered = true;
             }
         }
@@ -134,7 +132,7 @@ impl Plan {
         self.known_bookies().chain(others).filter(|it| self.is_absent(*it)).collect()
     }
 
-    /// Returns the bookies of the snapshot. One that a restored backup lacks has no cookie until it restarts.
+    /// Returns the bookies of the snapshot. Up to 0.1.3, one that a restored backup lacks has no cookie until it restarts.
     pub(super) fn known_bookies(&self) -> impl Iterator<Item = BookieId> {
         bookies_of(&self.snapshot, &[Kind::Cookie, Kind::LastRegistration])
     }

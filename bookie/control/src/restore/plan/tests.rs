@@ -7,7 +7,7 @@ use inkfast_protocol::{Fragment, Replication};
 use uuid::Uuid;
 
 use super::*;
-use crate::restore::undo::readmit;
+use crate::restore::undo::{readmit, readmit_responding};
 use crate::test_support::open_ledger;
 
 /// The bookie of all test ledgers, and another one.
@@ -358,7 +358,9 @@ fn an_undo_misses_a_decommissioned_bookie_unless_it_has_left_earlier_or_responds
     let gone = BookieId(Uuid::from_u128(3));
     let plain = open_ledger(LedgerId::new(5).unwrap());
     for ledger in [segment(5), plain] {
-        for (has_left_earlier, responds) in [(false, false), (true, false), (false, true)] {
+        for (has_left_earlier, responds) in
+            [(false, false), (true, false), (false, true), (true, true)]
+        {
             let (mut now, mut earlier) = (mirror(None), mirror(Some(&ledger)));
             earlier.keys.retain(|key, _| ledger.log.is_some() || key != "logs/orders:");
             now.keys.insert(Key::Decommissioned(gone).into(), Vec::new().into());
@@ -367,8 +369,14 @@ fn an_undo_misses_a_decommissioned_bookie_unless_it_has_left_earlier_or_responds
             }
             let mut inventory = inventory(vec![(NAMED, replica(&segment(5)))]);
             inventory.bookies.remove(&FOREIGN);
-            inventory.retired.extend(responds.then_some((gone, true)));
-            let report = Plan::new(now, &[earlier], inventory).unwrap().report;
+            if responds {
+                inventory.bookies.insert(gone, inventory.bookies[&OTHER].clone());
+                inventory.retired.insert(gone);
+            }
+            let earlier = [earlier];
+            readmit_responding(&mut now, &earlier, &inventory.retired);
+            assert_eq!(now.is_decommissioned(gone), has_left_earlier || !responds);
+            let report = Plan::new(now, &earlier, inventory).unwrap().report;
             assert_eq!(report.risks_loss(), !has_left_earlier && !responds, "{report:?}");
         }
     }
@@ -421,7 +429,7 @@ fn an_idle_bookie_explains_no_silent_address_in_an_undo() {
 fn a_readmitted_bookie_brings_back_no_log_from_after_the_restore() {
     for (known, returns) in [(segment(5), true), (segment(FIRST), false)] {
         let inventory = inventory(vec![(NAMED, replica(&known))]);
-        let inventory = Inventory { retired: [(NAMED, false)].into(), ..inventory };
+        let inventory = Inventory { retired: [NAMED].into(), ..inventory };
         let earlier = mirror(returns.then_some(&known));
         let plan = Plan::new(mirror(None), &[earlier], inventory).unwrap();
         assert_eq!((log_id(&plan).is_some(), plan.report.orphans.is_empty()), (returns, returns));
