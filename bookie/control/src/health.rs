@@ -136,7 +136,7 @@ impl Health {
         findings.extend(recovery::of_backup(&bookies, &logs));
         findings.extend(recovery::of_doubt(&bookies, &logs));
         // The bookies have reported a rollback during their probes.
-        if let Some(rollback) = recovery::of_rollback(&catalog.history().await?, &bookies) {
+        if let Some(rollback) = recovery::of_rollback(&catalog.history().await?) {
             findings = vec![rollback];
         }
         let rebalances = catalog.rebalances().await?;

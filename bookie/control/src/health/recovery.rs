@@ -12,13 +12,16 @@ use crate::logs::Logs;
 use crate::restore::doubt::{Doubt, Unsure};
 use crate::text::{Sample, subject};
 
+/// The advice has no addresses, because an outdated metastore lacks the bookies that may have the newest records.
+const RECOVER: &str = "stop all members, start all bookies, and run `inkfast metastore recover --dir NEW-DIR --bookies \
+                       ADDR,...` with the address of every bookie, even of those that are not listed here";
+
 /// Returns the only finding that counts while the metastore is rolled back.
-pub(super) fn of_rollback(history: &History, bookies: &Bookies) -> Option<Finding> {
+pub(super) fn of_rollback(history: &History) -> Option<Finding> {
     history.is_rolled_back.then(|| {
         Finding::unhealthy(format!(
             "the metastore was rolled back, and lacks changes that a bookie has seen, so the bookies accept no \
-             writer: stop all members, and run {}",
-            command(bookies)
+             writer: {RECOVER}"
         ))
     })
 }
@@ -47,8 +50,7 @@ pub(super) fn of_backup(bookies: &Bookies, logs: &Logs) -> Option<Finding> {
     };
     let text = format!(
         "the metastore was restored from a backup alone, and the bookies can still recover the logs that were \
-         created after it{known}: before you follow other advice, stop all members, start all bookies, and run {}",
-        command(bookies)
+         created after it{known}: before you follow other advice, {RECOVER}"
     );
     Some(Finding::warning(text).about(&waiting))
 }
@@ -78,11 +80,4 @@ pub(super) fn of_doubt(bookies: &Bookies, logs: &Logs) -> Option<Finding> {
         subject("bookie", &names)
     );
     Some(Finding::warning(text).about(&affected))
-}
-
-fn command(bookies: &Bookies) -> String {
-    let is_up = |bookie: &&Bookie| !bookie.is_down() || bookie.why_unregistered.is_some();
-    let best = bookies.iter().find(is_up).or_else(|| bookies.iter().next());
-    let address = best.map_or_else(|| "ADDR".to_owned(), Bookie::name);
-    format!("`inkfast metastore recover --dir NEW-DIR --bookies {address}`")
 }

@@ -145,8 +145,9 @@ impl RestoreArgs {
         // The backup may itself be of a metastore that was restored in this way.
         let backup_revision = snapshot.history().backup_revision.unwrap_or(snapshot.revision);
         let warning = "warning: without --bookies, records in segments from after the backup become unreadable, as \
-                       can those of ledgers that have moved to other bookies since, and every log gets a gap; \
-                       `inkfast metastore recover` loses nothing, and can undo this for each log until it is taken over";
+                       can those of ledgers that have moved to other bookies since, every log gets a gap, and logs from \
+                       after the backup are missing, so that their writers start again at position 0; use `inkfast \
+                       metastore recover` instead, which can also undo this for each log until it is taken over";
         confirm(warning, self.yes || self.dry_run || !io::stdin().is_terminal())?;
         let Some(dir) = self.dir.filter(|_| !self.dry_run) else {
             return print_in_force(&in_force);
