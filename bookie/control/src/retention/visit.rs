@@ -76,7 +76,7 @@ impl Visit {
         let id = known.id;
         let is_active = !known.deleting && !known.restored;
         let obstacle = match self.policy.is_some() && known.restored {
-            true => Some("the log has not been taken over since the metastore was restored"),
+            true => Some("the log has not been taken over since it or the metastore was restored"),
             false => (self.has_age_limit() && self.needs_clocks() && clocks.is_none())
                 .then_some("too few bookies report their clocks; restart those that are down"),
         };
