@@ -131,6 +131,8 @@ fn rebalances_and_drains_show_their_progress() {
     let rebalance = cluster.cli.start(&["bookie", "rebalance"]);
     await_estimate("rebalance");
     rebalance.kill();
+    // The moves that the bookies have received would remain a task until they finish.
+    cluster.cli.run(&["bookie", "rebalance", "--cancel"]).expect_success();
     await_json(&http, "/overview", "the report expires", |it| it["tasks"] == json!([]));
 
     let id = cluster.bookies[0].id.clone().unwrap();
