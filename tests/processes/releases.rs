@@ -210,11 +210,12 @@ fn commands_and_options_of_earlier_releases_exist() {
 }
 
 /// Returns the names of an option, such as `-o <` and `--output <` for `-o, --output <FORMAT>  The format`. The
-/// bracket says that it takes a value.
+/// bracket says that it takes a value. An option whose value is optional has both forms.
 fn flags(help: &str) -> Vec<String> {
     let names = help.trim().split("  ").next().unwrap_or_default();
-    // A value may have become optional.
-    let names = &names.replace(" [<", " <")[..];
+    if let Some((names, _)) = names.split_once(" [<") {
+        return [flags(names), flags(&format!("{names} <"))].concat();
+    }
     let (names, value) = names.split_once(" <").map_or((names, ""), |(names, _)| (names, " <"));
     names.split(", ").map(|name| format!("{name}{value}")).collect()
 }

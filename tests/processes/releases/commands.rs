@@ -68,6 +68,9 @@ pub(super) fn assert_data_opens(home: &Path) {
     release.assert_logs();
     release.assert_access();
     release.assert_retention_is_enforced();
+    if home.join("archive").exists() {
+        release.assert_archive();
+    }
     release.assert_drained_and_read_only();
 
     // Only b2 is left, which has completed these replicas.
@@ -218,6 +221,17 @@ impl<'a> Release<'a> {
     fn assert_retention_is_enforced(&self) {
         wait_until("the log is trimmed", || self.json(&["log", "show", "expiring"])["first"] != 0);
         self.assert_log(&["expiring"], 41..=80);
+    }
+
+    /// Checks that the archive is readable and can be continued, and that the policy waits for it.
+    fn assert_archive(&self) {
+        let first = || self.json(&["log", "show", "archived"])["first"].clone();
+        assert_eq!(first(), 40);
+        self.assert_log(&["archived", "--from", "0", "--archive", "./archive"], 1..=80);
+        self.text(&["archive", "copy", "./archive", "archived"]);
+        self.text(&["archive", "check", "./archive"]);
+        assert_eq!(self.text(&["archive", "read", "./archive", "archived"]), seq(1..=80));
+        wait_until("the archived records are trimmed", || first() == 60);
     }
 
     fn assert_drained_and_read_only(&self) {
