@@ -3,9 +3,20 @@
 //! Only fragments with a fixed end can be repaired: the writer, or a recovery, may still change the last
 //! fragment of a ledger that is not closed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{BookieId, EntryId, Fragment, LedgerMetadata, LedgerState, Places};
+
+/// The lost replicas of a fragment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LostCopies {
+    /// The fragment.
+    pub fragment: Fragment,
+    /// The fragment's last entry, or `None` if it has no entry.
+    pub last: Option<EntryId>,
+    /// The places of the lost bookies.
+    pub places: Places,
+}
 
 /// The impact of unavailable bookies on a ledger, ordered by increasing severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,6 +67,34 @@ impl LedgerMetadata {
     pub fn must_be_recovered(&self, lost: &BTreeSet<BookieId>) -> bool {
         let is_closed = matches!(self.state, LedgerState::Closed { .. });
         !is_closed && places_of(self.last_fragment(), lost) != Places::default()
+    }
+
+    /// Returns the lost replicas of all fragments that can be repaired.
+    #[deprecated = "use `fixed_fragments`"]
+    pub fn lost_copies(&self, lost: &BTreeSet<BookieId>) -> Vec<LostCopies> {
+        let copies = self.fixed_fragments().map(|(fragment, last)| LostCopies {
+            fragment: fragment.clone(),
+            last,
+            places: places_of(fragment, lost),
+        });
+        copies.filter(|it| it.places != Places::default()).collect()
+    }
+
+    /// Assigns places of a fragment to new bookies, in this copy of the metadata. Returns false and changes nothing
+    /// if the fragment has changed in the meantime.
+    #[deprecated = "the bookies move replicas, and update the stored metadata"]
+    pub fn replace_bookies(
+        &mut self,
+        fragment: &Fragment,
+        replacements: &BTreeMap<usize, BookieId>,
+    ) -> bool {
+        let Some(current) = self.fragments.iter_mut().find(|current| *current == fragment) else {
+            return false;
+        };
+        for (place, bookie) in replacements {
+            current.ensemble[*place] = *bookie;
+        }
+        true
     }
 }
 
@@ -113,6 +152,22 @@ mod tests {
         assert_eq!(closed(Some(15)), [Some(9), Some(15)]);
         assert_eq!(closed(Some(9)), [Some(9), None]);
         assert_eq!(ends(&ledger(LedgerState::Closed { last: None, length: 0 }, &[0])), [None]);
+    }
+
+    #[test]
+    #[expect(deprecated, reason = "released programs use these")]
+    fn lost_replicas_are_replaced_unless_the_fragment_has_changed() {
+        let mut metadata = ledger(LedgerState::Open, &[0, 10]);
+        assert_eq!(metadata.lost_copies(&BTreeSet::from([bookie(3)])), []);
+        let [copies] = &metadata.lost_copies(&BTreeSet::from([bookie(2)]))[..] else { panic!() };
+        assert_eq!((copies.last, copies.places), (Some(EntryId::new(9)), Places::from_iter([1])));
+        let replacements = BTreeMap::from([(1, bookie(3))]);
+        assert!(metadata.replace_bookies(&copies.fragment, &replacements));
+        assert_eq!(metadata.fragments[0].ensemble, [bookie(1), bookie(3)]);
+        assert_eq!(metadata.fragments[1].ensemble, [bookie(1), bookie(2)]);
+        let changed = metadata.clone();
+        assert!(!metadata.replace_bookies(&copies.fragment, &replacements));
+        assert_eq!(metadata, changed);
     }
 
     #[test]
