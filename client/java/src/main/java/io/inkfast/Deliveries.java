@@ -9,12 +9,17 @@ import java.util.concurrent.CompletableFuture;
 
 /** Completes the futures of a writer's settled appends, one at a time and in order, which runs their callbacks. */
 final class Deliveries {
+    /** How often a waiting thread checks whether a callback needs its lock. */
+    private static final long CHECK_NANOS = 10_000_000;
+
     private final Callbacks callbacks;
     /** How long one callback may take while another thread waits for it. */
     private final Duration patience;
     private final long bytesMax;
     private Queue<Append> queue = new ArrayDeque<>();
     private boolean isRunning;
+    /** The thread that runs callbacks now, or null. */
+    private volatile Thread runner;
     /** The futures of {@link #reached}, by position. */
     private final NavigableMap<Long, CompletableFuture<Void>> barriers = new TreeMap<>();
     private volatile long firstBarrier = Long.MAX_VALUE;
@@ -54,7 +59,7 @@ final class Deliveries {
 
     /** Waits until the callbacks before a position have run, unless that could be a deadlock. */
     void await(long position) {
-        if (end < position && Callbacks.mayWait() && !awaitProgress(position)) {
+        if (end < position && mayWait() && !awaitProgress(position)) {
             throw new InkfastException.TimedOut(stalled() + "; the appends have their outcomes");
         }
     }
@@ -62,7 +67,7 @@ final class Deliveries {
     /** Waits while the appends whose callbacks have not run fill their share of the budget, or throws. */
     void checkBudget(boolean waits) {
         // The position is read first, so that an append at it exists if the budget is full.
-        for (long next = end; addedBytes - deliveredBytes > bytesMax && Callbacks.mayWait(); next = end) {
+        for (long next = end; addedBytes - deliveredBytes > bytesMax && mayWait(); next = end) {
             if (!waits) {
                 throw InkfastException.ofCode(Native.BUDGET_FULL);
             }
@@ -72,10 +77,21 @@ final class Deliveries {
         }
     }
 
+    private boolean mayWait() {
+        return Callbacks.mayWait() && !Threads.needsLockOfCurrent(runner);
+    }
+
+    /** Waits until a position is reached, or the wait has become a deadlock. Returns false if the callbacks stall. */
     private boolean awaitProgress(long position) {
         var barrier = reached(position);
-        for (long seen = end; !Threads.await(barrier, Arguments.nanos(patience, "patience")); seen = end) {
-            if (end == seen) {
+        long patienceNanos = Arguments.nanos(patience, "patience");
+        long seen = end;
+        long since = System.nanoTime();
+        while (!Threads.await(barrier, Math.min(patienceNanos, CHECK_NANOS)) && mayWait()) {
+            if (end != seen) {
+                seen = end;
+                since = System.nanoTime();
+            } else if (System.nanoTime() - since >= patienceNanos) {
                 return false;
             }
         }
@@ -103,6 +119,7 @@ final class Deliveries {
     /** Returns null if there is nothing more to deliver. */
     private synchronized Queue<Append> take() {
         isRunning = !queue.isEmpty();
+        runner = isRunning ? Thread.currentThread() : null;
         if (!isRunning) {
             return null;
         }

@@ -1,5 +1,6 @@
 package io.inkfast;
 
+import java.lang.management.ManagementFactory;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Executor;
@@ -25,6 +26,19 @@ final class Threads {
         Thread thread = new Thread(null, task, name, 0, false);
         thread.setDaemon(true);
         return thread;
+    }
+
+    /** Returns whether a thread, which may be null, is known to wait for a lock that the current thread owns. */
+    static boolean needsLockOfCurrent(Thread thread) {
+        if (thread == null || thread.getState() == Thread.State.RUNNABLE) {
+            return false;
+        }
+        try {
+            var info = ManagementFactory.getThreadMXBean().getThreadInfo(thread.getId());
+            return info != null && info.getLockOwnerId() == Thread.currentThread().getId();
+        } catch (NoClassDefFoundError withoutManagementModule) {
+            return false;
+        }
     }
 
     /** Waits interruptibly until a future is done in any way. Returns false after the timeout. */

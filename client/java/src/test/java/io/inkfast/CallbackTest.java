@@ -10,6 +10,7 @@ import java.nio.ByteBuffer;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Vector;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executors;
 import java.util.stream.Stream;
@@ -66,6 +67,26 @@ final class CallbackTest extends ClusterFixture {
                 writer.close();
             });
             resume();
+            get(done);
+            assertEquals(101, log.end());
+        }
+    }
+
+    @Test
+    void aThreadThatHoldsTheLockOfACallbackCanAppendAndClose() throws Exception {
+        try (Client small = Client.connect(config().withUnconfirmedBytes(8 << 10))) {
+            LogWriter writer = small.log(log.name()).takeOver().run();
+            var confirmed = new Vector<Long>();
+            CompletableFuture<Void> done;
+            synchronized (confirmed) {
+                stall();
+                done = writer.append(RECORD).confirmed().thenAccept(confirmed::add);
+                resume();
+                assertEquals(1, writer.flush());
+                Stream.generate(() -> RECORD).limit(100).forEach(writer::append);
+                writer.close();
+                assertFalse(done.isDone());
+            }
             get(done);
             assertEquals(101, log.end());
         }
