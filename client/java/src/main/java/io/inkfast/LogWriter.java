@@ -139,7 +139,7 @@ public final class LogWriter implements AutoCloseable {
      * Waits for all appends so far, and fails like the first one that fails. Returns the position after them.
      *
      * <p>It also waits until their futures are complete and their callbacks have run, unless a callback calls it, or
-     * needs a lock that the caller owns.
+     * is seen to wait for a lock that the caller owns.
      *
      * @throws InkfastException.TimedOut if no callback finishes within the deadline {@link Config.Deadline#CLOSE}
      */

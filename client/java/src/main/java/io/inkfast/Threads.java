@@ -36,7 +36,7 @@ final class Threads {
         try {
             var info = ManagementFactory.getThreadMXBean().getThreadInfo(thread.getId());
             return info != null && info.getLockOwnerId() == Thread.currentThread().getId();
-        } catch (NoClassDefFoundError withoutManagementModule) {
+        } catch (NoClassDefFoundError | SecurityException unavailable) {
             return false;
         }
     }
