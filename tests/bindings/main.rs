@@ -16,11 +16,13 @@ mod archive;
 mod driver;
 mod failover;
 mod rust_driver;
+#[path = "../releases/0c6f473/tests/bindings/rust_driver.rs"]
+mod rust_driver_0c6f473;
 #[path = "../releases/dfa58ec/tests/bindings/rust_driver.rs"]
 mod rust_driver_dfa58ec;
 
 /// The current drivers and scripts, and those of each release that has them.
-const RELEASES: [Option<&str>; 2] = [None, Some("dfa58ec")];
+const RELEASES: [Option<&str>; 3] = [None, Some("dfa58ec"), Some("0c6f473")];
 
 /// Starts three bookies in a runtime of their own.
 fn start() -> (Runtime, Cluster) {
