@@ -16,11 +16,27 @@ pub(crate) struct LogReader {
 pub(crate) struct RowIterator {
     records: Records,
     batches: record::Decoder,
+    /// The error that has ended the iterator. It is repeated, because the end would look like that of the log.
+    failure: Option<Error>,
 }
 
 impl RowIterator {
     pub(crate) fn new(records: Records) -> Self {
-        Self { records, batches: record::Decoder::default() }
+        Self { records, batches: record::Decoder::default(), failure: None }
+    }
+
+    async fn next_rows(&mut self) -> Result<Option<WalRows>, Error> {
+        while let Some(found) = self.records.next().await.transpose()? {
+            let rows = self.batches.decode(found.bytes).map_err(|why| {
+                Error::Invalid(format!("record {} of the log: {why}", found.position))
+            })?;
+            if let Some(rows) = rows {
+                // Only complete batches count as consumed, so that a replay never begins within one.
+                let last_consumed_wal_file_id = file_id(found.position);
+                return Ok(Some(WalRows { rows, last_consumed_wal_file_id }));
+            }
+        }
+        Ok(None)
     }
 }
 
@@ -56,17 +72,11 @@ impl WalReader for LogReader {
 #[async_trait]
 impl WalIterator for RowIterator {
     async fn next(&mut self) -> Result<Option<WalRows>, WalError> {
-        while let Some(next) = self.records.next().await {
-            let found = next.map_err(wal_error)?;
-            let rows = self.batches.decode(found.bytes).map_err(|why| {
-                wal_error(Error::Invalid(format!("record {} of the log: {why}", found.position)))
-            })?;
-            if let Some(rows) = rows {
-                // Only complete batches count as consumed, so that a replay never begins within one.
-                let last_consumed_wal_file_id = file_id(found.position);
-                return Ok(Some(WalRows { rows, last_consumed_wal_file_id }));
-            }
-        }
-        Ok(None)
+        let next = match self.failure.clone() {
+            Some(failure) => Err(failure),
+            None => self.next_rows().await,
+        };
+        self.failure = next.as_ref().err().filter(|error| !error.is_retryable()).cloned();
+        next.map_err(wal_error)
     }
 }
