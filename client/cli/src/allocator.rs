@@ -1,21 +1,38 @@
-//! Configures the system's memory allocator.
+//! Configures glibc's memory allocator. The functions must run before any thread starts.
 
-/// Limits glibc to one arena for each core, but at least two, unless `MALLOC_ARENA_MAX` is set. It must run before any
-/// thread starts.
+use std::ffi::c_int;
+
+const M_TRIM_THRESHOLD: c_int = -1;
+const M_MMAP_THRESHOLD: c_int = -3;
+const M_ARENA_MAX: c_int = -8;
+
+/// Limits glibc to one arena for each core, but at least two.
 ///
 /// The default is eight for each core. An arena keeps much of what it has freed, so a process that reads its database
 /// from a pool of threads grows until every arena has served a burst.
 pub(crate) fn limit_arenas() {
-    #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    if std::env::var_os("MALLOC_ARENA_MAX").is_none() {
-        use std::ffi::c_int;
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    set("MALLOC_ARENA_MAX", M_ARENA_MAX, c_int::try_from(cores.max(2)).unwrap_or(c_int::MAX));
+}
 
-        const M_ARENA_MAX: c_int = -8;
+/// Keeps as much freed memory as a read has in flight. Otherwise a command returns its buffers to the system all the
+/// time, and takes a page fault for each page of the next ones.
+pub(crate) fn keep_buffers() {
+    set("MALLOC_TRIM_THRESHOLD_", M_TRIM_THRESHOLD, 16 << 20);
+    // Setting the first one stops glibc from raising this one as needed.
+    set("MALLOC_MMAP_THRESHOLD_", M_MMAP_THRESHOLD, 4 << 20);
+}
+
+/// Sets a parameter, unless its environment variable is set, or the system has another allocator.
+fn set(variable: &str, parameter: c_int, value: c_int) {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    if std::env::var_os(variable).is_none() {
         #[expect(unsafe_code, reason = "the function is glibc's, and takes only numbers")]
         unsafe extern "C" {
             safe fn mallopt(parameter: c_int, value: c_int) -> c_int;
         }
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        mallopt(M_ARENA_MAX, c_int::try_from(cores.max(2)).unwrap_or(c_int::MAX));
+        mallopt(parameter, value);
     }
+    #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
+    let _ = (variable, parameter, value);
 }

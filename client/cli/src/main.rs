@@ -79,6 +79,8 @@ fn main() -> ExitCode {
     log_to_stderr(levels, &arguments);
     if arguments.starts_one_member() {
         allocator::limit_arenas();
+    } else if !arguments.starts_servers() {
+        allocator::keep_buffers();
     }
     let mut runtime = Builder::new_multi_thread();
     if arguments.starts_one_server() {

@@ -82,7 +82,11 @@ impl<'a> VerifiedChain<'a> {
 
     fn configure(self, key: PrivateKeyDer<'static>) -> Result<Credentials, rustls::Error> {
         let Self { name, state, roots, certificates: chain, .. } = self;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let mut provider = rustls::crypto::ring::default_provider();
+        // Encryption is the largest cost of a read, and AES-128 takes a quarter less time than AES-256.
+        let fastest = rustls::CipherSuite::TLS13_AES_128_GCM_SHA256;
+        provider.cipher_suites.sort_by_key(|suite| suite.suite() != fastest);
+        let provider = Arc::new(provider);
         let versions = &[&rustls::version::TLS13];
         let roots = Arc::new(roots);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
