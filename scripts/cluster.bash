@@ -39,12 +39,12 @@ serve() {
     exit 1
 }
 
-# Starts a metastore and this many bookies, and sets `metastore` to its address.
+# Starts a metastore and this many bookies with the further options, and sets `metastore` to its address.
 start() {
     serve m metastore
     metastore=$address
     printf 'metastore = ["%s"]\ncerts = "%s"\n' "$metastore" "$home/certs" >"$INKFAST_CONFIG"
     for ((n = 1; n <= ${1:-3}; n++)); do
-        serve "b$n" bookie --metastore "$metastore"
+        serve "b$n" bookie --metastore "$metastore" "${@:2}"
     done
 }

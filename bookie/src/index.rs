@@ -233,18 +233,24 @@ impl Index {
         after: Option<EntryId>,
         max: usize,
     ) -> Result<Vec<(EntryId, EntryLocation)>, IndexError> {
+        let mut locations = Vec::new();
+        self.scan(ledger, EntryId::after(after), |entry, location| {
+            locations.push((entry, location));
+            locations.len() < max
+        })?;
+        locations.truncate(max);
+        Ok(locations)
+    }
+
+    /// Visits the entries of a ledger from `first` on, in ascending order, while `visit` returns true.
+    pub(crate) fn scan(
+        &self,
+        ledger: LedgerId,
+        first: EntryId,
+        visit: impl FnMut(EntryId, EntryLocation) -> bool,
+    ) -> Result<(), IndexError> {
         self.0.read(|tables| {
-            let table = tables.open_table(LOCATIONS)?;
-            let mut locations = Vec::new();
-            let mut next = EntryId::after(after);
-            while locations.len() < max
-                && let Some(row) = location_rows::first_ending_from(&table, ledger, next)?
-            {
-                let wanted = row.entries.iter().filter(|(entry, _)| *entry >= next);
-                locations.extend(wanted.take(max - locations.len()));
-                next = row.last().next();
-            }
-            Ok(locations)
+            location_rows::scan(&tables.open_table(LOCATIONS)?, ledger, first, visit)
         })
     }
 

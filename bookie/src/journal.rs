@@ -22,8 +22,7 @@
 //! reader reads each record once, and so do segment scans, which verify the disk. After a checksum
 //! mismatch, a record is read again with the page cache bypassed before it counts as corrupt.
 //! [`Reader::read_many`] limits the number and size of its reads in flight, which bounds how long
-//! they can delay a batch. While entries are being written, large reads are also serialized and
-//! throttled.
+//! they can delay a batch. The more is being written, the lower that limit is.
 //!
 //! # Replay
 //! [`open`] replays the records in order, from the beginning or from a [`ReplayStart`]. An invalid
@@ -117,6 +116,7 @@ pub(crate) use limits::segment_bytes;
 pub use limits::{APPEND_BYTES_MAX, BATCH_BYTES_MAX, QUEUE_BYTES_MAX, SEGMENT_BYTES_MAX};
 pub use position::{JournalPosition, RecordLocation, SegmentNumber};
 pub use queue::{Appender, Completions, JournalFailed};
+pub(crate) use read_throttle::SHORT_READS_MAX;
 pub use reader::{ReadError, Reader};
 pub(crate) use record::KIND_DROPPED;
 pub use record::PAYLOAD_BYTES_MAX;

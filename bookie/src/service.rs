@@ -10,7 +10,6 @@ use inkfast_protocol::messages::{Fence, FenceStatus, UnenforcedPolicy, kind};
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
 use inkfast_wire::{Endpoint, Frame, FrameBatch, FrameSender, Peer, Role, Service, Stream};
 use prost::Message;
-use tokio::sync::Semaphore;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -19,6 +18,7 @@ use crate::directories::{LedgerDirectories, LedgerStore};
 
 use access::LedgerAccess;
 use connected::Connected;
+use outbox::UnsentBudget;
 use writers::Writers;
 
 pub(crate) mod access;
@@ -27,6 +27,7 @@ mod connected;
 mod ends;
 mod holdings;
 mod load;
+mod outbox;
 mod outcomes;
 mod probe;
 mod read;
@@ -35,9 +36,6 @@ mod restore;
 mod tail;
 pub(crate) mod writers;
 
-/// The most bytes of entries that were read for one connection and are not sent yet. Each
-/// connection has a budget of its own, so that a slow client delays only itself.
-const UNSENT_BYTES_MAX: usize = 8 << 20;
 /// How long frames may wait until their client reads them. Then the stream ends: its frames hold
 /// memory that other clients need.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -52,8 +50,7 @@ pub(crate) struct BookieService {
     /// The names of the connected clients.
     clients: Connected<String>,
     access: LedgerAccess,
-    /// For entries, from before they are read until they are sent.
-    unsent: Arc<Semaphore>,
+    unsent: Arc<UnsentBudget>,
     /// Whether the bookie still waits for the metastore, and serves only a restore.
     is_standby: bool,
     /// Whether the operator has declared the directories rolled back, which they do not record yet.
@@ -65,7 +62,7 @@ pub(crate) struct BookieService {
 
 impl Service for BookieService {
     fn for_connection(&self) -> Self {
-        Self { unsent: Arc::new(Semaphore::new(UNSENT_BYTES_MAX)), ..self.clone() }
+        Self { unsent: Arc::new(UnsentBudget::new()), ..self.clone() }
     }
 
     async fn serve(&self, peer: Arc<Peer>, mut stream: Stream) {
@@ -131,7 +128,7 @@ type Served = Result<(), inkfast_wire::Error>;
 
 impl BookieService {
     pub(crate) fn new(directories: LedgerDirectories, access: LedgerAccess) -> Self {
-        let unsent = Arc::new(Semaphore::new(UNSENT_BYTES_MAX));
+        let unsent = Arc::new(UnsentBudget::new());
         let (writers, clients) = Default::default();
         Self {
             directories,

@@ -1,10 +1,11 @@
 //! The client's communication with bookies.
 //!
 //! [`Connections`] resolves a bookie by its id, and shares connections for adds and for reads. They
-//! carry three kinds of streams:
+//! carry four kinds of streams:
 //! - an [`add_stream`] carries the entries of many ledgers, each in an [`AddSession`];
-//! - a [`read_stream`] reads entries of one ledger;
-//! - a [`push_stream`] tails one stripe of an open ledger.
+//! - a [`push_stream`] tails one stripe of an open ledger;
+//! - a [`range_stream`] reads a range of a ledger, within the limits of [`read_load`];
+//! - a [`read_stream`] asks one bookie for each of some entries, as a recovery must.
 //!
 //! The [`registry`] tracks which bookies are running and which have failed recently.
 
@@ -39,6 +40,8 @@ mod connections;
 mod denials;
 mod in_flight;
 pub(crate) mod push_stream;
+pub(crate) mod range_stream;
+mod read_load;
 pub(crate) mod read_stream;
 mod ready_list;
 mod registry;

@@ -20,6 +20,9 @@ const GRACE: Duration = Duration::from_secs(1);
 /// slow.
 const SUSPENSIONS_MAX: usize = 64;
 
+/// Longer deadlines are cut to a century, so that their end can be represented.
+const DEADLINE_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+
 /// A clock that notices when the process was suspended, and extends the deadlines that were
 /// running. Clones are the same clock.
 ///
@@ -59,7 +62,7 @@ impl Clock {
 
     /// Returns when a deadline that began at `since` ends, unless the process is suspended again.
     pub(crate) fn end(&self, since: Instant, deadline: Duration) -> Instant {
-        since + deadline + self.suspended_since(since)
+        since + deadline.min(DEADLINE_MAX) + self.suspended_since(since)
     }
 
     /// Returns whether a deadline that began at `since` has passed.
@@ -69,7 +72,7 @@ impl Clock {
 
     /// Waits until a deadline that began at `since` has passed.
     pub(crate) async fn passed(&self, since: Instant, deadline: Duration) {
-        let mut end = since + deadline;
+        let mut end = since + deadline.min(DEADLINE_MAX);
         loop {
             sleep_until(end).await;
             let extended = self.end(since, deadline);

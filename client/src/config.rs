@@ -176,8 +176,8 @@ pub struct Deadlines {
     /// The timeout for a bookie to acknowledge an entry or fence a ledger, after which the bookie is considered
     /// failed. Default: 3 s.
     pub add: Duration,
-    /// The timeout for a bookie to respond to a read. If there is another replica, the client tries it much
-    /// sooner. Default: 1 s.
+    /// The timeout for a bookie to respond to a read. A bookie that is busy with other reads counts as responding. If
+    /// there is another replica, the client tries it much sooner. Default: 1 s.
     pub read: Duration,
     /// The timeout for a metastore request, including retries on all members. Default: 10 s.
     pub metastore: Duration,

@@ -51,6 +51,7 @@ mod leader;
 mod operations;
 mod options;
 mod properties;
+mod read_ahead;
 mod reader;
 mod record;
 mod records;

@@ -1,7 +1,7 @@
 //! Reading a ledger.
 //!
 //! A [`LedgerReader`] tracks the ledger's metadata and its last add confirmed. There are two ways to get
-//! entries: a [`range`] read requests each entry from a bookie that has a replica, and a [`tail`] has the
+//! entries: a [`range`] read requests confirmed entries from the bookies in turn, and a [`tail`] has the
 //! bookies push entries as they are written.
 
 pub use reader::LedgerReader;
@@ -9,6 +9,7 @@ pub use reader::LedgerReader;
 mod delivery;
 mod range;
 mod reader;
+mod retries;
 mod stripe;
 mod tail;
 mod witness;

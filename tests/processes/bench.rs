@@ -21,6 +21,24 @@ fn appends_reads_and_tails_are_measured() {
 }
 
 #[test]
+fn a_replay_is_measured_and_its_logs_are_deleted() {
+    let cluster = Cluster::start(3);
+    let replay = "bench read --logs 3 --replayed 2 --fill 6 --entry-bytes 50000 --large-every 20 \
+        --segment-bytes 200000 --append-rate 100 --no-baseline -o json";
+    let measured = json(cluster.cli.run(&replay.split_whitespace().collect::<Vec<_>>()));
+    assert_measured(&measured);
+    assert!(measured["replay"]["read_amplification"].as_f64().unwrap() >= 1.0, "{measured}");
+    assert!(measured["replay"]["append_latency_us"]["p99"].is_u64(), "{measured}");
+    let listed = String::from_utf8(cluster.cli.run(&["log", "list"]).expect_success()).unwrap();
+    assert!(!listed.contains("bench-"), "{listed}");
+    for wrong in ["--replayed 1", "--replayed 1 --seconds 1", "--logs 1 --replayed 2 --no-baseline"]
+    {
+        let words: Vec<_> = ["bench", "read"].into_iter().chain(wrong.split(' ')).collect();
+        assert!(cluster.cli.run(&words).expect_failure(2).contains("--replayed"), "{wrong}");
+    }
+}
+
+#[test]
 fn a_trace_shows_the_stages_of_an_append_in_their_order() {
     let cluster = Cluster::start(3);
     let traced = ["bench", "append", "--trace", "--window", "1"];

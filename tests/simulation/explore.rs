@@ -11,7 +11,7 @@ use crate::faults;
 use crate::process::{self, Outcome};
 use crate::run::Report;
 
-/// The tests that make the eight runs of a seed.
+/// The tests that make the nine runs of a seed.
 pub(crate) const GENERAL: &str = "random_faults_break_no_promise";
 pub(crate) const RETENTION: &str = "nothing_is_deleted_by_mistake";
 pub(crate) const RESTORE: &str = "a_restore_loses_no_record";
@@ -20,8 +20,9 @@ pub(crate) const RACKS: &str = "the_loss_of_a_rack_loses_no_record";
 pub(crate) const FAILOVER: &str = "a_healthy_status_means_that_every_log_can_be_taken_over";
 pub(crate) const MOVES: &str = "only_an_admin_declares_a_loss";
 pub(crate) const ARCHIVE: &str = "retention_deletes_only_what_the_archive_has";
-pub(crate) const ALL_RUNS: [&str; 8] =
-    [GENERAL, RETENTION, RESTORE, SERVICE, RACKS, FAILOVER, MOVES, ARCHIVE];
+pub(crate) const REPLAY: &str = "every_replay_ends_with_bounded_disk_work";
+pub(crate) const ALL_RUNS: [&str; 9] =
+    [GENERAL, RETENTION, RESTORE, SERVICE, RACKS, FAILOVER, MOVES, ARCHIVE, REPLAY];
 
 /// After this many seeds, everything must have happened at least once.
 const ALL_EVENTS_SEEDS: usize = 64;

@@ -35,7 +35,9 @@ mod trace;
 mod workloads;
 mod world;
 
-use explore::{ALL_RUNS, ARCHIVE, FAILOVER, GENERAL, MOVES, RACKS, RESTORE, RETENTION, SERVICE};
+use explore::{
+    ALL_RUNS, ARCHIVE, FAILOVER, GENERAL, MOVES, RACKS, REPLAY, RESTORE, RETENTION, SERVICE,
+};
 
 #[test]
 fn random_faults_break_no_promise() {
@@ -78,6 +80,11 @@ fn retention_deletes_only_what_the_archive_has() {
 }
 
 #[test]
+fn every_replay_ends_with_bounded_disk_work() {
+    explore::test(REPLAY, run::replay::run, 0);
+}
+
+#[test]
 fn same_seed_gives_the_same_datagrams() {
     explore::repeat(RETENTION, 1);
 }
@@ -87,7 +94,7 @@ fn same_seed_gives_the_same_datagrams() {
 #[ignore = "slow"]
 fn more_seeds_break_no_promise() {
     explore::explore(&ALL_RUNS, 8..10);
-    explore::explore(&[RETENTION, RESTORE, SERVICE, RACKS, FAILOVER, MOVES, ARCHIVE], 1..6);
+    explore::explore(&[RETENTION, RESTORE, SERVICE, RACKS, FAILOVER, MOVES, ARCHIVE, REPLAY], 1..6);
 }
 
 #[test]

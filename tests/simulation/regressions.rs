@@ -14,6 +14,7 @@ mod metastore_start;
 mod moves;
 mod overload;
 mod placement;
+mod reads;
 mod restores;
 mod returned_bookie;
 mod roll;

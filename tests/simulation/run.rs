@@ -22,6 +22,7 @@ pub(crate) mod failover;
 mod final_check;
 pub(crate) mod moves;
 pub(crate) mod racks;
+pub(crate) mod replay;
 pub(crate) mod restore;
 pub(crate) mod retention;
 pub(crate) mod service;
@@ -199,6 +200,12 @@ impl Run {
         let request = self.cluster.operate(request);
         self.wait(what, CHANGE_TIMEOUT, |_| request.is_finished());
         matches!(request.now_or_never(), Some(Ok(true)))
+    }
+
+    fn set_read_latency(&mut self, latency: Duration) {
+        for bookie in self.cluster.shape.bookies() {
+            self.cluster.machine(bookie).disks.set_read_latency(latency);
+        }
     }
 
     /// Lets all servers lose power at once, and starts them again.

@@ -26,6 +26,7 @@ pub(crate) mod racks;
 mod read;
 pub(crate) mod recover;
 pub(crate) mod repair_delay;
+pub(crate) mod replay;
 pub(crate) mod restored_logs;
 pub(crate) mod retention;
 pub(crate) mod service;

@@ -1,6 +1,7 @@
 """Two random operators, which work at the same time: one on the servers, and one on the clients."""
 
 import asyncio
+import json
 import random
 import shutil
 import signal
@@ -10,10 +11,11 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from . import network
 from .archive import Archiver
+from .checker import History
 from .clients import Client
 from .cluster import RACKS, WAIT, Cluster, Daemon, spell
 from .processes import DEADLINE, Process, first_of, report, until
-from .workloads import Workloads, note_takeover
+from .workloads import Workloads, note_json, note_takeover
 
 Operation = Callable[[], Awaitable[None]]
 
@@ -256,6 +258,7 @@ class ClientOperator(Operator):
     def operations(self) -> list[Operation]:
         return [
             *(self.kill_leader, self.freeze_leader, self.fence_leader, self.roll_log, self.pause_commands),
+            self.replay_after_failover,
             *(self.kill_idle_writer, self.kill_reader, self.freeze_reader, self.disturb_archiver),
         ]
 
@@ -283,6 +286,22 @@ class ClientOperator(Operator):
 
     async def kill_leader(self) -> None:
         await (await self._appending_leader()).stop()
+
+    async def replay_after_failover(self) -> None:
+        """Kills a leader, and reads all logs at once while its standby takes over."""
+        await self.kill_leader()
+        await asyncio.gather(*(self._replay(log) for log in self.workloads.logs))
+
+    async def _replay(self, log: History) -> None:
+        # The records of earlier writers are all visible.
+        least_end = max(log.takeovers.values())
+        lines = (await self.cluster.run("log", "read", log.name, "--json")).splitlines()
+        # Retention may have trimmed all records.
+        first = json.loads(lines[0])["position"] if lines else least_end
+        log.starts_at(first)
+        for position, line in enumerate(lines, first):
+            note_json(log, "a replay", position, line)
+        log.require(first + len(lines) >= least_end, f"a replay ended at {first + len(lines)}, before {least_end}")
 
     async def freeze_leader(self) -> None:
         """Its announcement expires after 5 s, and the standby takes over."""

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use futures::StreamExt;
 use inkfast::{Client, Error};
 use inkfast_catalog::incomplete::{MissingEntries, ReplicaRecord};
 use inkfast_protocol::log::VersionedLedger;
@@ -22,7 +23,7 @@ use super::fetch::{Fetcher, RANGE_BYTES, next_missing, not_examined, range_bytes
 use super::history::HistoryCheck;
 use crate::directories::{LedgerDirectories, LedgerStore};
 use crate::service::writers::Writers;
-use crate::store::{Store, next_read};
+use crate::store::{LocatedRun, ReadOptions, Store, into_runs, next_read};
 
 /// About how many bytes are read at once to see whether they are corrupt.
 const CHECKED_BYTES_MAX: usize = 1 << 20;
@@ -216,13 +217,13 @@ impl OwnReplicas {
     async fn corrupt(&self, ledger: LedgerId, entries: &[EntryId]) -> Vec<EntryId> {
         let Ok(store) = self.directories.find(ledger).await else { return Vec::new() };
         let located = store.locate(ledger, entries.to_vec()).await.unwrap_or_default();
-        let (mut located, mut corrupt) = (&located[..], Vec::new());
-        while let Some(next @ [_, ..]) =
-            located.split_off(..next_read(located, CHECKED_BYTES_MAX).0)
-        {
-            let read = store.read(ledger, next.to_vec()).await.into_iter().zip(next);
-            let failed = read.filter(|(copy, _)| matches!(copy, Err(Refusal::Corrupt(_))));
-            corrupt.extend(failed.map(|(_, (entry, _))| *entry));
+        let (runs, mut corrupt) = (into_runs(located), Vec::new());
+        let mut runs = &runs[..];
+        while let Some(next @ [_, ..]) = runs.split_off(..next_read(runs, CHECKED_BYTES_MAX).0) {
+            let parts = store.read_runs(ledger, next, ReadOptions::default()).concat().await;
+            let read = parts.into_iter().zip(next.iter().flat_map(LocatedRun::ids));
+            let failed = read.filter(|(part, _)| matches!(part.bytes, Err(Refusal::Corrupt(_))));
+            corrupt.extend(failed.map(|(_, entry)| entry));
         }
         corrupt
     }

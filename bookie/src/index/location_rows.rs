@@ -40,6 +40,23 @@ pub(super) fn first_ending_from(
     row.transpose()?.map(|(key, row)| LocationRow::decode(key.value(), row.value())).transpose()
 }
 
+/// Visits the entries of a ledger from `first` on, in ascending order, while `visit` returns true.
+pub(super) fn scan(
+    rows: &impl ReadableTable<RowKey, &'static [u8]>,
+    ledger: LedgerId,
+    first: EntryId,
+    mut visit: impl FnMut(EntryId, EntryLocation) -> bool,
+) -> Result<(), IndexError> {
+    for row in rows.range((ledger.get(), first.get())..=(ledger.get(), u64::MAX))? {
+        let (key, row) = row?;
+        let entries = LocationRow::decode(key.value(), row.value())?.entries.into_iter();
+        if !entries.skip_while(|(entry, _)| *entry < first).all(|(entry, at)| visit(entry, at)) {
+            break;
+        }
+    }
+    Ok(())
+}
+
 /// Inserts the locations of ascending entries, and replaces the locations of entries that exist.
 pub(super) fn insert(
     rows: &mut Table<'_, RowKey, &'static [u8]>,

@@ -4,8 +4,8 @@
 //! call. So a caller that keeps a payload does not keep a whole batch in memory.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
+use std::{io, iter};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use inkfast_disk::{BLOCK_BYTES, Disk, Executor};
@@ -17,7 +17,7 @@ use uuid::Uuid;
 use super::buffer::{AlignedBuffer, HugeBuffer};
 use super::error::JournalError;
 use super::position::{JournalPosition, RecordLocation, SegmentNumber};
-use super::read_throttle::ReadThrottle;
+use super::read_throttle::{LONG_READS_MAX, ReadThrottle};
 use super::record::{self, HEADER_BYTES, RecordHeader};
 use super::segment::Segment;
 use super::tail_cache::TailCache;
@@ -28,10 +28,6 @@ mod urgent;
 const BLOCK: u32 = BLOCK_BYTES as u32;
 /// Segments that are kept open for reading.
 const OPEN_SEGMENTS_MAX: usize = 256;
-/// Calls of [`Reader::read_many`] that read from disk at once. A thread for each of a thousand
-/// readers would take the processors from the writers. And a sync waits for at most this many
-/// accesses, each of [`ACCESS_BYTES_MAX`] or a single record.
-const DISK_READS_MAX: usize = 4;
 /// The most bytes that one access reads for several records.
 const ACCESS_BYTES_MAX: u32 = 1 << 20;
 /// The buffer for such an access, which begins and ends at a block.
@@ -49,7 +45,6 @@ pub struct Reader {
     segments: Arc<OpenSegments>,
     tail_cache: Arc<RwLock<TailCache>>,
     executor: Executor,
-    disk_reads: Arc<Semaphore>,
     urgent_reads: Arc<Semaphore>,
     throttle: Arc<ReadThrottle>,
 }
@@ -86,9 +81,8 @@ impl Reader {
             segments: Arc::new(segments),
             tail_cache: Arc::new(RwLock::new(TailCache::new(cache_bytes))),
             executor,
-            disk_reads: Arc::new(Semaphore::new(DISK_READS_MAX)),
             urgent_reads: Arc::new(Semaphore::new(urgent::URGENT_READS_MAX)),
-            throttle: Arc::default(),
+            throttle: ReadThrottle::new(),
         }
     }
 
@@ -105,28 +99,43 @@ impl Reader {
     /// Reads the payloads of many durable records, and returns one result per location, in order.
     ///
     /// Each payload is preceded by `headroom` zero bytes, which the caller may overwrite. The
-    /// caller must limit the total size of the payloads.
+    /// caller must limit the total size of the payloads. One thread makes the accesses one after the other, so
+    /// divide scattered records into jobs (see `job_len`), and run these concurrently. Poll each until it ends or is
+    /// dropped, because other reads queue behind it.
     pub async fn read_many(
         &self,
         locations: Vec<RecordLocation>,
         headroom: usize,
     ) -> Vec<Result<BytesMut, ReadError>> {
         let read = move |on_disk: Vec<RecordLocation>| async move {
-            let last = on_disk[count_adjacent(&on_disk, GAP_BYTES_MAX) - 1];
-            let is_long = last.end() - on_disk[0].offset >= DIRECT_BYTES_MIN;
-            let reading = async {
-                // The semaphore is never closed, so there is always a permit in the end.
-                let _permit = self.disk_reads.acquire().await;
-                let segments = Arc::clone(&self.segments);
-                let read = move || segments.read_many(&on_disk, headroom, GAP_BYTES_MAX);
-                self.executor.run(read).await
-            };
-            if is_long { self.throttle.run(reading).await } else { reading.await }
+            let has_long = accesses(&on_disk, GAP_BYTES_MAX).any(is_long);
+            let count =
+                u32::try_from(accesses(&on_disk, GAP_BYTES_MAX).count()).unwrap_or(u32::MAX);
+            let admission = self.throttle.admit(has_long).await;
+            let segments = Arc::clone(&self.segments);
+            let read = move || (segments.read_many(&on_disk, headroom, GAP_BYTES_MAX), admission);
+            let ((read, _admission), took) = self.executor.run_timed(read).await;
+            if !has_long {
+                self.throttle.on_accesses(took / count);
+            }
+            read
         };
         self.read_cached_or(&locations, headroom, read).await
     }
 
-    /// Notes that a batch of clients was written. Long reads give way to the next ones.
+    /// Returns how many locations, from the first on, one call of [`read_many`](Self::read_many) should get.
+    pub(crate) fn job_len(&self, locations: &[RecordLocation]) -> usize {
+        let job = |count| accesses(locations, GAP_BYTES_MAX).take(count);
+        let has_long = job(self.throttle.accesses_per_read(false)).any(is_long);
+        job(self.throttle.accesses_per_read(has_long)).map(<[_]>::len).sum()
+    }
+
+    /// Returns a number that grows whenever [`read_many`](Self::read_many) has read from the disk.
+    pub(crate) fn completed_reads(&self) -> u64 {
+        self.throttle.completed_reads()
+    }
+
+    /// Notes that a batch of clients was written. Reads give way to the next ones.
     pub(crate) fn on_written(&self, bytes: usize) {
         self.throttle.on_written(bytes);
     }
@@ -196,7 +205,7 @@ struct OpenSegments {
     journal: Uuid,
     open: Mutex<BTreeMap<SegmentNumber, Arc<Segment>>>,
     /// Buffers of [`BUFFER_BYTES`] to be used again, because a new one has to be filled with zeros.
-    /// At most [`DISK_READS_MAX`].
+    /// At most [`LONG_READS_MAX`].
     free_buffers: Mutex<Vec<HugeBuffer>>,
 }
 
@@ -238,11 +247,8 @@ impl OpenSegments {
         let payloads = locations.iter().map(|location| location.payload_bytes as usize);
         let mut buffer = PayloadBuffer::new(payloads, headroom);
         let mut results = Vec::with_capacity(locations.len());
-        let mut rest = locations;
-        while !rest.is_empty() {
-            let (adjacent, others) = rest.split_at(count_adjacent(rest, gap_bytes_max));
+        for adjacent in accesses(locations, gap_bytes_max) {
             self.read_adjacent(adjacent, &mut buffer, &mut results);
-            rest = others;
         }
         results
     }
@@ -352,7 +358,7 @@ impl OpenSegments {
     fn recycle(&self, buffer: ReadBuffer) {
         let mut free = self.free_buffers.lock();
         if let ReadBuffer::Reused(buffer) = buffer
-            && free.len() < DISK_READS_MAX
+            && free.len() < LONG_READS_MAX as usize
         {
             free.push(buffer);
         }
@@ -374,6 +380,21 @@ impl StoredBytes {
             && record::is_valid(segment.seed, location.offset, stored);
         is_sound.then(|| &stored[HEADER_BYTES..HEADER_BYTES + location.payload_bytes as usize])
     }
+}
+
+/// Divides locations into groups that can be read with one access each.
+fn accesses(
+    mut locations: &[RecordLocation],
+    gap_bytes_max: u32,
+) -> impl Iterator<Item = &[RecordLocation]> {
+    iter::from_fn(move || {
+        locations.first()?;
+        locations.split_off(..count_adjacent(locations, gap_bytes_max))
+    })
+}
+
+fn is_long(access: &[RecordLocation]) -> bool {
+    access[access.len() - 1].end() - access[0].offset >= DIRECT_BYTES_MIN
 }
 
 /// Returns how many locations, from the first on, can be read with one access.

@@ -1,20 +1,25 @@
-//! Tailing reads: streams on which the bookie pushes one stripe of a ledger, as its entries are
-//! confirmed.
+//! Push streams, on which the bookie pushes one stripe of a ledger: a range of it, or its entries as they are confirmed.
+
+use std::future::pending;
+use std::mem;
 
 use inkfast_catalog::access::Right;
 use inkfast_protocol::messages::{Missing, OpenTail, decode_number, encode_number, kind};
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
-use inkfast_wire::{Frame, FrameBatch, FrameSender, Stream};
+use inkfast_wire::{Frame, FrameBatch, FrameReceiver, Stream};
 use prost::Message;
 use tokio::sync::watch;
+use tokio::time::Duration;
 
-use super::read::{LOCATED_MAX, READ_BYTES_MAX, Unsent, push_entries};
+use super::outbox::{self, Ended, Outbox, push_entries};
 use super::{BookieService, Served, bad_request, refuse};
 use crate::directories::LedgerStore;
-use crate::store::{Progress, ReadOptions, ReadPart, Store};
+use crate::store::{Progress, RangeSearch, ReadOptions, ReadPart, Store};
 
-/// The assumed size of an entry until one was read.
-const ENTRY_BYTES_GUESS: u64 = 16 << 10;
+/// About how many bytes of entries are located at once.
+const LOCATED_BYTES_MAX: u64 = 2 << 20;
+/// The shortest interval between two notices that the disk is busy.
+const NOTICE_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 /// The state of one tail: one stripe of a ledger, and how far it was pushed.
 struct Tail {
@@ -29,126 +34,79 @@ struct Tail {
     reported: Option<EntryId>,
     granted_bytes: u64,
     spent_bytes: u64,
-    /// The size of the entry that was pushed last.
-    entry_bytes: u64,
+    /// How often the client is told that the disk is busy. It is zero if the client does not want that.
+    notice_interval: Duration,
     options: ReadOptions,
 }
 
 impl BookieService {
     /// Pushes entries up to the end of the tail, or until the client ends the stream.
     pub(super) async fn serve_tail(&self, request: &Frame, stream: Stream) -> Served {
-        let Stream { mut sender, mut receiver } = stream;
-        let mut tail = match Tail::new(request) {
-            Ok(tail) => tail,
-            Err(refusal) => return refuse(&mut sender, refusal).await,
-        };
-        let (store, mut progress) = match self.follow(tail.ledger).await {
-            Ok(followed) => followed,
-            Err(refusal) => return refuse(&mut sender, refusal).await,
-        };
-        let mut rules = self.access.changes();
-        while !tail.has_ended() {
-            let now = *progress.borrow_and_update();
-            if let Err(refusal) = self.push(&store, &mut tail, now, &mut sender).await? {
-                return refuse(&mut sender, refusal).await;
+        let Stream { mut sender, receiver } = stream;
+        match Tail::new(request) {
+            Ok(tail) => {
+                let push = |outbox| self.push_all(tail, receiver, outbox);
+                outbox::serve(&self.unsent, sender, push).await
             }
-            if tail.has_ended() {
-                break;
-            }
-            tokio::select! {
-                changed = progress.changed() => if changed.is_err() {
-                    let stopping = Refusal::Unknown("the bookie is shutting down".to_owned());
-                    return refuse(&mut sender, stopping).await;
-                },
-                frame = receiver.next() => match frame? {
-                    Some(frame) => if let Err(refusal) = tail.on_credit(&frame) {
-                        return refuse(&mut sender, refusal).await;
-                    },
-                    None => break,
-                },
-                () = rules.next() => if let Err(refusal) = self.access.check(tail.ledger, &[Right::Read]).await {
-                    return refuse(&mut sender, refusal).await;
-                },
-            }
+            Err(refusal) => refuse(&mut sender, refusal).await,
         }
-        sender.finish();
-        Ok(())
     }
 
+    async fn push_all(
+        &self,
+        mut tail: Tail,
+        mut receiver: FrameReceiver,
+        outbox: Outbox<'_>,
+    ) -> Ended {
+        let mut rules = self.access.changes();
+        let (store, mut progress) = match self.follow(&tail).await {
+            Ok(followed) => followed,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        loop {
+            let now = progress.as_mut().map(|it| *it.borrow_and_update()).unwrap_or_default();
+            let interval = tail.notice_interval;
+            let pushed = tokio::select! {
+                biased;
+                pushed = tail.push(&store, now, &outbox) => pushed,
+                never = outbox.report_busy(&store, interval), if !interval.is_zero() => match never {},
+            };
+            if pushed.is_err() || tail.has_ended() {
+                return Ok(pushed);
+            }
+            let continued = tokio::select! {
+                changed = changed(&mut progress) => changed,
+                frame = receiver.next() => match frame? {
+                    Some(frame) => tail.on_credit(&frame),
+                    None => return Ok(Ok(())),
+                },
+                () = rules.next() => self.access.check(tail.ledger, &[Right::Read]).await,
+            };
+            if continued.is_err() {
+                return Ok(continued);
+            }
+        }
+    }
+
+    /// Returns the store of a tail's ledger. Also returns the ledger's progress, unless the tail has an end.
     async fn follow(
         &self,
-        ledger: LedgerId,
-    ) -> Result<(LedgerStore, watch::Receiver<Progress>), Refusal> {
-        self.access.check(ledger, &[Right::Read]).await?;
-        let store = self.directories.assign(ledger).await?;
-        let progress = store.follow(ledger).await?;
-        Ok((store, progress))
+        tail: &Tail,
+    ) -> Result<(LedgerStore, Option<watch::Receiver<Progress>>), Refusal> {
+        self.access.check(tail.ledger, &[Right::Read]).await?;
+        if tail.end.is_some() {
+            return Ok((self.directories.find(tail.ledger).await?, None));
+        }
+        let store = self.directories.assign(tail.ledger).await?;
+        let progress = store.follow(tail.ledger).await?;
+        Ok((store, Some(progress)))
     }
+}
 
-    /// Pushes everything that is due. While some entries are sent, the next ones are read.
-    async fn push(
-        &self,
-        store: &Store,
-        tail: &mut Tail,
-        progress: Progress,
-        sender: &mut FrameSender,
-    ) -> Result<Result<(), Refusal>, inkfast_wire::Error> {
-        let mut frames = FrameBatch::default();
-        tail.report_confirmed(progress, &mut frames);
-        let due = tail.due(progress);
-        let mut next = self.read_due(store, tail, due, frames).await;
-        loop {
-            let unsent = match next {
-                Ok(unsent) => unsent,
-                Err(refusal) => return Ok(Err(refusal)),
-            };
-            let due = tail.due(progress);
-            if due.is_empty() {
-                unsent.send(sender).await?;
-                return Ok(Ok(()));
-            }
-            let reading =
-                async { Ok(self.read_due(store, tail, due, FrameBatch::default()).await) };
-            (next, ()) = tokio::try_join!(reading, unsent.send(sender))?;
-        }
-    }
-
-    /// Adds the first of the due entries to the frames, as many as are read at once and as the
-    /// credit allows.
-    async fn read_due(
-        &self,
-        store: &Store,
-        tail: &mut Tail,
-        due: Vec<EntryId>,
-        mut frames: FrameBatch,
-    ) -> Result<Unsent<'_>, Refusal> {
-        if due.is_empty() {
-            return Ok(Unsent { frames, budget: None });
-        }
-        let located = store.locate(tail.ledger, due).await?;
-        let bytes_max = usize::try_from(tail.read_bytes()).unwrap_or(READ_BYTES_MAX);
-        let (next, budget) = self.reserve_read(&mut &located[..], bytes_max).await;
-        for ReadPart { count, bytes } in store.read_parts(tail.ledger, &next, tail.options).await {
-            if tail.credit() == 0 {
-                break;
-            }
-            let spent_bytes = match bytes {
-                Ok(bytes) => {
-                    let size = push_entries(&mut frames, count, bytes, tail.options) as u64;
-                    tail.entry_bytes = size / u64::from(count);
-                    size
-                }
-                Err(refusal) => {
-                    let missing = Missing { entry: tail.next, refused: refusal.to_message() };
-                    let body = missing.encode_to_vec().into();
-                    frames.push(kind::MISSING, &body);
-                    body.len() as u64
-                }
-            };
-            tail.advance(count, spent_bytes);
-        }
-        Ok(Unsent { frames, budget })
-    }
+/// Waits until a ledger has made progress, if it is followed.
+async fn changed(progress: &mut Option<watch::Receiver<Progress>>) -> Result<(), Refusal> {
+    let Some(progress) = progress else { return pending().await };
+    progress.changed().await.map_err(|_| Refusal::Unknown("the bookie is shutting down".to_owned()))
 }
 
 impl Tail {
@@ -163,11 +121,14 @@ impl Tail {
             ledger,
             stripes,
             next,
-            end: to,
+            end: to.map(|to| to.min(EntryId::MAX.get())),
             reported: None,
             granted_bytes: credit,
             spent_bytes: 0,
-            entry_bytes: ENTRY_BYTES_GUESS,
+            notice_interval: match request.notice_interval_ms {
+                0 => Duration::ZERO,
+                millis => Duration::from_millis(millis.into()).max(NOTICE_INTERVAL_MIN),
+            },
             options: ReadOptions { is_urgent: false, keeps_runs: accepts_runs && stripes == 1 },
         })
     }
@@ -193,29 +154,56 @@ impl Tail {
         }
     }
 
-    /// Returns the next entries of the stripe that are due, about as many as are read at once.
+    /// Pushes everything that is due, as far as the credit allows.
+    async fn push(
+        &mut self,
+        store: &Store,
+        progress: Progress,
+        outbox: &Outbox<'_>,
+    ) -> Result<(), Refusal> {
+        let mut frames = FrameBatch::default();
+        self.report_confirmed(progress, &mut frames);
+        while let Some(due) = self.due(progress) {
+            let located = store.locate_range(self.ledger, due).await?;
+            let (source, mut runs) = ((store, self.ledger, self.options), &located[..]);
+            while !runs.is_empty() && self.credit() > 0 {
+                let encode = |part, frames: &mut _| self.encode(part, frames);
+                outbox.read(source, &mut runs, mem::take(&mut frames), encode).await;
+            }
+        }
+        if !frames.is_empty() {
+            outbox.send(frames).await;
+        }
+        Ok(())
+    }
+
+    /// Returns a search for the next entries of the stripe that are due, if there is credit for any.
     ///
     /// If the tail has an end, everything up to it is due. Otherwise a confirmed entry is due only
     /// below the highest one on disk: one above that may still arrive, and must not be reported
     /// missing.
-    fn due(&self, progress: Progress) -> Vec<EntryId> {
+    fn due(&self, progress: Progress) -> Option<RangeSearch> {
         let pushable = progress.confirmed.min(progress.durable).map(EntryId::get);
-        let last = self.end.or(pushable).filter(|_| self.credit() > 0);
-        let Some(last) = last else { return Vec::new() };
-        let count = (self.read_bytes() / self.entry_bytes.max(1) + 1).min(LOCATED_MAX as u64);
-        let ids = (0..count).map_while(|n| self.next.checked_add(n.checked_mul(self.stripes)?));
-        ids.take_while(|id| *id <= last).map(EntryId::new).collect()
+        let last = self.end.or(pushable).filter(|last| self.next <= *last && self.credit() > 0)?;
+        Some(RangeSearch::new(self.next, last, self.stripes, self.credit().min(LOCATED_BYTES_MAX)))
     }
 
-    /// Advances after some entries were put into a frame.
-    fn advance(&mut self, count: u16, bytes: u64) {
-        self.spent_bytes = self.spent_bytes.saturating_add(bytes);
+    /// Adds the frame of the next entries, unless the credit is used up.
+    fn encode(&mut self, ReadPart { count, bytes }: ReadPart, frames: &mut FrameBatch) {
+        if self.credit() == 0 {
+            return;
+        }
+        let spent_bytes = match bytes {
+            Ok(bytes) => push_entries(frames, count, bytes, self.options),
+            Err(refusal) => {
+                let missing = Missing { entry: self.next, refused: refusal.to_message() };
+                let body = missing.encode_to_vec().into();
+                frames.push(kind::MISSING, &body);
+                body.len()
+            }
+        };
+        self.spent_bytes = self.spent_bytes.saturating_add(spent_bytes as u64);
         self.next = self.next.saturating_add(u64::from(count) * self.stripes);
-    }
-
-    /// Returns about how many bytes are read at once.
-    fn read_bytes(&self) -> u64 {
-        self.credit().min(READ_BYTES_MAX as u64)
     }
 
     const fn credit(&self) -> u64 {
@@ -224,22 +212,5 @@ impl Tail {
 
     fn has_ended(&self) -> bool {
         self.end.is_some_and(|end| end < self.next)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn about_as_many_entries_are_located_as_are_read_at_once() {
-        let credit = 2 * READ_BYTES_MAX as u64;
-        let open =
-            OpenTail { ledger: 7, to: Some(9999), stripes: 1, credit, ..OpenTail::default() };
-        let mut tail = Tail::new(&Frame::message(kind::OPEN_TAIL, &open)).unwrap();
-        for (entry_bytes, expected) in [(1 << 20, 2), (100 << 10, 11), (100, 4096), (0, 4096)] {
-            tail.entry_bytes = entry_bytes;
-            assert_eq!(tail.due(Progress::default()).len(), expected, "of {entry_bytes} bytes");
-        }
     }
 }

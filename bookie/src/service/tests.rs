@@ -14,14 +14,16 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
+use super::outbox::UNSENT_BYTES_MAX;
 use super::*;
 use crate::directories::OpenedDirectories;
 use crate::directories::ownership::Directory;
 use crate::journal;
 use crate::memory_budget::DEFAULT_BYTES;
-use crate::store::{AddRequest, no_ledger_ids};
+use crate::store::{AddRequest, into_runs, no_ledger_ids};
 
 mod append;
+mod slow_disk;
 mod unread;
 
 const LEDGER: u64 = 7;
@@ -81,18 +83,20 @@ async fn unsent_entries_are_bounded_for_each_connection() {
     let store = bookie.directories.find(ledger).await.unwrap();
     let located = store.locate(ledger, (0..20).map(EntryId::new).collect()).await.unwrap();
     let mut entries = located.into_iter().map(|entry| vec![entry]);
-    let read = |bookie, entries: Vec<_>| {
+    let [slow, other] = [&*slow.unsent, &*other.unsent];
+    let read = |unsent, entries: Vec<_>| {
         let store = &store;
         async move {
-            let (next, budget) = BookieService::reserve_read(bookie, &mut &entries[..], 1).await;
-            (store.read(ledger, next).await, budget)
+            let runs = into_runs(entries.clone());
+            let (_, budget) = UnsentBudget::reserve(unsent, &mut &runs[..]).await;
+            (store.read(ledger, entries).await, budget)
         }
     };
     let mut unsent = Vec::new();
     let mut bytes = 0;
     let mut waiting = loop {
         let next = entries.next().expect("some entries are not read");
-        let mut read = Box::pin(read(&slow, next));
+        let mut read = Box::pin(read(slow, next));
         // Everything runs on this task, so a read can only wait for memory budget.
         match timeout(Duration::ZERO, &mut read).await {
             Ok((entries, budget)) => {
@@ -103,7 +107,7 @@ async fn unsent_entries_are_bounded_for_each_connection() {
         }
     };
     assert!(bytes <= UNSENT_BYTES_MAX && bytes > UNSENT_BYTES_MAX / 2, "{bytes}");
-    let read = read(&other, entries.next().unwrap());
+    let read = read(other, entries.next().unwrap());
     assert!(timeout(Duration::ZERO, read).await.is_ok(), "the other connection has to wait");
     unsent.pop();
     assert!(timeout(Duration::ZERO, &mut waiting).await.is_ok());
@@ -217,7 +221,7 @@ async fn entries_are_read_while_others_are_sent() {
         // With the clock paused, this returns when no task can make progress.
         tokio::time::pause();
         tokio::time::sleep(SEND_TIMEOUT / 2).await;
-        assert_eq!(bookie.unsent.available_permits(), UNSENT_BYTES_MAX - 2 * ENTRY_BYTES);
+        assert_eq!(bookie.unsent.long.available_permits(), UNSENT_BYTES_MAX - 2 * ENTRY_BYTES);
         tokio::time::resume();
 
         client.sender.finish();
@@ -230,7 +234,7 @@ async fn entries_are_read_while_others_are_sent() {
             }
         }
         served.await.unwrap().unwrap();
-        assert_eq!(bookie.unsent.available_permits(), UNSENT_BYTES_MAX);
+        assert_eq!(bookie.unsent.long.available_permits(), UNSENT_BYTES_MAX);
     }
 }
 
@@ -257,7 +261,7 @@ async fn stream_ends_if_its_client_does_not_read() {
         };
         let served = timeout(2 * SEND_TIMEOUT, serving).await.expect("the stream ends in time");
         assert!(matches!(served, Err(inkfast_wire::Error::TimedOut { .. })), "{served:?}");
-        assert_eq!(bookie.unsent.available_permits(), UNSENT_BYTES_MAX);
+        assert_eq!(bookie.unsent.long.available_permits(), UNSENT_BYTES_MAX);
         tokio::time::resume();
     }
 }

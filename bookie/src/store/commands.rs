@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::ledgers::{End, LedgerStatus};
 use super::limbo::Limbo;
+use super::located::RangeSearch;
 use super::maintenance::commands::MaintenanceCommand;
 use super::progress::Progress;
 use crate::index::{EntryLocation, Index, IndexGap};
@@ -53,6 +54,12 @@ pub(super) enum Command {
         ledger: LedgerId,
         entries: Vec<EntryId>,
         reply: oneshot::Sender<Located>,
+    },
+    /// Continues a search with the entries in memory. The reply has the index of the same moment.
+    LocateRange {
+        ledger: LedgerId,
+        search: Box<RangeSearch>,
+        reply: oneshot::Sender<(Box<RangeSearch>, Refusal, Index)>,
     },
     /// As `Locate`, for a caller that will not read the entries.
     Find {

@@ -210,6 +210,12 @@ impl Ledger {
         }
         self.durable.recent.get(entry).or_else(|| self.in_checkpoint.get(entry))
     }
+
+    /// Returns the lowest entry in memory that is not below `from`.
+    pub(super) fn first_from(&self, from: EntryId) -> Option<EntryId> {
+        let firsts = [&self.durable.recent, &*self.in_checkpoint].map(|it| it.first_from(from));
+        firsts.into_iter().flatten().min().filter(|_| !self.durable.stored.deleted)
+    }
 }
 
 impl Ledgers {

@@ -25,6 +25,17 @@ impl Locations {
         }
     }
 
+    /// Returns the lowest entry that is not below `from`.
+    pub(super) fn first_from(&self, from: EntryId) -> Option<EntryId> {
+        let index = self.ascending.partition_point(|(entry, _)| *entry < from);
+        let ascending = self.ascending.get(index).map(|(entry, _)| entry);
+        ascending
+            .into_iter()
+            .chain(self.out_of_order.range(from..).next().map(|it| it.0))
+            .min()
+            .copied()
+    }
+
     /// Sets the location of an entry, also if it has one already.
     pub(super) fn insert(&mut self, entry: EntryId, location: EntryLocation) {
         if self.ascending.last().is_none_or(|(last, _)| *last < entry) {
@@ -85,6 +96,7 @@ mod tests {
             }
             for entry in (0..=256).map(EntryId::new) {
                 prop_assert_eq!(locations.get(entry), map.get(&entry).copied());
+                prop_assert_eq!(locations.first_from(entry), map.range(entry..).next().map(|it| *it.0));
             }
             prop_assert_eq!(locations.len(), map.len());
             locations.sort();

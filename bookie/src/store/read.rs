@@ -1,20 +1,20 @@
-//! Finds and reads entries, mostly without the store's task.
+//! Reads located entries, without the store's task.
+
+use std::iter;
 
 use bytes::BytesMut;
+use futures::stream::{self, Stream, StreamExt};
 use inkfast_protocol::gate::Stored;
 use inkfast_protocol::messages::RUN_COUNT_BYTES;
 use inkfast_protocol::{Entry, EntryId, LedgerId, Refusal};
 use inkfast_wire::FRAME_HEADER_BYTES;
 
 use super::Store;
-use super::commands::{Command, Located};
-use super::unpack::{self, StoredEntry, shares_record, unpack};
-use crate::index::{EntryLocation, Index};
-use crate::journal::{ReadError, Reader, RecordLocation};
+use super::located::{LocatedEntry, LocatedRun, into_runs};
+use super::unpack::{StoredEntry, shares_record, unpack};
+use crate::index::EntryLocation;
+use crate::journal::{ReadError, Reader, RecordLocation, SHORT_READS_MAX};
 use crate::metrics::Timer;
-
-/// An entry with its location, or with the reason why it has none.
-pub(crate) type LocatedEntry = (EntryId, Result<EntryLocation, Refusal>);
 
 /// How entries are read.
 #[derive(Clone, Copy, Default)]
@@ -46,44 +46,6 @@ impl ReadPart {
 }
 
 impl Store {
-    /// Returns the location of each entry, or why there is none, in the order of the ids.
-    ///
-    /// Only [`Absent`](Refusal::Absent) proves that the entry was never stored, and
-    /// [`Deleted`](Refusal::Deleted) that its ledger was deleted.
-    pub(crate) async fn locate(
-        &self,
-        ledger: LedgerId,
-        entries: Vec<EntryId>,
-    ) -> Result<Vec<LocatedEntry>, Refusal> {
-        let wanted = entries.clone();
-        let located = self.ask(|reply| Command::Locate { ledger, entries, reply }).await?;
-        let Located { locations, mut missing, index } = located;
-        // The index has every entry that was not in memory when the task looked.
-        let indexed = wanted.iter().zip(&locations).filter(|(_, location)| location.is_none());
-        let mut indexed: Vec<EntryId> = indexed.map(|(entry, _)| *entry).collect();
-        indexed.sort_unstable();
-        indexed.dedup();
-        let mut found = Vec::new();
-        if !indexed.is_empty() && missing != Refusal::Deleted {
-            let find = move |index: &Index| {
-                let found = index.find(ledger, &indexed)?;
-                // After the entries: the ledger may be deleted between the two queries.
-                let stored = if found.contains(&None) { index.ledger(ledger)? } else { None };
-                let missing = stored.and_then(|stored| stored.missing_entry());
-                Ok((indexed.into_iter().zip(found).collect(), missing))
-            };
-            let by_state;
-            (found, by_state) = self.query(index, find).await?;
-            missing = by_state.unwrap_or(missing);
-        }
-        let location = |(entry, in_memory): (EntryId, Option<EntryLocation>)| {
-            let indexed = || found.binary_search_by_key(&entry, |(entry, _)| *entry).ok();
-            let location = in_memory.or_else(|| found[indexed()?].1);
-            (entry, location.ok_or_else(|| missing.clone()))
-        };
-        Ok(wanted.into_iter().zip(locations).map(location).collect())
-    }
-
     /// Reads located entries of a ledger, and returns the bytes of each, or why they cannot be
     /// returned, in their order. Each entry follows free space for a frame header, so that it is
     /// sent without a copy.
@@ -94,36 +56,65 @@ impl Store {
         ledger: LedgerId,
         entries: Vec<LocatedEntry>,
     ) -> Vec<Result<BytesMut, Refusal>> {
-        let parts = self.read_parts(ledger, &entries, ReadOptions::default()).await;
+        let runs = into_runs(entries);
+        let parts = self.read_runs(ledger, &runs, ReadOptions::default()).concat().await;
         parts.into_iter().map(|part| part.bytes).collect()
     }
 
-    /// Like [`read`](Self::read), but a part may have several of the entries.
-    pub(crate) async fn read_parts(
+    /// Like [`read`](Self::read), but returns the entries as they are read, and a part may have several of them.
+    /// Scattered records are read concurrently.
+    ///
+    /// Other reads queue behind these. So poll the stream until it ends, or drop it, which cancels them.
+    pub(crate) fn read_runs<'a>(
+        &'a self,
+        ledger: LedgerId,
+        mut runs: &'a [LocatedRun],
+        options: ReadOptions,
+    ) -> impl Stream<Item = Vec<ReadPart>> + Send + 'a {
+        let records = runs.iter().filter_map(|run| Some(run.location.as_ref().ok()?.record));
+        let (records, mut first) = (Vec::from_iter(records), 0);
+        let jobs = iter::from_fn(move || {
+            runs.first()?;
+            let records = &records[first..];
+            // Urgent reads are concurrent anyway.
+            let count =
+                if options.is_urgent { records.len() } else { self.reader.job_len(records) };
+            let mut stored = runs.iter().enumerate().filter(|(_, run)| run.location.is_ok());
+            let end = stored.nth(count).map_or(runs.len(), |(index, _)| index);
+            first += count;
+            Some(self.read_job(ledger, runs.split_off(..end)?, records[..count].to_vec(), options))
+        });
+        stream::iter(jobs).buffered(SHORT_READS_MAX as usize)
+    }
+
+    /// Returns a number that grows while the disk completes reads.
+    pub(crate) fn completed_reads(&self) -> u64 {
+        self.reader.completed_reads()
+    }
+
+    /// Reads some runs, whose records these are.
+    async fn read_job(
         &self,
         ledger: LedgerId,
-        entries: &[LocatedEntry],
+        runs: &[LocatedRun],
+        records: Vec<RecordLocation>,
         options: ReadOptions,
     ) -> Vec<ReadPart> {
         let _timer = Timer::start(&self.metrics.read_seconds);
         let headroom = options.headroom();
-        let groups: Vec<_> = entries.chunk_by(is_read_together).collect();
-        let records = groups.iter().filter_map(|group| Some(group[0].1.as_ref().ok()?.record));
-        let records: Vec<_> = records.collect();
         let records = match options.is_urgent {
             true => self.reader.read_urgently(&records, headroom, |_, read| read).await,
             false => self.reader.read_many(records, headroom).await,
         };
-        let (mut records, mut parts) = (records.into_iter(), Vec::with_capacity(groups.len()));
-        for group in groups {
-            let location = match &group[0].1 {
-                Ok(location) => *location,
+        let (mut records, mut parts) = (records.into_iter(), Vec::with_capacity(runs.len()));
+        for run in runs {
+            let (count, location) = match &run.location {
+                Ok(location) => (run.count, *location),
                 Err(refusal) => {
                     parts.push(ReadPart::one(Err(refusal.clone())));
                     continue;
                 }
             };
-            let count = u16::try_from(group.len()).expect("a record has few entries");
             let record = match records.next().expect("each location has a result") {
                 // A reader that wants few entries of a run gets only these.
                 Ok(bytes) if options.keeps_runs && count > location.entries / 4 => {
@@ -132,10 +123,10 @@ impl Store {
                 }
                 record => record,
             };
-            let wanted: Vec<_> = group.iter().map(|(entry, _)| (*entry, location)).collect();
+            let wanted: Vec<_> = run.ids().map(|entry| (entry, location)).collect();
             let emit = |entry| parts.push(ReadPart::one(Ok(entry)));
             if let Err(error) = record.and_then(|it| unpack(it, &wanted, headroom, emit)) {
-                parts.extend(self.read_again(ledger, &wanted, &error, headroom).await);
+                parts.extend(Box::pin(self.read_again(ledger, &wanted, &error, headroom)).await);
             }
         }
         let sizes = parts.iter().filter_map(|it| Some((it.count, it.bytes.as_ref().ok()?.len())));
@@ -205,23 +196,13 @@ impl Store {
     }
 }
 
-/// Returns how many entries, at least one, are read at once with about `bytes_max` of memory, and that memory.
-pub(crate) fn next_read(entries: &[LocatedEntry], bytes_max: usize) -> (usize, usize) {
-    let (mut count, mut bytes, mut previous) = (0, 0, None);
-    while let Some((entry, location)) =
-        entries.get(count).filter(|_| count == 0 || bytes < bytes_max)
-    {
-        if let Ok(location) = location {
-            bytes += unpack::read_bytes(previous.as_ref(), &(*entry, *location));
-            previous = Some((*entry, *location));
-        }
-        count += 1;
+/// Returns how many runs, at least one, are read at once with about `bytes_max` of memory, and that memory.
+pub(crate) fn next_read(runs: &[LocatedRun], bytes_max: usize) -> (usize, usize) {
+    let (mut count, mut bytes) = (0, 0);
+    while let Some(run) = runs.get(count).filter(|_| count == 0 || bytes < bytes_max) {
+        (count, bytes) = (count + 1, bytes + run.read_bytes());
     }
     (count, bytes)
-}
-
-fn is_read_together(one: &LocatedEntry, next: &LocatedEntry) -> bool {
-    matches!((&one.1, &next.1), (Ok(at), Ok(next_at)) if shares_record(&(one.0, *at), &(next.0, *next_at)))
 }
 
 fn records(stored: &[StoredEntry]) -> Vec<RecordLocation> {

@@ -208,6 +208,11 @@ impl StoreTask {
                 self.read_at = Some(Instant::now());
                 let _ = reply.send(self.locate(ledger, entries));
             }
+            Command::LocateRange { ledger, mut search, reply } => {
+                self.read_at = Some(Instant::now());
+                self.ledgers.get(ledger).into_iter().for_each(|known| search.in_memory(known));
+                let _ = reply.send((search, self.missing_entry(ledger), self.index.handle()));
+            }
             Command::Find { ledger, entries, reply } => {
                 let _ = reply.send(self.locate(ledger, entries));
             }
@@ -243,9 +248,7 @@ impl StoreTask {
     fn locate(&self, ledger: LedgerId, entries: Vec<EntryId>) -> Located {
         let known = self.ledgers.get(ledger);
         let locations = entries.into_iter().map(|entry| known?.find(entry)).collect();
-        let missing = known.and_then(|known| known.stored().missing_entry());
-        let missing = missing.unwrap_or_else(|| self.missing_entry(ledger));
-        Located { locations, missing, index: self.index.handle() }
+        Located { locations, missing: self.missing_entry(ledger), index: self.index.handle() }
     }
 
     async fn on_fence(&mut self, ledger: LedgerId, reply: Reply) {
@@ -415,6 +418,9 @@ impl StoreTask {
 
     /// Returns the answer for an entry that is neither in memory nor in the index.
     fn missing_entry(&self, ledger: LedgerId) -> Refusal {
+        if let Some(refusal) = self.ledgers.get(ledger).and_then(|it| it.stored().missing_entry()) {
+            return refusal;
+        }
         match (&self.failed, self.index.gap()) {
             (Some(why), _) => Refusal::Unknown(why.clone()),
             (None, Some(gap)) if gap.concerns(ledger) => Refusal::Unknown(gap.to_string()),

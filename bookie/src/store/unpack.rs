@@ -1,7 +1,7 @@
 //! Turns the journal records that were read into the entries that were requested.
 
 use bytes::{BufMut, BytesMut};
-use inkfast_protocol::{ENTRY_HEADER_BYTES, EntryId, Run};
+use inkfast_protocol::{EntryId, Run};
 
 use crate::index::EntryLocation;
 use crate::journal::{ReadError, RecordLocation};
@@ -12,13 +12,6 @@ pub(super) type StoredEntry = (EntryId, EntryLocation);
 /// Returns whether one read of a record serves an entry and the next one.
 pub(super) fn shares_record(one: &StoredEntry, next: &StoredEntry) -> bool {
     one.1 == next.1 && one.0 < next.0
-}
-
-/// Returns the memory that reading an entry takes, after the previous one of the same call.
-pub(super) fn read_bytes(previous: Option<&StoredEntry>, entry: &StoredEntry) -> usize {
-    let is_read = previous.is_some_and(|previous| shares_record(previous, entry));
-    let record_bytes = if is_read { 0 } else { entry.1.record.payload_bytes as usize };
-    record_bytes + if entry.1.is_packed() { ENTRY_HEADER_BYTES } else { 0 }
 }
 
 /// Passes the entries that [share a record](shares_record) to `emit`: all of them, or none and returns an error.

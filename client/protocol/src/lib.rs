@@ -108,7 +108,7 @@
 //! Timeouts and all other refusals are inconclusive.
 //!
 //! # Reads
-//! The [`reader`] reads confirmed entries. It requests each entry from one bookie of the write set, and
+//! The [`reader`] reads confirmed entries. It requests each range from one bookie of the write set, and
 //! falls back to the others. Every replica is verified against its checksum.
 //!
 //! The [`tail`] follows a ledger as it is written. Bookies push confirmed entries to it, and report their

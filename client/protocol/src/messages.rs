@@ -15,7 +15,7 @@
 //! | 7 | fence | client | [`Fence`]; the bookie responds with 8 or 5 |
 //! | 8 | fence status | bookie | [`FenceStatus`] |
 //! | 9 | confirmed | both | fixed: last add confirmed, an entry id u64 |
-//! | 10 | open tail | client | [`OpenTail`]; the bookie sends 3 or 31, 9 and 12 until either side closes the stream |
+//! | 10 | open tail | client | [`OpenTail`]; the bookie sends 3 or 31, 9, 12 and 32 until either side closes the stream |
 //! | 11 | credit | client | fixed: additional bytes u64 that the bookie may push |
 //! | 12 | missing | bookie | [`Missing`] |
 //! | 13 | close session | client | fixed: session number u32; the client sends nothing more in this session |
@@ -37,6 +37,7 @@
 //! | 29 | get ends | client | [`GetEnds`]; the bookie responds with 30, or with 5 if its release is too old |
 //! | 30 | ends | bookie | [`Ends`] |
 //! | 31 | run | bookie | fixed: a count u16, and then an entry or a [`Run`](crate::Run) that contains that many of the next requested or due entries |
+//! | 32 | busy | bookie | empty: due entries wait for a disk that is completing other reads |
 //!
 //! # Add streams
 //! An add stream multiplexes all adds from one client to one bookie. With many ledgers that each have few
@@ -67,15 +68,17 @@
 //! this confirms.
 //!
 //! If the request specifies a last entry, the client guarantees that all entries up to it are confirmed. At
-//! the end of a ledger, only the metastore may have that information.
+//! the end of a ledger, only the metastore may have that information. The bookie then need not send frame 9.
+//! A range read uses such streams: it ends its direction after the request, and so grants no further credit.
 //!
 //! For an entry of the stripe that it should have but cannot read, the bookie sends frame 12 and continues
 //! with the next entry. It should have every entry up to the requested last one or, if none was requested,
 //! every entry below the highest one on its disk.
 //!
-//! Frames 3 and 12 consume credit equal to their body size, and frame 31 that of its whole run; frame 9 is free. The bookie sends them only
+//! Frames 3 and 12 consume credit equal to their body size, and frame 31 that of its whole run; frames 9 and 32 are free. The bookie sends them only
 //! while it has credit left, so the last one may overdraw it. The bookie closes the stream after the last
-//! entry.
+//! entry, or when nothing is due and the client has ended its direction. It drops the reads of a stream that the client
+//! has stopped reading.
 
 use std::time::Duration;
 
@@ -171,6 +174,8 @@ pub mod kind {
     pub const ENDS: u8 = 30;
     /// Returns several entries of a read or a tail.
     pub const RUN: u8 = 31;
+    /// Reports that a push stream waits for a busy disk.
+    pub const BUSY: u8 = 32;
 }
 
 /// The size of the count at the start of a [`kind::RUN`] frame.

@@ -223,6 +223,10 @@ pub struct OpenTail {
     /// Whether the bookie may push RUN frames if there is one stripe. Each uses the credit of its whole run.
     #[prost(bool, tag = "7")]
     pub accepts_runs: bool,
+    /// How often the bookie sends a BUSY frame while due entries wait for its disk, in milliseconds. It sends none if this
+    /// is 0, and earlier releases never do.
+    #[prost(uint32, tag = "8")]
+    pub notice_interval_ms: u32,
 }
 /// Reports an entry of a tail that the bookie cannot push. The tail continues after it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

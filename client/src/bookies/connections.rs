@@ -14,6 +14,7 @@ use prost::Message;
 use tokio::sync::watch;
 use tokio::time::{Duration, sleep, sleep_until};
 
+use super::read_load::ReadLoad;
 use super::registry::Registry;
 use crate::Deadlines;
 use crate::clock::Clock;
@@ -37,6 +38,7 @@ struct Shared {
     clock: Clock,
     writer_metrics: WriterMetrics,
     read_metrics: ReadMetrics,
+    read_load: ReadLoad,
     runtime: ClientRuntime,
     lanes: NonZeroU8,
     remotes: Mutex<BTreeMap<(BookieId, Traffic), RegisteredBookie>>,
@@ -87,6 +89,7 @@ impl Connections {
             clock: Clock::start(),
             writer_metrics: WriterMetrics::new(),
             read_metrics: ReadMetrics::new(),
+            read_load: ReadLoad::new(),
             runtime: ClientRuntime::current(),
             lanes,
             remotes: Mutex::default(),
@@ -119,6 +122,10 @@ impl Connections {
             let bytes = sizes.sum::<usize>() as u64;
             if is_near { local_bytes } else { remote_bytes }.increment(bytes);
         }
+    }
+
+    pub(super) fn read_load(&self) -> &ReadLoad {
+        &self.0.read_load
     }
 
     pub(crate) fn runtime(&self) -> &ClientRuntime {
@@ -269,7 +276,7 @@ impl Connections {
 
     /// Notes that a bookie has not responded to a read in time. If it cannot be reached at all, reads and writers
     /// avoid it until it responds to a probe.
-    pub(crate) fn on_late_read(&self, bookie: BookieId, refusal: &Refusal) {
+    pub(super) fn on_late_read(&self, bookie: BookieId, refusal: &Refusal) {
         let remotes = self.remotes(bookie, Traffic::Reads);
         if remotes.iter().all(|remote| !remote.is_connected() || remote.is_silent()) {
             self.on_failure(bookie, refusal, true);

@@ -8,6 +8,7 @@ use inkfast_protocol::tail::StreamId;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, Refusal, Run, RunSlice};
 use inkfast_wire::{Frame, FrameReceiver, FrameSender};
 use tokio::sync::{mpsc, watch};
+use tokio::time::Duration;
 
 use super::connections::{Connections, refusal, unreachable};
 use super::read_stream::slice_of;
@@ -36,8 +37,15 @@ pub(crate) enum PushEvent {
     Confirmed(EntryId),
     /// The bookie has no intact replica of the stripe's next entry.
     Missing(EntryId, Refusal),
+    /// The stripe's next entries wait for a disk that is completing other reads.
+    Busy,
     /// The stream has failed. It is the last event.
     Ended(Refusal),
+}
+
+/// Returns how often a busy bookie has to say so, if it is late after this silence.
+pub(crate) fn notice_interval_ms(silence: Duration) -> u32 {
+    u32::try_from(silence.as_millis() / 3).unwrap_or(u32::MAX).max(1)
 }
 
 /// Follows a stripe until the stream fails, or until the sender of `granted` is dropped: how many
@@ -102,14 +110,14 @@ async fn send_credit(sender: &mut FrameSender, bytes: u64) -> Result<(), Refusal
 }
 
 /// Decodes the frames of a stripe, whose entries must come in order and without a gap.
-struct StripeDecoder {
+pub(super) struct StripeDecoder {
     ledger: LedgerId,
     next: u64,
     stripes: u64,
 }
 
 impl StripeDecoder {
-    fn new(request: &OpenTail) -> Result<Self, Refusal> {
+    pub(super) fn new(request: &OpenTail) -> Result<Self, Refusal> {
         Ok(Self { ledger: request.parse()?, next: request.from, stripes: request.stripes.into() })
     }
 
@@ -135,7 +143,7 @@ impl StripeDecoder {
         }
     }
 
-    fn decode(&mut self, frame: &Frame) -> Result<PushEvent, Refusal> {
+    pub(super) fn decode(&mut self, frame: &Frame) -> Result<PushEvent, Refusal> {
         match frame.kind {
             kind::ENTRY => Ok(self.decode_entries(1, frame.body.clone())),
             kind::RUN => {
@@ -146,6 +154,7 @@ impl StripeDecoder {
                 Some(confirmed) if confirmed <= EntryId::MAX => Ok(PushEvent::Confirmed(confirmed)),
                 _ => Err(Refusal::Corrupt("the last add confirmed is out of range".to_owned())),
             },
+            kind::BUSY => Ok(PushEvent::Busy),
             kind::MISSING => {
                 let Missing { entry, refused } = frame.decode().map_err(unreachable)?;
                 self.expect(EntryId::new(entry))?;

@@ -1,4 +1,4 @@
-//! A stream on which one reader, or one recovery, reads entries of a ledger from one bookie.
+//! A stream on which a recovery reads entries of a ledger from one bookie, by their ids.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -26,7 +26,6 @@ pub(crate) struct ReadStream {
 
 /// A copy of one or more requested entries, or the refusal of one.
 pub(crate) struct ReadResponse {
-    pub(crate) bookie: BookieId,
     /// The first of them.
     pub(crate) entry: EntryId,
     pub(crate) copy: Result<RunSlice, Refusal>,
@@ -56,7 +55,7 @@ pub(crate) async fn run(
     }
     let response = |entry| {
         let copy = Err(refusal.clone());
-        ReadResponse { bookie: stream.bookie, entry, copy, is_unresponsive: true }
+        ReadResponse { entry, copy, is_unresponsive: true }
     };
     // The reader may have ended.
     let _ = responses.send(outstanding.into_iter().map(response).collect()).await;
@@ -135,12 +134,7 @@ async fn receive(
     }
     while let (Some(frame), Some(entry)) = (next.take(), outstanding.front().copied()) {
         let mut respond = |entry, copy| {
-            received.push(ReadResponse {
-                bookie: stream.bookie,
-                entry,
-                copy,
-                is_unresponsive: false,
-            });
+            received.push(ReadResponse { entry, copy, is_unresponsive: false });
         };
         match frame.kind {
             kind::RUN => split_run(stream.ledger, &frame.body, outstanding, respond)?,

@@ -57,8 +57,17 @@ impl Chain {
         }
     }
 
-    pub(super) fn cached_ledger(&self, ledger: LedgerId) -> Option<LedgerReader> {
-        self.cache.lock().ledgers.get(&ledger).cloned()
+    /// Returns the reader of a ledger. Asks the metastore, unless what is known about the ledger suffices.
+    pub(super) async fn ledger(
+        &self,
+        ledger: LedgerId,
+        suffices: impl FnOnce(&LedgerReader) -> bool,
+    ) -> Result<LedgerReader, Error> {
+        let cached = self.cache.lock().ledgers.get(&ledger).cloned();
+        match cached.filter(suffices) {
+            Some(reader) => Ok(reader),
+            None => Ok(self.note_ledger((self.log.client.catalog().ledger(ledger).await?, None))),
+        }
     }
 
     /// Notes the metadata of a ledger, and an entry that is confirmed. Returns its reader.

@@ -3,6 +3,8 @@
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use inkfast_protocol::RunSlice;
+use inkfast_protocol::log::Segment;
 
 use crate::clock::system_time;
 
@@ -26,5 +28,15 @@ impl Record {
     #[doc(hidden)]
     pub fn new(position: u64, epoch: u64, time_ms: u64, bytes: Bytes) -> Self {
         Self { position, epoch, time: system_time(time_ms), bytes }
+    }
+
+    /// Appends the records in some entries of a segment. They share the memory of their run.
+    pub(super) fn cut(segment: &Segment, entries: &RunSlice, records: &mut Vec<Self>) {
+        let (time_ms, payloads) = entries.payloads();
+        let (epoch, time) = (segment.epoch.get(), system_time(time_ms));
+        let first = segment.first + entries.ids().start.get();
+        payloads.enumerate().for_each(|(index, bytes)| {
+            records.push(Self { position: first + index as u64, epoch, time, bytes });
+        });
     }
 }

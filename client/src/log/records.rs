@@ -6,12 +6,13 @@ use std::sync::Arc;
 use futures::TryFutureExt;
 use inkfast_catalog::METASTORE_BACKOFF;
 use inkfast_protocol::log::{GAP, Segment, VersionedLog, check_name};
-use inkfast_protocol::{EntryHeader, EntryId, LedgerId, MetadataVersion, RunPart, RunSlice};
+use inkfast_protocol::{EntryId, LedgerId, MetadataVersion, RunSlice};
 use tokio::time::sleep;
 
 use super::Log;
 use super::archived::ArchivedRecords;
 use super::chain::Chain;
+use super::read_ahead::ReadAhead;
 use super::record::Record;
 use crate::items::{RESUME_DELAY, bounds};
 use crate::{Error, Items, LedgerReader};
@@ -64,6 +65,7 @@ struct Scan {
     /// deleted without its segment.
     deleted: Option<LedgerId>,
     segment: Option<OpenedSegment>,
+    ahead: ReadAhead,
     /// The trimmed records that are read in place of a segment.
     archived: Option<ArchivedRecords>,
 }
@@ -103,10 +105,15 @@ impl Scan {
             limit,
             deleted: None,
             segment: None,
+            ahead: ReadAhead::default(),
             archived: None,
         };
         let batches = Items::resuming(scan, |mut scan, has_failed| async move {
             let batch = scan.next(has_failed).await;
+            if batch.is_err() {
+                // Their reads may have failed too, and would report that after the cause is gone.
+                scan.ahead = ReadAhead::default();
+            }
             if let Ok(Some([.., last])) = batch.as_ref().map(Option::as_deref) {
                 scan.next = Next::At(last.position + 1);
             }
@@ -133,13 +140,8 @@ impl Scan {
             };
             match entries.next().await {
                 Some(Ok(entries)) => {
-                    let record = |part: RunPart<'_>| {
-                        let EntryHeader { entry, written_at_ms, .. } = *part.header();
-                        let position = segment.first + entry.get();
-                        Record::new(position, segment.epoch.get(), written_at_ms, part.payload())
-                    };
                     let mut records = Vec::with_capacity(entries.iter().map(RunSlice::count).sum());
-                    entries.iter().for_each(|run| records.extend(run.parts().map(record)));
+                    entries.iter().for_each(|run| Record::cut(segment, run, &mut records));
                     return Ok(Some(records));
                 }
                 // It was trimmed, or the log was deleted.
@@ -214,7 +216,7 @@ impl Scan {
         let segment = log.segments[index];
         let readable = match log.end_of_deleted(index) {
             _ if self.deleted != Some(segment.ledger) => {
-                entries(&self.chain, end, &segment, position).await
+                self.entries(end, &log.segments[index..], position).await
             }
             to if position < to => Err(Error::Lost { log: name.to_string(), from: position, to }),
             to => Ok(Readable::Ended(to)),
@@ -262,7 +264,23 @@ impl Scan {
     /// Makes the next attempt read the log and this ledger again.
     fn forget(&mut self, ledger: LedgerId) {
         self.chain.forget_ledger(ledger);
-        self.log = None;
+        (self.log, self.ahead) = Default::default();
+    }
+
+    /// Returns the entries of the first of some segments from a position on.
+    async fn entries(
+        &mut self,
+        end: Option<u64>,
+        segments: &[Segment],
+        position: u64,
+    ) -> Result<Readable, Error> {
+        if position == segments[0].first
+            && let Some(entries) =
+                self.ahead.advance(&self.chain, segments, end.unwrap_or(u64::MAX))
+        {
+            return Ok(Readable::Entries(entries));
+        }
+        entries(&self.chain, end, &segments[0], position).await
     }
 
     async fn read_log(&mut self) -> Result<Arc<VersionedLog>, Error> {
@@ -317,12 +335,9 @@ async fn entries(
 ) -> Result<Readable, Error> {
     let from = position - segment.first;
     let suffices = |reader: &LedgerReader| matches!(reader.known_count(), (count, is_closed) if is_closed || from < count);
-    let reader = match chain.cached_ledger(segment.ledger).filter(suffices) {
-        Some(reader) => reader,
-        None => chain.note_ledger((chain.log.client.catalog().ledger(segment.ledger).await?, None)),
-    };
+    let reader = chain.ledger(segment.ledger, suffices).await?;
     if end.is_some() && !suffices(&reader) {
-        reader.last_add_confirmed().await?;
+        reader.search_end(suffices).await?;
     }
     let (count, is_closed) = reader.known_count();
     let last = EntryId::new(end.map_or(count, |end| count.min(end - segment.first))).previous();

@@ -14,6 +14,9 @@ use super::records::open_segment;
 use crate::clock::unix_time_ms;
 use crate::{Error, LedgerReader};
 
+/// For how many read deadlines a takeover waits for the time of the last record.
+const READ_DEADLINES_MAX: u32 = 4;
+
 /// The last segment of a log that is taken over.
 pub(super) struct LastSegment {
     created_at_ms: u64,
@@ -44,7 +47,13 @@ impl LastSegment {
         let reader = log.client.reader(ledger.clone()).without_patience();
         // If the recovery was slow, all bookies are, and asking the next one only adds load.
         let reader = reader.hedging_after(self.recovery);
-        match written_at_ms(&reader, last).await {
+        // A read waits for a busy bookie much longer than for a silent one.
+        let connections = log.client.bookies().connections();
+        let limit = connections.deadlines().read.saturating_mul(READ_DEADLINES_MAX);
+        let read = connections.clock().timeout(limit, written_at_ms(&reader, last)).await;
+        let late =
+            || Error::NotEnoughBookies(format!("no bookie has returned it within {limit:?}"));
+        match read.unwrap_or_else(|| Err(late())) {
             Ok(time_ms) => time_ms.unwrap_or_default().max(self.created_at_ms),
             Err(error) => {
                 tracing::warn!(log = %log.name, %error, "failed to read the time of the last record");
@@ -66,7 +75,7 @@ pub(super) async fn position_at(
         return Ok(known.value.end_of_deleted(index));
     };
     let mut low = 0;
-    let mut high = EntryId::after(reader.last_add_confirmed().await?).get();
+    let mut high = EntryId::after(reader.last_to_read().await?).get();
     while low < high {
         let middle = low + (high - low) / 2;
         let found = match written_at_ms(&reader, EntryId::new(middle)).await {

@@ -1,5 +1,7 @@
 //! Passes entries from the reading task to the caller's stream.
 
+use std::collections::VecDeque;
+use std::future::pending;
 use std::iter;
 
 use futures::stream;
@@ -14,18 +16,66 @@ use crate::{Error, Items};
 
 /// The number of entries that are unpacked at once. A small group stays in the CPU cache.
 const GROUP_ENTRIES: usize = 64;
+/// The bytes of entries that are handed to the user at once, unless the first entry is larger.
+const BATCH_BYTES: usize = 256 << 10;
 
 type Batch = Result<Vec<RunSlice>, Error>;
 
-/// Takes one batch at a time. The next one waits until the user has taken this one.
-pub(super) type Delivery = mpsc::Sender<Batch>;
+/// Hands entries to the user, one batch at a time. It alone knows where a read continues after an error, which may
+/// concern a later entry.
+pub(super) struct Delivery {
+    batches: mpsc::Sender<Batch>,
+    next: EntryId,
+}
+
+impl Delivery {
+    /// Returns the first entry that was not handed over.
+    pub(super) const fn next(&self) -> EntryId {
+        self.next
+    }
+
+    /// Waits until the user has taken the previous batch.
+    pub(super) async fn room(&self) {
+        if self.batches.reserve().await.is_err() {
+            // The user has dropped the stream, which ends the task.
+            pending().await
+        }
+    }
+
+    /// Hands over a batch of the ready entries, once there is [`room`](Self::room). Calls `on_taken` for them.
+    pub(super) fn send(
+        &mut self,
+        ready: &mut VecDeque<RunSlice>,
+        mut on_taken: impl FnMut(&RunSlice),
+    ) {
+        let Ok(room) = self.batches.try_reserve() else { return };
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while bytes < BATCH_BYTES
+            && let Some(entries) = ready.pop_front()
+        {
+            on_taken(&entries);
+            bytes += entries.run().bytes().len();
+            self.next = entries.ids().end;
+            batch.push(entries);
+        }
+        room.send(Ok(batch));
+    }
+
+    /// Hands over all of the ready entries.
+    pub(super) async fn send_all(&mut self, mut ready: VecDeque<RunSlice>) {
+        while !ready.is_empty() {
+            self.room().await;
+            self.send(&mut ready, |_| {});
+        }
+    }
+}
 
 /// Runs `read` from an entry on, in a task of its own, until it ends or the stream is dropped. Its error becomes an
 /// item of the stream. After a retryable one, the next poll runs it again, from the first entry that is missing.
 pub(super) fn spawn<F: Future<Output = Result<(), Error>> + Send>(
     runtime: &ClientRuntime,
     first: EntryId,
-    read: impl FnOnce(EntryId, Delivery) -> F + Clone + Send + 'static,
+    read: impl FnOnce(Delivery) -> F + Clone + Send + 'static,
 ) -> Items<Vec<RunSlice>> {
     let running = start(runtime, first, false, read.clone());
     let state = (runtime.clone(), read, first, Some(running));
@@ -73,7 +123,7 @@ fn start<F: Future<Output = Result<(), Error>> + Send>(
     runtime: &ClientRuntime,
     first: EntryId,
     is_retry: bool,
-    read: impl FnOnce(EntryId, Delivery) -> F + Send + 'static,
+    read: impl FnOnce(Delivery) -> F + Send + 'static,
 ) -> (mpsc::Receiver<Batch>, JoinHandle<()>) {
     let (delivery, delivered) = mpsc::channel(1);
     let task = runtime.spawn(async move {
@@ -81,7 +131,7 @@ fn start<F: Future<Output = Result<(), Error>> + Send>(
             sleep(RESUME_DELAY).await;
         }
         let ended = tokio::select! {
-            ended = read(first, delivery.clone()) => ended,
+            ended = read(Delivery { batches: delivery.clone(), next: first }) => ended,
             () = delivery.closed() => return,
         };
         if let Err(error) = ended {
@@ -110,8 +160,8 @@ mod tests {
     #[tokio::test]
     async fn an_error_waits_until_the_batch_before_it_is_taken() {
         let mut entries =
-            spawn(&ClientRuntime::current(), EntryId::FIRST, |_, delivery: Delivery| async move {
-                delivery.send(Ok(vec![Entry::encode(HEADER, b"").into()])).await.unwrap();
+            spawn(&ClientRuntime::current(), EntryId::FIRST, |mut delivery: Delivery| async move {
+                delivery.send_all([Entry::encode(HEADER, b"").into()].into()).await;
                 Err(Error::Closed("the reader".to_owned()))
             });
         yield_now().await;

@@ -11,6 +11,7 @@ use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, LedgerState,
 use inkfast_wire::sync::Mutex;
 use tokio::time::{Duration, sleep};
 
+use super::retries::Retries;
 use crate::Error;
 use crate::bookies::{Connections, denial};
 
@@ -20,8 +21,7 @@ const LAC_POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
 /// Polling stops when the interval reaches this: the writer is presumed to have crashed.
 const LAC_POLL_INTERVAL_MAX: Duration = Duration::from_millis(600);
 
-/// How long a bookie may take to respond at first, before another replica is read. If none is read in that
-/// time, the next tries have four times the patience each, up to [`Deadlines::read`](crate::Deadlines::read).
+/// How long a bookie may be silent before another replica is read too.
 pub(super) const HEDGING_DELAY: Duration = Duration::from_millis(100);
 
 /// Reads a ledger: a range of entries with [`read`](Self::read), or entries as they are written with
@@ -35,7 +35,7 @@ pub struct LedgerReader {
     pub(super) catalog: Catalog,
     /// How long a read tries again while it gets no new entry.
     pub(super) patience: Duration,
-    /// How long a bookie may take to respond at first, before another replica is read.
+    /// How long a bookie may be silent before another replica is read too.
     pub(super) hedging_delay: Duration,
     /// Restricts range reads to the replica at a place, which this bookie is missing.
     pub(super) replica: Option<(usize, BookieId)>,
@@ -105,6 +105,29 @@ impl LedgerReader {
     /// covered until the ledger is recovered.
     pub async fn last_add_confirmed(&self) -> Result<Option<EntryId>, Error> {
         self.connections.runtime().run(self.find_last_add_confirmed()).await
+    }
+
+    /// Like [`last_add_confirmed`](Self::last_add_confirmed), with the retries of a read.
+    #[doc(hidden)]
+    pub async fn last_to_read(&self) -> Result<Option<EntryId>, Error> {
+        self.search_end(|_| false).await
+    }
+
+    /// Searches for the last add confirmed with retries. If too few bookies respond, a lower entry may suffice.
+    pub(crate) async fn search_end(
+        &self,
+        suffices: impl Fn(&Self) -> bool,
+    ) -> Result<Option<EntryId>, Error> {
+        let mut retries = Retries::new(self);
+        loop {
+            match self.last_add_confirmed().await {
+                Err(error) if error.is_temporary() && suffices(self) => {
+                    return Ok(self.known_end().last);
+                }
+                Err(error) => retries.after(error).await?,
+                found => return found,
+            }
+        }
     }
 
     async fn find_last_add_confirmed(&self) -> Result<Option<EntryId>, Error> {

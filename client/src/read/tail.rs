@@ -16,29 +16,26 @@ use tokio::time::{Duration, Instant, sleep_until};
 
 use super::delivery::{self, Delivery};
 use super::range;
-use super::reader::{HEDGING_DELAY, LedgerReader};
+use super::reader::LedgerReader;
 use super::stripe::Stripe;
 use super::witness::{self, Witness};
 use crate::bookies::denial;
 use crate::bookies::push_stream::{self, PushEvent, PushEvents, PushStream};
 use crate::{Error, Items};
 
+use timers::Awaited;
+
+mod timers;
+
 /// The bytes that a tail holds for its user, over all stripes.
 const CREDIT_BYTES: i64 = 4 << 20;
 /// The least of them for one stripe.
 const STRIPE_CREDIT_BYTES_MIN: i64 = 64 << 10;
-/// The bytes of entries that are handed to the user at once, unless the first entry is larger.
-const DELIVERED_BYTES: i64 = 256 << 10;
 /// How many batches of events may wait for the driver. Then the streams stop reading from their
 /// bookies.
 const EVENTS_MAX: usize = 16;
 /// The backoff after all bookies of an entry have failed.
 const TAIL_BACKOFF: Backoff = Backoff::from_millis(100, 100);
-/// How long a confirmed entry may be missing before its whole write set is asked once more.
-const OVERDUE: Duration = Duration::from_secs(30);
-/// After how long without an event all bookies are asked for their last add confirmed. The ones
-/// that push may have lost the connection to the writer.
-const QUIET: Duration = Duration::from_secs(10);
 /// How often a tail returns to the bookies in its rack, if it has left them and they have caught up.
 const NEAR_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -84,18 +81,25 @@ impl LedgerReader {
     /// Like [`tail`](Self::tail), without a copy of each entry.
     pub(crate) fn tail_runs(&self, from: EntryId) -> Items<Vec<RunSlice>> {
         let reader = self.clone();
-        delivery::spawn(self.connections.runtime(), from, move |from, delivery| async move {
+        delivery::spawn(self.connections.runtime(), from, move |mut delivery| async move {
             let has_losses = || !reader.metadata().lost_entries().is_empty();
-            let mut next = from;
             if !has_losses() {
-                match TailDriver::new(reader.clone(), from).run(&delivery).await {
-                    Err(Error::Unreadable { lost, .. }) if has_losses() => next = lost.entry,
+                match TailDriver::new(reader.clone(), delivery.next()).run(&mut delivery).await {
+                    Err(Error::Unreadable { .. }) if has_losses() => {}
+                    // One stripe may fail ahead of the others, whose entries come before the error.
+                    Err(Error::Unreadable { ledger, lost }) => {
+                        let intact = lost.entry.previous().filter(|it| delivery.next() <= *it);
+                        if let Some(last) = intact {
+                            range::read(&reader, last, &mut delivery).await?;
+                        }
+                        return Err(Error::Unreadable { ledger, lost });
+                    }
                     ended => return ended,
                 }
             }
             // Only a closed ledger has lost entries, and a range read reports them.
-            match reader.known_end().last.filter(|last| next <= *last) {
-                Some(last) => range::read(&reader, next..=last, &delivery).await,
+            match reader.known_end().last.filter(|last| delivery.next() <= *last) {
+                Some(last) => range::read(&reader, last, &mut delivery).await,
                 None => Ok(()),
             }
         })
@@ -127,18 +131,6 @@ struct TailDriver {
     /// When to look for bookies in the client's rack again.
     near_at: Instant,
     witness: Witness,
-}
-
-/// The next entry for the user: it is confirmed, and has not come.
-#[derive(Clone, Copy)]
-struct Awaited {
-    entry: EntryId,
-    stripe: usize,
-    since: Instant,
-    /// When another bookie is tried.
-    late_at: Instant,
-    /// When the whole write set is asked once more.
-    overdue_at: Instant,
 }
 
 /// An answer of the metastore, or of the bookies of the last ensemble.
@@ -187,15 +179,14 @@ impl TailDriver {
     }
 
     /// Follows the ledger until its end is delivered, or the user drops the stream.
-    async fn run(mut self, delivery: &Delivery) -> Result<(), Error> {
+    async fn run(mut self, delivery: &mut Delivery) -> Result<(), Error> {
         loop {
             if let Some(ended) = self.run_actions() {
-                let mut ready = mem::take(&mut self.ready);
+                let ready = mem::take(&mut self.ready);
                 // This ends the streams. Entries that they still push would otherwise wait in the
                 // connection, which others share, until the user has taken everything.
                 drop(self);
-                while !ready.is_empty() && delivery.send(Ok(next_batch(&mut ready))).await.is_ok() {
-                }
+                delivery.send_all(ready).await;
                 return ended;
             }
             self.witness.choose_from(
@@ -210,10 +201,7 @@ impl TailDriver {
                     self.on_events(events);
                     self.prefer_near();
                 }
-                permit = delivery.reserve(), if !self.ready.is_empty() => match permit {
-                    Ok(permit) => permit.send(Ok(self.take_batch())),
-                    Err(_) => return Ok(()),
-                },
+                () = delivery.room(), if !self.ready.is_empty() => self.deliver(delivery),
                 // The tail has asked for newer metadata than the watch may have read.
                 changed = self.metadata_watch.next(), if !self.is_reading_metadata => {
                     self.on_metadata(changed.map_err(Error::from))?;
@@ -240,6 +228,7 @@ impl TailDriver {
                         stripe: number(stripe),
                         credit: 0,
                         accepts_runs: true,
+                        notice_interval_ms: self.on_new_stream(stripe, from),
                     };
                     self.open_stream(stripe, PushStream { id: stream, bookie, request });
                 }
@@ -273,13 +262,7 @@ impl TailDriver {
     /// Replaces the stream of a stripe.
     fn open_stream(&mut self, stripe: usize, stream: PushStream) {
         let limit = self.stripe_credit();
-        let stripe = &mut self.stripes[stripe];
-        if let Some(awaited) = &mut self.awaited
-            && awaited.entry.get() == stream.request.from
-        {
-            awaited.late_at = Instant::now() + stripe.lateness();
-        }
-        let granted = stripe.begin_stream(limit);
+        let granted = self.stripes[stripe].begin_stream(limit);
         let connections = self.reader.connections.clone();
         tokio::spawn(push_stream::run(connections, stream, granted, self.event.clone()));
     }
@@ -313,6 +296,7 @@ impl TailDriver {
                     self.tail.on_entries(stream, entries);
                 }
                 PushEvent::Confirmed(confirmed) => self.tail.on_confirmed(confirmed),
+                PushEvent::Busy => self.on_busy(stripe),
                 PushEvent::Missing(entry, refusal) => {
                     let (log, registry) =
                         (self.reader.log_name(), self.reader.connections.registry());
@@ -397,74 +381,13 @@ impl TailDriver {
         Ok(())
     }
 
-    /// Returns when the next timer ends.
-    fn alarm_at(&self) -> Instant {
-        let awaited = self.awaited.map(|awaited| awaited.late_at.min(awaited.overdue_at));
-        let due = self.retry_at.into_iter().chain(awaited);
-        due.fold(self.quiet_since + QUIET, Instant::min)
-    }
-
-    fn on_alarm(&mut self) {
-        let now = Instant::now();
-        if self.retry_at.is_some_and(|at| at <= now) {
-            self.retry_at = None;
-            self.tail.on_retry();
-        }
-        if let Some(awaited) = &mut self.awaited {
-            let stripe = &mut self.stripes[awaited.stripe];
-            if awaited.overdue_at <= now {
-                // Not late at the same time: if this process was suspended, the entry may be among
-                // the events that wait.
-                awaited.overdue_at = now + OVERDUE;
-                awaited.late_at = now + stripe.lateness();
-                self.tail.on_overdue();
-            } else if awaited.late_at <= now {
-                stripe.on_late();
-                awaited.late_at = now + stripe.lateness();
-                self.tail.on_late();
-            }
-        }
-        if self.quiet_since + QUIET <= now {
-            self.quiet_since = now;
-            let reader = self.reader.clone();
-            self.requests.push(Box::pin(async move {
-                Response::LastConfirmed(reader.read_last_confirmed(&reader.metadata()).await)
-            }));
-        }
-    }
-
-    /// Notes since when the next entry is awaited. It is not awaited while its stripe has no
-    /// credit, because the user has not taken the entries before it.
-    fn note_awaited(&mut self) {
-        let next = self.tail.awaited_entry();
-        let has_credit = |entry: &EntryId| self.stripes[self.tail.stripe_of(*entry)].has_credit();
-        let entry = next.filter(has_credit);
-        if self.awaited.map(|awaited| awaited.entry) == entry {
-            return;
-        }
-        if let Some(arrived) = self.awaited.filter(|awaited| Some(awaited.entry) != next) {
-            let least = self.reader.connections.deadlines().read;
-            self.stripes[arrived.stripe].on_arrival(arrived.since.elapsed(), least);
-        }
-        let now = Instant::now();
-        self.awaited = entry.map(|entry| {
-            let stripe = self.tail.stripe_of(entry);
-            // A near bookie was not chosen for its speed.
-            let most = if self.tail.is_pushed_from_near() { HEDGING_DELAY } else { Duration::MAX };
-            let late_at = now + self.stripes[stripe].lateness().min(most);
-            Awaited { entry, stripe, since: now, late_at, overdue_at: now + OVERDUE }
-        });
-    }
-
-    /// Takes the next batch for the user, and lets the bookies push as much again.
-    fn take_batch(&mut self) -> Vec<RunSlice> {
-        let batch = next_batch(&mut self.ready);
-        for entries in &batch {
+    /// Hands the next batch to the user, and lets the bookies push as much again.
+    fn deliver(&mut self, delivery: &mut Delivery) {
+        delivery.send(&mut self.ready, |entries| {
             self.stripes[self.tail.stripe_of(entries.ids().start)].on_taken(credit_of(entries));
-        }
+        });
         let limit = self.stripe_credit();
         self.stripes.iter_mut().for_each(|stripe| stripe.grant(limit));
-        batch
     }
 
     /// Returns how many bytes of one stripe may wait for the user.
@@ -472,18 +395,6 @@ impl TailDriver {
         let stripes = i64::try_from(self.stripes.len()).unwrap_or(i64::MAX);
         (CREDIT_BYTES / stripes).max(STRIPE_CREDIT_BYTES_MIN)
     }
-}
-
-fn next_batch(ready: &mut VecDeque<RunSlice>) -> Vec<RunSlice> {
-    let mut batch = Vec::new();
-    let mut bytes = 0;
-    while bytes < DELIVERED_BYTES
-        && let Some(entries) = ready.pop_front()
-    {
-        bytes += credit_of(&entries);
-        batch.push(entries);
-    }
-    batch
 }
 
 fn credit_of(entries: &RunSlice) -> i64 {

@@ -70,7 +70,7 @@ impl Search<'_> {
         {
             let asked = unread.iter().filter(|(_, holders)| holders.contains(&bookie));
             let asked = asked.map(|(entry, _)| *entry).collect();
-            let note = |ReadResponse { entry, copy, is_unresponsive, .. }| match copy {
+            let note = |ReadResponse { entry, copy, is_unresponsive }| match copy {
                 Ok(copy) => copy.parts().for_each(|it| drop(unread.remove(&it.header().entry))),
                 Err(refusal) if refusal.is_missing() && !is_unresponsive => {
                     unread.entry(entry).and_modify(|holders| holders.retain(|it| *it != bookie));

@@ -6,7 +6,7 @@ use std::panic::resume_unwind;
 use std::time::Duration;
 
 use tokio::task::yield_now;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// How often [`Executor::Yielding`] lets other tasks run first.
 const YIELDS: usize = 20;
@@ -40,6 +40,21 @@ impl Executor {
     {
         let result = self.run_any(Box::new(move || Box::new(work()))).await;
         *result.downcast().expect("this is the result of the work")
+    }
+
+    /// Like [`run`](Self::run), and also returns how long the work took, without the wait for a thread.
+    pub async fn run_timed<T, F>(self, work: F) -> (T, Duration)
+    where
+        T: Send + 'static,
+        F: FnOnce() -> T + Send + 'static,
+    {
+        let called_at = Instant::now();
+        let timed = || {
+            let began = Instant::now();
+            (work(), began.elapsed())
+        };
+        let (result, took) = self.run(timed).await;
+        (result, if matches!(self, Self::Delayed(_)) { called_at.elapsed() } else { took })
     }
 
     async fn run_any(self, work: AnyWork) -> Box<dyn Any + Send> {

@@ -102,11 +102,19 @@ impl FrameBatch {
     pub fn push_in_place(&mut self, kind: u8, mut frame: BytesMut) {
         let header = encode_header(kind, frame.len() - FRAME_HEADER_BYTES);
         frame[..FRAME_HEADER_BYTES].copy_from_slice(&header);
-        if frame.len() > COPY_BYTES_MAX {
+        let is_adjacent = self.open_chunk.as_ptr_range().end == frame.as_ptr();
+        // Growing a large chunk would copy all of it.
+        if frame.len() > COPY_BYTES_MAX || (self.open_chunk.len() > COPY_BYTES_MAX && !is_adjacent)
+        {
             self.close_chunk();
         }
         // Copies only if the two are not neighbours in memory, and neither of them is empty.
         self.open_chunk.unsplit(frame);
+    }
+
+    /// Returns whether the batch has no frame.
+    pub fn is_empty(&self) -> bool {
+        self.chunks.is_empty() && self.open_chunk.is_empty()
     }
 
     /// Drains the batch, and returns its frames as chunks for

@@ -116,7 +116,8 @@
 //! | subject | limit |
 //! |---|---|
 //! | frame: kind and body | 16 MiB + 64 KiB; in the first release 2 MiB |
-//! | receiving the rest of a frame that has begun; waiting for memory before that | 10 s; 10 s |
+//! | receiving the rest of a client's frame; waiting for memory before that | 10 s; 10 s |
+//! | silence within a server's frame | 10 s |
 //! | received and unread data: a stream / a connection | 8 MiB / 32 MiB |
 //! | partially received frames per certificate, over all connections to a server | 512 MiB |
 //! | sent and unacknowledged data of a connection | 16 MiB |

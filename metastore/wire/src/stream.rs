@@ -135,9 +135,10 @@ impl FrameSender {
     }
 
     /// Waits until the peer no longer reads this direction of the stream.
-    pub async fn abandoned(&self) {
+    pub fn abandoned(&self) -> impl Future<Output = ()> + use<> {
+        let stopped = self.stream.stopped();
         // An error means that the connection is lost.
-        let _ = self.stream.stopped().await;
+        async move { drop(stopped.await) }
     }
 
     /// Sets the order in which the streams of a connection get to send: higher priorities first.
@@ -174,36 +175,57 @@ pub struct FrameReceiver {
 impl FrameReceiver {
     /// Waits for the next frame. Returns `None` once the peer has finished its direction.
     ///
-    /// There is no timeout for a frame to start, and one of 10 s for the rest of it. This method is
-    /// cancel safe: dropping the future loses no data.
+    /// There is no timeout for a frame to start, and one of 10 s for the rest of it, which a server's frame restarts
+    /// with each part. This method is cancel safe: dropping the future loses no data.
     pub async fn next(&mut self) -> Result<Option<Frame>, Error> {
         loop {
             if let Some(frame) = self.next_buffered()? {
                 return Ok(Some(frame));
             }
-            let mut chunks: [Bytes; CHUNKS_MAX] = Default::default();
-            let read = if self.decoder.is_between_frames() {
-                self.stream.read_chunks(&mut chunks).await
-            } else {
-                self.reserve().await?;
-                // Kept across calls: a slow trickle of bytes does not extend the deadline.
-                let began = *self.frame_began.get_or_insert_with(Instant::now);
-                let read = self.stream.read_chunks(&mut chunks);
-                timeout_at(began + FRAME_DEADLINE, read).await.map_err(|_| Error::TimedOut {
-                    what: format!("receiving the rest of a frame (limit {FRAME_DEADLINE:?})"),
-                })?
-            };
-            let count = read.map_err(|error| match error {
-                ReadError::Reset(_) => Error::lost("the peer reset this stream"),
-                ReadError::ConnectionLost(error) => Error::connection_lost(error),
-                other => Error::lost(other.to_string()),
-            })?;
-            match count {
-                Some(count) => self.decoder.push(chunks.into_iter().take(count)),
-                None if self.decoder.is_between_frames() => return Ok(None),
-                None => return Err(Error::malformed("the stream ended in the middle of a frame")),
+            if !self.receive().await? {
+                return Ok(None);
             }
         }
+    }
+
+    /// Waits for more data, which need not complete a frame. Returns false once the peer has finished its direction.
+    ///
+    /// Call it only after [`next_buffered`](Self::next_buffered) has returned `None`. It has the timeouts of
+    /// [`next`](Self::next), and is cancel safe too.
+    pub async fn receive(&mut self) -> Result<bool, Error> {
+        let mut chunks: [Bytes; CHUNKS_MAX] = Default::default();
+        let read = if self.is_between_frames() {
+            self.stream.read_chunks(&mut chunks).await
+        } else {
+            self.reserve().await?;
+            // It is kept across calls, so that a client cannot extend the deadline by a trickle of bytes.
+            let began = *self.frame_began.get_or_insert_with(Instant::now);
+            let read = self.stream.read_chunks(&mut chunks);
+            timeout_at(began + FRAME_DEADLINE, read).await.map_err(|_| Error::TimedOut {
+                what: format!("receiving the rest of a frame (limit {FRAME_DEADLINE:?})"),
+            })?
+        };
+        let count = read.map_err(|error| match error {
+            ReadError::Reset(_) => Error::lost("the peer reset this stream"),
+            ReadError::ConnectionLost(error) => Error::connection_lost(error),
+            other => Error::lost(other.to_string()),
+        })?;
+        match count {
+            Some(count) => {
+                // A server's large frames may share a slow link, so only its silence counts.
+                self.frame_began.take_if(|_| self.budget.is_none());
+                self.decoder.push(chunks.into_iter().take(count));
+            }
+            None if self.is_between_frames() => return Ok(false),
+            None => return Err(Error::malformed("the stream ended in the middle of a frame")),
+        }
+        Ok(true)
+    }
+
+    /// Returns whether no frame has arrived in part. It is valid after [`next_buffered`](Self::next_buffered) has
+    /// returned `None`.
+    pub fn is_between_frames(&self) -> bool {
+        self.decoder.is_between_frames()
     }
 
     /// Waits until there is memory for the rest of the current frame. The time for it to arrive begins then.

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use futures::stream::{self, StreamExt};
 
-use super::{DIRECT_BYTES_MIN, DISK_READS_MAX, ReadError, Reader, count_adjacent};
+use super::{LONG_READS_MAX, ReadError, Reader, count_adjacent, is_long};
 use crate::journal::RecordLocation;
 
 /// The most short accesses at once.
 pub(super) const URGENT_READS_MAX: usize = 32;
 /// A long access takes a large buffer, and so counts as this many short ones.
-#[expect(clippy::cast_possible_truncation, reason = "the constants are small")]
-const LONG_READ_PERMITS: u32 = (URGENT_READS_MAX / DISK_READS_MAX) as u32;
+#[expect(clippy::cast_possible_truncation, reason = "the constant is small")]
+const LONG_READ_PERMITS: u32 = URGENT_READS_MAX as u32 / LONG_READS_MAX;
 /// Records with at most this much between them are read with one access.
 const URGENT_GAP_BYTES_MAX: u32 = 32 << 10;
 
@@ -53,8 +53,7 @@ impl Reader {
         adjacent: &[RecordLocation],
         headroom: usize,
     ) -> Vec<Result<BytesMut, ReadError>> {
-        let is_long = adjacent[adjacent.len() - 1].end() - adjacent[0].offset >= DIRECT_BYTES_MIN;
-        let permits = if is_long { LONG_READ_PERMITS } else { 1 };
+        let permits = if is_long(adjacent) { LONG_READ_PERMITS } else { 1 };
         // The semaphore is never closed.
         let _permit = self.urgent_reads.acquire_many(permits).await;
         let segments = Arc::clone(&self.segments);

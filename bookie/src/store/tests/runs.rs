@@ -53,14 +53,51 @@ async fn a_run_is_returned_as_it_is_stored_unless_few_of_its_entries_are_request
     let ids = (2..12).chain([40]).map(EntryId::new).collect();
     let located = world.store.locate(ledger(7), ids).await.unwrap();
     let options = ReadOptions { keeps_runs: true, is_urgent: false };
-    let parts =
-        world.store.read_parts(ledger(7), &located, options).await.into_iter().map(|part| {
-            let headroom = FRAME_HEADER_BYTES + RUN_COUNT_BYTES;
-            let run = part.bytes.map(|it| Run::decode(it.freeze().slice(headroom..)).unwrap());
-            (part.count, run.map(|run| run.first().get()..=run.last().get()))
-        });
+    let runs = into_runs(located);
+    let parts = futures::StreamExt::concat(world.store.read_runs(ledger(7), &runs, options)).await;
+    let parts = parts.into_iter().map(|part| {
+        let headroom = FRAME_HEADER_BYTES + RUN_COUNT_BYTES;
+        let run = part.bytes.map(|it| Run::decode(it.freeze().slice(headroom..)).unwrap());
+        (part.count, run.map(|run| run.first().get()..=run.last().get()))
+    });
     let expected = [(8, Ok(0..=9)), (1, Ok(10..=10)), (1, Ok(11..=11)), (1, Err(Refusal::Absent))];
     assert_eq!(Vec::from_iter(parts), expected);
+}
+
+#[tokio::test]
+async fn a_range_is_located_as_each_of_its_entries_is() {
+    let world = World::new().await;
+    for ids in [2..10, 10..11, 14..30, 50..60] {
+        world.add_run(&writer(1), 7, ids).await;
+    }
+    world.store.checkpoint().await.unwrap();
+    // These are only in memory: before, between and after the entries of the index.
+    for ids in [0..1, 12..14, 35..45, 60..70] {
+        world.add_run(&Arc::new(AddSource::Recovery), 7, ids).await;
+    }
+    let locate_range = async |(first, step): (u64, u64), bytes| {
+        let mut found = Vec::<(EntryId, _)>::new();
+        while let next @ ..=80 = found.last().map_or(first, |(entry, _)| entry.get() + step) {
+            let search = RangeSearch::new(next, 80, step, bytes);
+            let runs = world.store.locate_range(ledger(7), search).await.unwrap();
+            assert!(bytes > 1 || runs.len() == 1, "the search ends with its bytes: {runs:?}");
+            found
+                .extend(runs.iter().flat_map(|run| run.ids().map(|it| (it, run.location.clone()))));
+        }
+        found
+    };
+    for is_deleted in [false, true] {
+        if is_deleted {
+            world.store.delete(ledger(7)).await.unwrap();
+        }
+        for stripe @ (first, step) in [(0, 1), (5, 1), (1, 3), (3, 5), (80, 1)] {
+            let ids = (first..=80).filter(|it| (it - first) % step == 0).map(EntryId::new);
+            let each = world.store.locate(ledger(7), ids.collect()).await.unwrap();
+            for bytes in [1, 3000, u64::MAX] {
+                assert_eq!(locate_range(stripe, bytes).await, each, "{stripe:?}, {bytes} bytes");
+            }
+        }
+    }
 }
 
 #[tokio::test]

@@ -20,6 +20,7 @@ use crate::config::{self, User};
 use crate::error::CommandError;
 use crate::output::{Output, Progress};
 use baseline::Baseline;
+use replay::ReplayCost;
 use trace::{BookieAdds, Trace};
 
 pub(crate) use trace::stage_layer;
@@ -29,6 +30,7 @@ mod baseline;
 mod idle;
 mod metastore;
 mod read;
+mod replay;
 mod schedule;
 mod tail;
 mod trace;
@@ -66,8 +68,8 @@ pub(crate) enum EntriesCommand {
         #[arg(long)]
         trace: bool,
     },
-    /// Measures reads of new or existing ledgers. Latency is per batch of consecutive entries
-    Read(read::ReadArgs),
+    /// Measures reads of new or existing ledgers, or the replay of logs. Latency is per batch of consecutive entries
+    Read(Box<read::ReadArgs>),
     /// Measures tailing reads. Latency is the time from an entry's confirmation to its delivery
     Tail(LoadArgs),
 }
@@ -128,9 +130,7 @@ impl EntriesCommand {
             check_range("logs", logs, 1..=LEDGERS_MAX)?;
         }
         let baseline = match &self {
-            Self::Append { load, .. } | Self::Read(read::ReadArgs { load, .. })
-                if !load.no_baseline =>
-            {
+            Self::Append { .. } | Self::Read(_) if !load.no_baseline => {
                 Some(Baseline::measure_briefly(load.dir.as_deref(), load.entry_bytes).await?)
             }
             _ => None,
@@ -152,18 +152,17 @@ impl EntriesCommand {
         Ok(load.output.print(&report)?)
     }
 
-    const fn load(&self) -> &LoadArgs {
+    fn load(&self) -> &LoadArgs {
         match self {
-            Self::Append { load, .. }
-            | Self::Read(read::ReadArgs { load, .. })
-            | Self::Tail(load) => load,
+            Self::Append { load, .. } | Self::Tail(load) => load,
+            Self::Read(read) => &read.load,
         }
     }
 
     async fn report(&self, client: &Client) -> Result<EntriesReport, CommandError> {
         let is_traced = matches!(self, Self::Append { trace: true, .. });
         let before = if is_traced { BookieAdds::ask(client).await? } else { None };
-        let mut report = EntriesReport::new(&self.measure(client).await?);
+        let mut report = EntriesReport::new(self.measure(client).await?);
         if is_traced {
             report.trace = Some(Trace::new(before, BookieAdds::ask(client).await?));
         }
@@ -176,6 +175,11 @@ impl EntriesCommand {
             && !read.ledger.is_empty()
         {
             return read.measure_existing(client).await;
+        }
+        if let Self::Read(read) = self
+            && let Some(logs) = read.replay.logs
+        {
+            return Box::pin(read.replay.measure(read, client, logs)).await;
         }
         let load = self.load();
         if let Self::Append { logs: Some(logs), .. } = self {
@@ -241,13 +245,14 @@ struct Measurement {
     entries: u64,
     /// The payloads of these entries.
     bytes: u64,
+    replay: Option<ReplayCost>,
 }
 
 impl Measurement {
     /// Returns the result of operations on one entry each.
     fn of_entries(latencies: Latencies, elapsed: Duration, entry_bytes: usize) -> Self {
         let entries = latencies.count();
-        Self { latencies, elapsed, entries, bytes: entries * entry_bytes as u64 }
+        Self { latencies, elapsed, entries, bytes: entries * entry_bytes as u64, replay: None }
     }
 }
 
@@ -298,6 +303,8 @@ struct EntriesReport {
     entries_per_second: f64,
     megabytes_per_second: f64,
     latency_us: Quantiles,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replay: Option<ReplayCost>,
     /// For appends, entries per frame of the baseline's echo. For reads, bytes per byte of the
     /// baseline's stream.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -309,12 +316,13 @@ struct EntriesReport {
 }
 
 impl EntriesReport {
-    fn new(measurement: &Measurement) -> Self {
+    fn new(measurement: Measurement) -> Self {
         let seconds = measurement.elapsed.as_secs_f64();
         Self {
             entries_per_second: measurement.entries as f64 / seconds,
             megabytes_per_second: measurement.bytes as f64 / seconds / 1e6,
             latency_us: measurement.latencies.quantiles(),
+            replay: measurement.replay,
             ratio: None,
             baseline: None,
             trace: None,
@@ -331,6 +339,9 @@ impl fmt::Display for EntriesReport {
         writeln!(f, "p99        {p99:>12} us")?;
         writeln!(f, "p999       {p999:>12} us")?;
         write!(f, "max        {max:>12} us")?;
+        if let Some(replay) = &self.replay {
+            write!(f, "\n{replay}")?;
+        }
         if let Some(ratio) = self.ratio {
             write!(f, "\nratio      {ratio:>12.2} of the baseline's echo or stream")?;
         }

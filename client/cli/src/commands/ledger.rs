@@ -253,7 +253,7 @@ impl ReadArgs {
         let from = EntryId::new(self.from);
         let to = match self.to {
             Some(to) => EntryId::new(to),
-            None => match reader.last_add_confirmed().await? {
+            None => match reader.last_to_read().await? {
                 None if from == EntryId::FIRST => return Ok(()),
                 // If `from` is beyond the end, the read below fails with the right error.
                 last => last.unwrap_or(from).max(from),

@@ -192,6 +192,7 @@ struct Payloads<'a>(&'a [u8]);
 impl<'a> Iterator for Payloads<'a> {
     type Item = &'a [u8];
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         let (size, rest) = self.0.split_first_chunk()?;
         let (payload, rest) = rest.split_at_checked(u16::from_le_bytes(*size).into())?;

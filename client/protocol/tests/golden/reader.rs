@@ -4,58 +4,55 @@ use std::collections::BTreeMap;
 use std::error::Error;
 
 use goldenscript::{Command, Context};
-use inkfast_protocol::EntryId;
-use inkfast_protocol::reader::{Reader, ReaderAction};
+use inkfast_protocol::reader::{Preferences, Reader, ReaderAction, Request, RequestId};
+use inkfast_protocol::{EntryId, RunSlice};
 
 use crate::fixtures::{entry, run};
-use crate::format::{BookieArg, RefusalArg, delivery, with_short_names};
+use crate::format::{BookieArg, RefusalArg, with_short_names};
 use crate::metastore::{Metastore, Response};
-
-/// The most read requests that are printed one by one.
-const LISTED_MAX: usize = 12;
 
 #[derive(Default)]
 pub(crate) struct Runner {
     metastore: Metastore,
     reader: Option<Reader>,
+    /// Each request, with `from` at its next entry.
+    requests: BTreeMap<RequestId, Request>,
+    untaken: Vec<RunSlice>,
 }
 
 #[derive(Command)]
 pub(crate) enum Input {
-    /// Starts to read the entries from the first to the last. A bookie may be known to be away.
+    /// Starts to read the entries from the first to the last. A bookie may be known to be down, or be near. With a
+    /// place, only its replica is read.
     Read {
         first: u64,
         last: u64,
         #[arg(key)]
-        away: Option<BookieArg>,
-    },
-    /// A copy of an entry arrives, or copies of all entries up to another one, with this payload
-    /// size.
-    Copy {
-        entry: u64,
+        down: Option<BookieArg>,
         #[arg(key)]
-        to: Option<u64>,
+        near: Option<BookieArg>,
+        #[arg(key)]
+        place: Option<usize>,
+    },
+    /// A request returns its next entries, with this payload size.
+    Entries {
+        request: RequestId,
+        count: u64,
         #[arg(key)]
         bytes: Option<usize>,
     },
-    /// A run arrives, with the entries from the first to the last.
-    Run(u64, u64),
-    /// A bookie refuses to return an entry.
-    Refused {
-        entry: u64,
-        #[arg(key)]
-        by: BookieArg,
-        #[arg(key)]
-        why: RefusalArg,
-    },
-    /// A bookie does not answer for an entry.
-    Unresponsive {
-        entry: u64,
-        #[arg(key)]
-        by: BookieArg,
-    },
-    /// All open requests are cancelled.
-    Cancelled,
+    /// A request returns a run, with the entries from the first to the last.
+    Run(RequestId, u64, u64),
+    /// A request has used up its credit.
+    Finished(RequestId),
+    /// The bookie refuses the next entry of a request.
+    Refused(RequestId, RefusalArg),
+    /// The bookie of a request does not respond.
+    Unresponsive(RequestId),
+    /// A request is late.
+    Late(RequestId),
+    /// The user takes all delivered entries.
+    Take,
     /// A command for the metastore.
     #[command(other)]
     Metastore(Command),
@@ -66,25 +63,37 @@ impl goldenscript::Runner for Runner {
 
     fn run(&mut self, input: &Input, _: &Context) -> Result<String, Box<dyn Error>> {
         match input {
-            Input::Read { first, last, away } => {
+            Input::Read { first, last, down, near, place } => {
                 let entries = EntryId::new(*first)..=EntryId::new(*last);
-                let away = away.iter().map(|bookie| bookie.0).collect();
-                self.reader = Some(Reader::new(self.metastore.metadata.clone(), entries, away));
+                let [unresponsive, near] =
+                    [down, near].map(|it| it.iter().map(|it| it.0).collect());
+                let preferences =
+                    Preferences { unresponsive, near, place: *place, window_bytes: None };
+                self.reader =
+                    Some(Reader::new(self.metastore.metadata.clone(), entries, preferences));
             }
-            Input::Copy { entry: id, to, bytes } => {
+            Input::Entries { request, count, bytes } => {
+                let Request { from, stripes, .. } =
+                    self.requests.get_mut(request).ok_or("there is no such request")?;
                 let payload = vec![b'x'; bytes.unwrap_or(1)];
-                for id in *id..=to.unwrap_or(*id) {
-                    self.reader()?.on_copy(entry(id, None, 0, &payload).into());
+                let ids = (0..*count).map(|index| from.get() + index * *stripes);
+                let entries = ids.map(|id| entry(id, None, 0, &payload).into()).collect();
+                *from = EntryId::new(from.get() + count * *stripes);
+                self.reader()?.on_entries(*request, entries);
+            }
+            Input::Run(request, first, last) => {
+                self.requests.entry(*request).and_modify(|it| it.from = EntryId::new(last + 1));
+                self.reader()?.on_entries(*request, vec![run(*first, *last)]);
+            }
+            Input::Finished(request) => self.reader()?.on_finished(*request),
+            Input::Refused(request, why) => self.reader()?.on_refused(*request, why.0.clone()),
+            Input::Unresponsive(request) => self.reader()?.on_unresponsive(*request, "no response"),
+            Input::Late(request) => self.reader()?.on_late(*request),
+            Input::Take => {
+                while let Some(entries) = self.untaken.pop() {
+                    self.reader()?.on_taken(&entries);
                 }
             }
-            Input::Run(first, last) => self.reader()?.on_copy(run(*first, *last)),
-            Input::Refused { entry, by, why } => {
-                self.reader()?.on_refused(by.0, EntryId::new(*entry), why.0.clone());
-            }
-            Input::Unresponsive { entry, by } => {
-                self.reader()?.on_unresponsive(by.0, EntryId::new(*entry), "no answer");
-            }
-            Input::Cancelled => self.reader()?.on_requests_cancelled(),
             Input::Metastore(command) => {
                 if let Response::None(words) = self.metastore.run(command)? {
                     return Ok(words);
@@ -101,32 +110,30 @@ impl Runner {
     }
 
     fn actions(&mut self) -> String {
-        let mut reads = Vec::new();
-        let mut rest = String::new();
+        let (mut delivered, mut lines) = (Vec::new(), String::new());
         while let Some(action) = self.reader.as_mut().and_then(Reader::next_action) {
             match action {
-                ReaderAction::Read { bookie, entries } => {
-                    reads.extend(EntryId::each(entries).map(|id| (bookie, id)));
+                ReaderAction::Request(request @ Request { id, bookie, from, to, stripes, .. }) => {
+                    let bookie = with_short_names(&bookie);
+                    let step = if stripes > 1 { format!(" by {stripes}") } else { String::new() };
+                    lines += &format!("request {id}: ask {bookie} for {from} to {to}{step}\n");
+                    self.requests.insert(id, request);
                 }
-                ReaderAction::Deliver(entries) => rest += &delivery(&entries),
-                ReaderAction::Done => rest += "done\n",
-                ReaderAction::Fail(lost) => rest += &format!("fail: {}\n", with_short_names(&lost)),
+                ReaderAction::Cancel(request) => lines += &format!("cancel {request}\n"),
+                ReaderAction::Deliver(entries) => {
+                    delivered.extend(EntryId::each(entries.ids()).map(EntryId::get));
+                    self.untaken.push(entries);
+                }
+                ReaderAction::Done => lines += "done\n",
+                ReaderAction::Fail(lost) => {
+                    lines += &format!("fail: {}\n", with_short_names(&lost))
+                }
             }
         }
-        let reads = match &reads[..] {
-            [(_, first), .., (_, last)] if reads.len() > LISTED_MAX => {
-                let mut counts = BTreeMap::<_, usize>::new();
-                reads.iter().for_each(|(bookie, _)| *counts.entry(bookie).or_default() += 1);
-                let each = counts
-                    .iter()
-                    .map(|(b, count)| format!(", {} for {count}", with_short_names(b)));
-                format!("ask for {first} to {last}{}\n", each.collect::<String>())
-            }
-            few => few
-                .iter()
-                .map(|(b, entry)| format!("ask {} for {entry}\n", with_short_names(b)))
-                .collect(),
+        let describe = |ids: &[u64]| match ids {
+            [first, .., last] => format!("deliver {first} to {last}\n"),
+            _ => format!("deliver {}\n", ids[0]),
         };
-        rest + &reads
+        delivered.chunk_by(|one, next| one + 1 == *next).map(describe).collect::<String>() + &lines
     }
 }

@@ -58,12 +58,6 @@ impl Run {
             bookies.all(|bookie| cluster.has_ended(bookie) || cluster.is_serving(bookie))
         });
     }
-
-    fn set_read_latency(&mut self, latency: Duration) {
-        for bookie in self.cluster.shape.bookies() {
-            self.cluster.machine(bookie).disks.set_read_latency(latency);
-        }
-    }
 }
 
 /// Appends all records at once, so that none of their entries has a last add confirmed.

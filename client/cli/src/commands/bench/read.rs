@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::future::try_join_all;
 use inkfast::{Client, EntryId, Error, LedgerId, LedgerReader, LedgerWriter};
-use inkfast_disk::evict_from_cache;
+use inkfast_disk::{evict_from_cache, parse_bytes};
 use tokio::task::JoinSet;
 
 use super::schedule::Schedule;
@@ -38,7 +38,7 @@ pub(crate) struct ReadArgs {
     /// Reads this existing ledger and keeps it; can be repeated [default: new ledgers]
     #[arg(long, value_name = "ID", conflicts_with_all = ["ledgers", "fill"])]
     pub(super) ledger: Vec<LedgerId>,
-    /// The total amount of data to write to the new ledgers first [default: 64, but at most 65536
+    /// The total amount of data to write to the new ledgers or logs first [default: 64, but at most 65536
     /// entries]
     #[arg(long, value_name = "MIB")]
     fill: Option<u64>,
@@ -46,6 +46,30 @@ pub(crate) struct ReadArgs {
     /// repeated. The bookie may still serve its last 32 MiB from memory
     #[arg(long, value_name = "DIR")]
     drop_caches: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(super) replay: ReplayArgs,
+}
+
+#[derive(clap::Args)]
+#[group(multiple = true, requires = "logs")]
+#[group(conflicts_with_all = ["ledgers", "ledger", "run", "random", "rate", "seconds"])]
+pub(crate) struct ReplayArgs {
+    /// Writes this many new logs together, and then replays each once, as many at a time as `--window` allows.
+    /// Latency is per log
+    #[arg(long, value_name = "N")]
+    pub(super) logs: Option<usize>,
+    /// Replays only this many of the logs [default: all]
+    #[arg(long, value_name = "N")]
+    pub(super) replayed: Option<usize>,
+    /// Makes one record in this many 1 MiB large, like the snapshots in a write-ahead log
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    pub(super) large_every: Option<u64>,
+    /// Rolls the logs at this size of a segment
+    #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
+    pub(super) segment_bytes: Option<u64>,
+    /// Appends this many records per second to another log during the replay, one at a time
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub(super) append_rate: Option<u32>,
 }
 
 /// A ledger to read, and its number of entries.
@@ -69,14 +93,22 @@ impl ReadArgs {
         client: &Client,
         writers: Vec<LedgerWriter>,
     ) -> Result<Measurement, CommandError> {
-        let entry_bytes = self.load.entry_bytes.max(1) as u64;
-        let entries = (self.fill.unwrap_or(FILL_MIB_DEFAULT) << 20) / entry_bytes;
-        let entries_max = if self.fill.is_some() { u64::MAX } else { FILL_ENTRIES_MAX };
-        let entries = (entries.min(entries_max) / writers.len() as u64).max(1);
+        let entries = self.entries_each(self.load.entry_bytes as u64, writers.len());
         let payload = Bytes::from(vec![b'x'; self.load.entry_bytes]);
         let filling = writers.into_iter().map(|writer| fill(client, writer, entries, &payload));
         let readers = try_join_all(filling).await?.into_iter();
         self.measure(readers.map(|reader| (reader, entries)).collect()).await
+    }
+
+    /// Returns how many entries of this size each of some new ledgers or logs gets.
+    pub(super) fn entries_each(&self, entry_bytes: u64, ledgers: usize) -> u64 {
+        let entries = (self.fill.unwrap_or(FILL_MIB_DEFAULT) << 20) / entry_bytes.max(1);
+        let entries_max = if self.fill.is_some() { u64::MAX } else { FILL_ENTRIES_MAX };
+        (entries.min(entries_max) / ledgers as u64).max(1)
+    }
+
+    pub(super) fn drop_caches(&self) -> Result<(), CommandError> {
+        self.drop_caches.iter().try_for_each(|dir| drop_caches(dir))
     }
 
     /// Measures reads of the ledgers given by `--ledger`.
@@ -97,7 +129,7 @@ impl ReadArgs {
     }
 
     async fn measure(&self, ledgers: Vec<FilledLedger>) -> Result<Measurement, CommandError> {
-        self.drop_caches.iter().try_for_each(|dir| drop_caches(dir))?;
+        self.drop_caches()?;
         let start = Instant::now();
         let schedule = Schedule::start(self.load.duration(), self.load.rate);
         let started = AtomicU64::new(0);
@@ -115,7 +147,7 @@ impl ReadArgs {
             totals.bytes += of_task.bytes;
         }
         let ReadTotals { latencies, entries, bytes } = totals;
-        Ok(Measurement { latencies, elapsed: start.elapsed(), entries, bytes })
+        Ok(Measurement { latencies, elapsed: start.elapsed(), entries, bytes, replay: None })
     }
 }
 

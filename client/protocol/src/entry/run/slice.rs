@@ -3,9 +3,9 @@
 use std::fmt;
 use std::ops::Range;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 
-use super::{Run, RunPart};
+use super::{Payloads, Run, RunPart};
 use crate::{ENTRY_HEADER_BYTES, Entry, EntryId};
 
 /// One or more consecutive entries of a [`Run`]. It shares the memory of that run.
@@ -58,6 +58,18 @@ impl RunSlice {
     /// Returns the entries in ascending order, without unpacking them.
     pub fn parts(&self) -> impl Iterator<Item = RunPart<'_>> {
         self.run.parts().skip(distance(self.run.first(), self.ids.start)).take(self.count())
+    }
+
+    /// Returns the time that the entries share, and their payloads in ascending order, without copying them.
+    #[inline]
+    pub fn payloads(&self) -> (u64, impl Iterator<Item = Bytes>) {
+        let (header, header_bytes) = self.run.header();
+        let body = &self.run.bytes[header_bytes..];
+        let (single, packed) =
+            if self.run.count == 1 { (Some(body), &[][..]) } else { (None, body) };
+        let all = single.into_iter().chain(Payloads(packed));
+        let wanted = all.skip(distance(self.run.first(), self.ids.start)).take(self.count());
+        (header.written_at_ms, wanted.map(|payload| self.run.bytes.slice_ref(payload)))
     }
 
     /// Unpacks the entries, in ascending order.

@@ -1,0 +1,173 @@
+//! The responses of a read stream or a push stream: reads the next entries while earlier ones are sent.
+
+use std::convert::Infallible;
+use std::mem;
+use std::pin::pin;
+
+use bytes::BytesMut;
+use futures::StreamExt;
+use inkfast_protocol::messages::{RUN_COUNT_BYTES, kind};
+use inkfast_protocol::{LedgerId, Refusal};
+use inkfast_wire::{FRAME_HEADER_BYTES, FrameBatch, FrameSender};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
+use tokio::time::{Duration, sleep};
+
+use super::{Served, refuse, send};
+use crate::store::{LocatedRun, ReadOptions, ReadPart, Store, next_read};
+
+/// About how many bytes of entries are read at once.
+const READ_BYTES_MAX: usize = 1 << 20;
+/// The most bytes of long reads that one connection has begun and not sent yet.
+pub(super) const UNSENT_BYTES_MAX: usize = 8 << 20;
+/// The same for short reads.
+const SHORT_UNSENT_BYTES_MAX: usize = 4 << 20;
+/// The most bytes of a short read.
+const SHORT_BYTES_MAX: usize = 64 << 10;
+/// Entries that were read are sent after this time, even if the rest of their batch is not read yet.
+const FLUSH_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The memory for the entries of one connection, from before they are read until they are sent. Each connection has
+/// its own, so that a slow client delays only itself.
+pub(super) struct UnsentBudget {
+    pub(super) long: Semaphore,
+    /// Single reads, and tails that have caught up, do not wait behind a replay.
+    short: Semaphore,
+}
+
+/// How a stream's requests have ended: regularly, with the refusal of one, or with an error of the connection.
+pub(super) type Ended = Result<Result<(), Refusal>, inkfast_wire::Error>;
+
+/// Takes the frames of one stream.
+pub(super) struct Outbox<'a> {
+    queue: mpsc::Sender<Unsent<'a>>,
+    budget: &'a UnsentBudget,
+}
+
+/// Frames to be sent, with the memory budget of their entries.
+struct Unsent<'a> {
+    frames: FrameBatch,
+    _budget: Option<SemaphorePermit<'a>>,
+}
+
+impl UnsentBudget {
+    pub(super) fn new() -> Self {
+        let [long, short] = [UNSENT_BYTES_MAX, SHORT_UNSENT_BYTES_MAX].map(Semaphore::new);
+        Self { long, short }
+    }
+
+    /// Takes the runs of the next read, once there is memory for them. Hold the permit until they are sent.
+    pub(super) async fn reserve<'r>(
+        &self,
+        runs: &mut &'r [LocatedRun],
+    ) -> (&'r [LocatedRun], Option<SemaphorePermit<'_>>) {
+        let (count, bytes) = next_read(runs, READ_BYTES_MAX);
+        let budget = if bytes <= SHORT_BYTES_MAX { &self.short } else { &self.long };
+        let bytes = u32::try_from(bytes.min(UNSENT_BYTES_MAX)).unwrap_or(u32::MAX);
+        // It fails only if the semaphore is closed, which it never is.
+        (runs.split_off(..count).unwrap_or_default(), budget.acquire_many(bytes).await.ok())
+    }
+}
+
+/// Sends what `respond` puts into an outbox, and ends the stream after it. If the client stops reading the stream,
+/// `respond` is dropped at once, with its queued reads.
+pub(super) async fn serve<'a, F: Future<Output = Ended>>(
+    budget: &'a UnsentBudget,
+    mut sender: FrameSender,
+    respond: impl FnOnce(Outbox<'a>) -> F,
+) -> Served {
+    let (queue, mut queued) = mpsc::channel(1);
+    let abandoned = sender.abandoned();
+    let responding = respond(Outbox { queue, budget });
+    let sending = async {
+        while let Some(mut unsent) = queued.recv().await {
+            send(&mut sender, &mut unsent.frames).await?;
+        }
+        Ok(())
+    };
+    let (ended, ()) = tokio::select! {
+        biased;
+        () = abandoned => return Ok(()),
+        both = async { tokio::try_join!(biased; responding, sending) } => both?,
+    };
+    match ended {
+        Ok(()) => {
+            sender.finish();
+            Ok(())
+        }
+        Err(refusal) => refuse(&mut sender, refusal).await,
+    }
+}
+
+impl Outbox<'_> {
+    /// Sends frames that have no entries.
+    pub(super) async fn send(&self, frames: FrameBatch) {
+        // The receiver ends before this side only with an error, which ends both.
+        let _ = self.queue.send(Unsent { frames, _budget: None }).await;
+    }
+
+    /// Reads the first of some runs, as many as are read at once, and sends them after `frames`. `encode` adds the
+    /// frames of each part.
+    pub(super) async fn read(
+        &self,
+        (store, ledger, options): (&Store, LedgerId, ReadOptions),
+        runs: &mut &[LocatedRun],
+        mut frames: FrameBatch,
+        mut encode: impl FnMut(ReadPart, &mut FrameBatch),
+    ) {
+        // One batch is sent while the next one is read, and no further one begins.
+        drop(self.queue.reserve().await);
+        let (runs, _budget) = self.budget.reserve(runs).await;
+        {
+            let mut parts = pin!(store.read_runs(ledger, runs, options));
+            let mut flush = pin!(sleep(FLUSH_INTERVAL));
+            loop {
+                tokio::select! {
+                    biased;
+                    parts = parts.next() => match parts {
+                        Some(parts) => parts.into_iter().for_each(|it| encode(it, &mut frames)),
+                        None => break,
+                    },
+                    // This must not wait for the client, because other reads may queue behind these.
+                    () = &mut flush, if !frames.is_empty() => {
+                        if let Ok(room) = self.queue.try_reserve() {
+                            room.send(Unsent { frames: mem::take(&mut frames), _budget: None });
+                        }
+                        flush.set(sleep(FLUSH_INTERVAL));
+                    }
+                }
+            }
+        }
+        let _ = self.queue.send(Unsent { frames, _budget }).await;
+    }
+
+    /// Tells the client after each interval that the disk is busy. Stays silent while the disk completes no read, so
+    /// that the client leaves a disk that hangs.
+    pub(super) async fn report_busy(&self, store: &Store, interval: Duration) -> Infallible {
+        loop {
+            let completed = store.completed_reads();
+            sleep(interval).await;
+            if store.completed_reads() != completed
+                && let Ok(room) = self.queue.try_reserve()
+            {
+                let mut frames = FrameBatch::default();
+                frames.push_copy(kind::BUSY, &[]);
+                room.send(Unsent { frames, _budget: None });
+            }
+        }
+    }
+}
+
+/// Adds the frame of a [`ReadPart`], and returns the size of its entry or run.
+pub(super) fn push_entries(
+    frames: &mut FrameBatch,
+    count: u16,
+    mut bytes: BytesMut,
+    options: ReadOptions,
+) -> usize {
+    let size = bytes.len() - options.headroom();
+    if options.keeps_runs {
+        bytes[FRAME_HEADER_BYTES..][..RUN_COUNT_BYTES].copy_from_slice(&count.to_le_bytes());
+    }
+    frames.push_in_place(if options.keeps_runs { kind::RUN } else { kind::ENTRY }, bytes);
+    size
+}

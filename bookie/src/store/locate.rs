@@ -1,0 +1,74 @@
+//! Finds entries: first in the memory of the store's task, and then in the index.
+
+use inkfast_protocol::{EntryId, LedgerId, Refusal};
+
+use super::Store;
+use super::commands::{Command, Located};
+use super::located::{LocatedEntry, LocatedRun, RangeSearch};
+use crate::index::{EntryLocation, Index};
+
+impl Store {
+    /// Returns the location of each entry, or why there is none, in the order of the ids.
+    ///
+    /// Only [`Absent`](Refusal::Absent) proves that the entry was never stored, and
+    /// [`Deleted`](Refusal::Deleted) that its ledger was deleted.
+    pub(crate) async fn locate(
+        &self,
+        ledger: LedgerId,
+        entries: Vec<EntryId>,
+    ) -> Result<Vec<LocatedEntry>, Refusal> {
+        let wanted = entries.clone();
+        let located = self.ask(|reply| Command::Locate { ledger, entries, reply }).await?;
+        let Located { locations, mut missing, index } = located;
+        // The index has every entry that was not in memory when the task looked.
+        let indexed = wanted.iter().zip(&locations).filter(|(_, location)| location.is_none());
+        let mut indexed: Vec<EntryId> = indexed.map(|(entry, _)| *entry).collect();
+        indexed.sort_unstable();
+        indexed.dedup();
+        let mut found = Vec::new();
+        if !indexed.is_empty() && missing != Refusal::Deleted {
+            let find = move |index: &Index| {
+                let found = index.find(ledger, &indexed)?;
+                // After the entries: the ledger may be deleted between the two queries.
+                let stored = if found.contains(&None) { index.ledger(ledger)? } else { None };
+                let missing = stored.and_then(|stored| stored.missing_entry());
+                Ok((indexed.into_iter().zip(found).collect(), missing))
+            };
+            let by_state;
+            (found, by_state) = self.query(index, find).await?;
+            missing = by_state.unwrap_or(missing);
+        }
+        let location = |(entry, in_memory): (EntryId, Option<EntryLocation>)| {
+            let indexed = || found.binary_search_by_key(&entry, |(entry, _)| *entry).ok();
+            let location = in_memory.or_else(|| found[indexed()?].1);
+            (entry, location.ok_or_else(|| missing.clone()))
+        };
+        Ok(wanted.into_iter().zip(locations).map(location).collect())
+    }
+
+    /// Returns the first entries of a search, at least one and without a gap. Their refusals mean the same as those of
+    /// [`locate`](Self::locate).
+    pub(crate) async fn locate_range(
+        &self,
+        ledger: LedgerId,
+        search: RangeSearch,
+    ) -> Result<Vec<LocatedRun>, Refusal> {
+        let search = Box::new(search);
+        let (mut search, missing, index) =
+            self.ask(|reply| Command::LocateRange { ledger, search, reply }).await?;
+        if missing == Refusal::Deleted {
+            search.after_index();
+        }
+        if search.has_found() {
+            return Ok(search.finish(&missing));
+        }
+        let find = move |index: &Index| {
+            index.scan(ledger, search.next(), |entry, at| search.in_index(entry, at))?;
+            search.after_index();
+            // After the entries: the ledger may be deleted between the two queries.
+            let stored = if search.has_missing() { index.ledger(ledger)? } else { None };
+            Ok(search.finish(&stored.and_then(|it| it.missing_entry()).unwrap_or(missing)))
+        };
+        self.query(index, find).await
+    }
+}

@@ -1,0 +1,156 @@
+//! Entries with their locations, and the search for those of a range.
+
+use inkfast_protocol::{ENTRY_HEADER_BYTES, EntryId, Refusal};
+
+use super::ledgers::Ledger;
+use crate::index::EntryLocation;
+
+/// A record counts as at least this many bytes of a search, which bounds the number of records.
+const RECORD_BYTES_MIN: u64 = 256;
+/// The same for a missing entry. A client turns to another bookie at the first one.
+const MISSING_BYTES: u64 = 16 << 10;
+
+/// An entry with its location, or with the reason why it has none.
+pub(crate) type LocatedEntry = (EntryId, Result<EntryLocation, Refusal>);
+
+/// Evenly spaced entries that one read of a record returns, or one entry that has no location.
+#[derive(Clone, Debug)]
+pub(crate) struct LocatedRun {
+    first: EntryId,
+    pub(super) count: u16,
+    step: u64,
+    pub(super) location: Result<EntryLocation, Refusal>,
+}
+
+impl LocatedRun {
+    fn one((first, location): LocatedEntry) -> Self {
+        Self { first, count: 1, step: 0, location }
+    }
+
+    pub(crate) fn ids(&self) -> impl Iterator<Item = EntryId> + use<> {
+        let (first, step) = (self.first.get(), self.step);
+        (0..u64::from(self.count)).map(move |index| EntryId::new(first + index * step))
+    }
+
+    /// Returns the most memory that reading the entries takes.
+    pub(super) fn read_bytes(&self) -> usize {
+        let Ok(location) = self.location else { return 0 };
+        let headers = if location.is_packed() { usize::from(self.count) } else { 0 };
+        location.record.payload_bytes as usize + headers * ENTRY_HEADER_BYTES
+    }
+
+    /// Adds an entry if it is the next one in the same record, and returns whether it is.
+    fn extend(&mut self, entry: EntryId, location: EntryLocation) -> bool {
+        let distance = entry.get().saturating_sub(self.first.get());
+        let step = if self.count == 1 { distance } else { self.step };
+        let is_next = self.location.as_ref().is_ok_and(|own| *own == location)
+            && step > 0
+            && step.checked_mul(self.count.into()) == Some(distance);
+        if is_next {
+            (self.count, self.step) = (self.count + 1, step);
+        }
+        is_next
+    }
+}
+
+/// Groups the entries that are read together, and keeps their order.
+pub(crate) fn into_runs(entries: Vec<LocatedEntry>) -> Vec<LocatedRun> {
+    let mut runs = Vec::<LocatedRun>::new();
+    for (entry, location) in entries {
+        let joins = runs.last_mut().zip(location.as_ref().ok());
+        if !joins.is_some_and(|(run, location)| run.extend(entry, *location)) {
+            runs.push(LocatedRun::one((entry, location)));
+        }
+    }
+    runs
+}
+
+/// A search for the entries of one stripe of a range. It stops after a number of bytes, but not within a record.
+pub(crate) struct RangeSearch {
+    next: u64,
+    last: u64,
+    step: u64,
+    bytes_left: u64,
+    has_ended: bool,
+    runs: Vec<LocatedRun>,
+}
+
+impl RangeSearch {
+    /// # Panics
+    /// If the search is for no entry or no byte.
+    pub(crate) fn new(first: u64, last: u64, step: u64, bytes: u64) -> Self {
+        assert!(first <= last && step > 0 && bytes > 0, "the search is empty");
+        Self { next: first, last, step, bytes_left: bytes, has_ended: false, runs: Vec::new() }
+    }
+
+    pub(super) const fn next(&self) -> EntryId {
+        EntryId::new(self.next)
+    }
+
+    /// Takes the first entries if they are in memory. Otherwise the search ends before any entry in memory, because
+    /// the index may have no location for that one, or an older one.
+    pub(super) fn in_memory(&mut self, ledger: &Ledger) {
+        while let Some(location) = ledger.find(self.next())
+            && self.push(Some(location))
+        {}
+        if self.runs.is_empty()
+            && let Some(in_memory) = ledger.first_from(self.next())
+        {
+            self.last = self.last.min(in_memory.get() - 1);
+        }
+    }
+
+    /// Takes the next entry that the index has. Those that it has skipped are missing. Returns whether to continue.
+    pub(super) fn in_index(&mut self, entry: EntryId, location: EntryLocation) -> bool {
+        while self.next <= entry.get() {
+            if !self.push((self.next == entry.get()).then_some(location)) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Notes that the index has no further entry that the search wants.
+    pub(super) fn after_index(&mut self) {
+        while self.push(None) {}
+    }
+
+    pub(super) const fn has_found(&self) -> bool {
+        !self.runs.is_empty()
+    }
+
+    pub(super) fn has_missing(&self) -> bool {
+        self.runs.iter().any(|run| run.location.is_err())
+    }
+
+    /// Returns the entries, with this refusal for those that are missing.
+    pub(super) fn finish(mut self, missing: &Refusal) -> Vec<LocatedRun> {
+        let refusals = self.runs.iter_mut().filter_map(|run| run.location.as_mut().err());
+        refusals.for_each(|refusal| refusal.clone_from(missing));
+        self.runs
+    }
+
+    /// Adds the next entry, unless the search has ended. Returns whether it may continue.
+    fn push(&mut self, location: Option<EntryLocation>) -> bool {
+        let entry = self.next();
+        if self.has_ended {
+            return false;
+        }
+        if !self.runs.last_mut().zip(location).is_some_and(|(run, at)| run.extend(entry, at)) {
+            if self.bytes_left == 0 {
+                self.has_ended = true;
+                return false;
+            }
+            let bytes = location.map_or(MISSING_BYTES, |it| it.record.payload_bytes.into());
+            self.bytes_left = self.bytes_left.saturating_sub(bytes.max(RECORD_BYTES_MIN));
+            // `finish` replaces this refusal.
+            let location = location.ok_or_else(|| Refusal::Unknown(String::new()));
+            self.runs.push(LocatedRun::one((entry, location)));
+        }
+        match self.next.checked_add(self.step).filter(|next| *next <= self.last) {
+            Some(next) => self.next = next,
+            None => self.has_ended = true,
+        }
+        !self.has_ended
+    }
+}

@@ -1,0 +1,168 @@
+//! `inkfast bench read --logs`: writes logs together, and replays them.
+
+use std::fmt;
+use std::future::pending;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+use futures::stream::{StreamExt, TryStreamExt, iter};
+use inkfast::{Client, Error, Log, LogOptions, LogWriter};
+use serde::Serialize;
+use tokio::time::{MissedTickBehavior, interval};
+use uuid::Uuid;
+
+use super::read::{ReadArgs, ReplayArgs};
+use super::{CONCURRENT_LEDGERS_MAX, LEDGERS_MAX, Latencies, Measurement, Quantiles, check_range};
+use crate::error::CommandError;
+
+/// The size of the records that `--large-every` mixes in.
+const LARGE_BYTES: usize = 1 << 20;
+
+/// What a replay has cost. The field names are part of the JSON output.
+#[derive(Serialize)]
+pub(super) struct ReplayCost {
+    /// The bytes that the bookies have read for any client, including headers, per byte of the records.
+    read_amplification: f64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    append_latency_us: Option<Quantiles>,
+}
+
+impl ReplayArgs {
+    /// Measures with new logs, which are deleted at the end.
+    pub(super) async fn measure(
+        &self,
+        read: &ReadArgs,
+        client: &Client,
+        count: usize,
+    ) -> Result<Measurement, CommandError> {
+        check_range("logs", count, 1..=LEDGERS_MAX)?;
+        check_range("replayed", self.replayed.unwrap_or(count), 1..=count)?;
+        let mut options =
+            LogOptions::default().with_replication(read.load.replication.replication()?);
+        if let Some(bytes) = self.segment_bytes {
+            options = options.with_segment_bytes(bytes);
+        }
+        let run = Uuid::new_v4().simple();
+        let log = |number| client.log(&format!("bench-{run}-{number}")).with_options(options);
+        // The last log gets the appends during the replay.
+        let logs: Vec<_> = (0..count + usize::from(self.append_rate.is_some())).map(log).collect();
+        let measured = async {
+            self.fill(read, &logs[..count]).await?;
+            read.drop_caches()?;
+            self.replay(read, client, &logs[..self.replayed.unwrap_or(count)], logs.get(count))
+                .await
+        };
+        let measured = measured.await;
+        let deleting = iter(&logs).map(Log::delete).buffer_unordered(CONCURRENT_LEDGERS_MAX);
+        let deleted = deleting.try_for_each(async |()| Ok(())).await;
+        measured.and_then(|measured| Ok(deleted.map(|()| measured)?))
+    }
+
+    /// Appends to the logs in turn. Several logs wait for each round, so that their records are interleaved on disk.
+    async fn fill(&self, read: &ReadArgs, logs: &[Log]) -> Result<(), Error> {
+        let [small, large] =
+            [read.load.entry_bytes, LARGE_BYTES].map(|it| Bytes::from(vec![b'x'; it]));
+        let record_bytes =
+            small.len() as u64 + self.large_every.map_or(0, |n| LARGE_BYTES as u64 / n);
+        let records = read.entries_each(record_bytes, logs.len());
+        let writers = iter(logs).map(Log::take_over).buffered(CONCURRENT_LEDGERS_MAX);
+        let writers: Vec<_> = writers.try_collect().await?;
+        for number in 1..=records {
+            let is_large = self.large_every.is_some_and(|every| number.is_multiple_of(every));
+            let record = if is_large { &large } else { &small };
+            let mut appends = Vec::new();
+            for writer in &writers {
+                appends.push(writer.append(record.clone()).await?);
+            }
+            // A burst could exceed the size of a segment.
+            if writers.len() > 1 || self.segment_bytes.is_some() {
+                try_join_all(appends).await?;
+            }
+        }
+        let closing = iter(&writers).map(LogWriter::close).buffer_unordered(CONCURRENT_LEDGERS_MAX);
+        closing.try_for_each(async |_| Ok(())).await
+    }
+
+    async fn replay(
+        &self,
+        read: &ReadArgs,
+        client: &Client,
+        logs: &[Log],
+        other: Option<&Log>,
+    ) -> Result<Measurement, CommandError> {
+        let mut writer = None;
+        if let Some((log, rate)) = other.zip(self.append_rate) {
+            writer = Some((log.take_over().await?, rate));
+        }
+        let (mut latencies, mut append_latencies) = (Latencies::new(), Latencies::new());
+        let (mut entries, mut bytes) = (0, 0);
+        let read_before = read_bytes(client).await?;
+        let start = Instant::now();
+        let replays = iter(logs).map(|log| tokio::spawn(read_all(log.clone())));
+        let replaying = async {
+            let mut replays = replays.buffer_unordered(read.load.window);
+            while let Some(replayed) = replays.next().await {
+                let (took, records, size) =
+                    replayed.map_err(|error| CommandError::Failed(error.to_string()))??;
+                latencies.record(took);
+                (entries, bytes) = (entries + records, bytes + size);
+            }
+            Ok::<_, CommandError>(())
+        };
+        tokio::select! {
+            replayed = replaying => replayed?,
+            error = keep_appending(writer, &mut append_latencies) => return Err(error.into()),
+        }
+        let elapsed = start.elapsed();
+        let read_bytes = read_bytes(client).await?.saturating_sub(read_before);
+        let cost = ReplayCost {
+            read_amplification: read_bytes as f64 / bytes.max(1) as f64,
+            append_latency_us: self.append_rate.map(|_| append_latencies.quantiles()),
+        };
+        Ok(Measurement { latencies, elapsed, entries, bytes, replay: Some(cost) })
+    }
+}
+
+/// Returns the time that reading a log takes, its number of records, and their bytes.
+async fn read_all(log: Log) -> Result<(Duration, u64, u64), Error> {
+    let (since, mut records, mut count, mut bytes) = (Instant::now(), log.read(..), 0, 0);
+    while let Some(record) = records.try_next().await? {
+        (count, bytes) = (count + 1, bytes + record.bytes.len() as u64);
+    }
+    Ok((since.elapsed(), count, bytes))
+}
+
+/// Appends at a rate, if there is a writer, until an append fails.
+async fn keep_appending(writer: Option<(LogWriter, u32)>, latencies: &mut Latencies) -> Error {
+    let Some((writer, rate)) = writer else { return pending().await };
+    let mut ticks = interval(Duration::from_secs(1) / rate);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        let since = Instant::now();
+        match async { writer.append("a small record").await?.await }.await {
+            Ok(_) => latencies.record_since(since),
+            Err(error) => return error,
+        }
+    }
+}
+
+/// Returns the bytes that the bookies have read since their start. Those that do not respond count as 0.
+async fn read_bytes(client: &Client) -> Result<u64, Error> {
+    let mut bytes = 0;
+    for bookie in client.list_bookies().await? {
+        bytes += client.bookie_load(bookie.id).await.map_or(0, |load| load.read_bytes);
+    }
+    Ok(bytes)
+}
+
+impl fmt::Display for ReplayCost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "read       {:>12.2} bytes on the bookies per byte", self.read_amplification)?;
+        if let Some(Quantiles { p99, .. }) = self.append_latency_us {
+            write!(f, "\nappend-p99 {p99:>12} us")?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,224 @@
+//! One request of a range read: a push stream with a last entry, whose credit is never renewed.
+//!
+//! A request waits for a slot in its bookie's [window](super::read_load). Its deadlines count the time in which the
+//! bookie has sent this client nothing for any request, so neither that wait nor a busy bookie causes a timeout.
+
+use std::convert::Infallible;
+use std::mem;
+use std::sync::Arc;
+
+use inkfast_protocol::messages::{OpenTail, kind};
+use inkfast_protocol::reader::{Request, RequestId};
+use inkfast_protocol::{LedgerId, Refusal, RunSlice};
+use inkfast_wire::sync::Mutex;
+use inkfast_wire::{Frame, FrameReceiver, Stream};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Duration, Instant, sleep_until};
+
+use super::connections::{Connections, unreachable};
+use super::push_stream::{PushEvent, StripeDecoder, notice_interval_ms};
+use super::read_load::ReadWindow;
+
+pub(crate) enum RangeEvent {
+    /// The next entries. Their checksum holds.
+    Entries(Vec<RunSlice>),
+    /// Another bookie may be asked too.
+    Late,
+    /// The bookie has reached the last entry, or the end of the credit. This is the last event.
+    Finished,
+    /// The bookie does not return the next entry. This is the last event.
+    Refused(Refusal),
+    /// The bookie cannot be reached, or is silent. This is the last event.
+    Unresponsive(Refusal),
+}
+
+/// A request in progress.
+pub(crate) struct RangeStream {
+    connections: Connections,
+    ledger: LedgerId,
+    request: Request,
+    /// How long the bookie may be silent before the request is late.
+    hedging_delay: Duration,
+    events: mpsc::Sender<(RequestId, RangeEvent)>,
+    window: Arc<ReadWindow>,
+    began: Instant,
+    /// When the request got its slot, or last received entries. It is none while the request is queued.
+    progressed_at: watch::Sender<Option<Instant>>,
+    /// When it last received a part of an entry.
+    trickled_at: Mutex<Option<Instant>>,
+}
+
+/// How long a request waits for something.
+#[derive(Clone, Copy)]
+struct Patience {
+    /// The limit while the bookie sends nothing at all.
+    silent: Duration,
+    /// The limit without an entry for this request, once it has its slot. One disk of a busy bookie may hang.
+    busy: Duration,
+    /// Whether a part of an entry restarts that limit. On a slow link, a large entry takes longer than any deadline.
+    counts_parts: bool,
+}
+
+impl RangeStream {
+    pub(crate) fn new(
+        connections: &Connections,
+        ledger: LedgerId,
+        request: Request,
+        hedging_delay: Duration,
+        events: mpsc::Sender<(RequestId, RangeEvent)>,
+    ) -> Self {
+        Self {
+            window: connections.read_load().window(request.bookie),
+            hedging_delay: hedging_delay.min(connections.deadlines().read),
+            connections: connections.clone(),
+            ledger,
+            request,
+            events,
+            began: Instant::now(),
+            progressed_at: watch::Sender::new(None),
+            trickled_at: Mutex::default(),
+        }
+    }
+
+    /// Runs the request to its end. It needs a task of its own, because others wait for its slot.
+    pub(crate) async fn run(self) {
+        let deadlines = self.connections.deadlines();
+        let patience = Patience {
+            silent: deadlines.read,
+            busy: deadlines.quorum.max(deadlines.read),
+            counts_parts: true,
+        };
+        let last = tokio::select! {
+            biased;
+            ended = self.fetch() => ended.unwrap_or_else(RangeEvent::Unresponsive),
+            limit = self.exhausted(patience) => RangeEvent::Unresponsive(no_response(limit)),
+            never = self.hedge() => match never {},
+        };
+        if let RangeEvent::Unresponsive(refusal) = &last {
+            self.connections.on_late_read(self.request.bookie, refusal);
+        }
+        self.report(last).await;
+    }
+
+    /// Sends the request in its turn, and reports the entries. Returns the last event.
+    async fn fetch(&self) -> Result<RangeEvent, Refusal> {
+        let Request { bookie, from, to, stripes, credit, .. } = self.request;
+        let number = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
+        let open = OpenTail {
+            ledger: self.ledger.get(),
+            from: from.get(),
+            to: Some(to.get()),
+            stripes: number(stripes),
+            stripe: number(from.get() % stripes),
+            credit,
+            accepts_runs: true,
+            notice_interval_ms: notice_interval_ms(self.hedging_delay),
+        };
+        let _slot = self.window.enter(self.request.is_short).await;
+        self.progressed_at.send_replace(Some(Instant::now()));
+        let Stream { mut sender, receiver } =
+            self.connections.open_reads(bookie, open.ledger).await?;
+        sender.send(&Frame::message(kind::OPEN_TAIL, &open)).await.map_err(unreachable)?;
+        // No more credit can follow, so the bookie ends the stream when it has used this one.
+        sender.finish();
+        self.receive(receiver, StripeDecoder::new(&open)?).await
+    }
+
+    async fn receive(
+        &self,
+        mut receiver: FrameReceiver,
+        mut decoder: StripeDecoder,
+    ) -> Result<RangeEvent, Refusal> {
+        let mut is_answered = false;
+        while receiver.receive().await.map_err(unreachable)? {
+            self.window.on_heard();
+            let (mut entries, mut refusal) = (Vec::new(), None);
+            while refusal.is_none()
+                && let Some(frame) = receiver.next_buffered().map_err(unreachable)?
+            {
+                match decoder.decode(&frame) {
+                    Ok(PushEvent::Entries(next)) => entries.push(next),
+                    Ok(PushEvent::Confirmed(_) | PushEvent::Busy) => {}
+                    Ok(PushEvent::Missing(_, why) | PushEvent::Ended(why)) | Err(why) => {
+                        refusal = Some(why);
+                    }
+                }
+            }
+            if !receiver.is_between_frames() {
+                *self.trickled_at.lock() = Some(Instant::now());
+            }
+            if !entries.is_empty() {
+                self.progressed_at.send_replace(Some(Instant::now()));
+                if !mem::replace(&mut is_answered, true) {
+                    self.connections.read_load().on_answered();
+                }
+                let sizes = entries.iter().map(RunSlice::encoded_bytes);
+                self.connections.on_read(self.request.bookie, sizes);
+                self.report(RangeEvent::Entries(entries)).await;
+            }
+            if let Some(refusal) = refusal {
+                return Ok(RangeEvent::Refused(refusal));
+            }
+        }
+        Ok(RangeEvent::Finished)
+    }
+
+    /// Reports whenever the request is late, as far as the budget of hedges allows.
+    async fn hedge(&self) -> Infallible {
+        let patience = Patience {
+            silent: self.hedging_delay,
+            busy: self.connections.deadlines().read,
+            counts_parts: false,
+        };
+        let mut progress = self.progressed_at.subscribe();
+        loop {
+            self.exhausted(patience).await;
+            // A queued request has not been sent, so sending it elsewhere adds no load.
+            let is_sent = progress.borrow().is_some();
+            let price = match is_sent {
+                true => Some(self.connections.read_load().reserve_hedge().await),
+                false => None,
+            };
+            let (end, limit) = self.end(patience);
+            if end > Instant::now() {
+                continue;
+            }
+            progress.mark_unchanged();
+            self.connections.on_late_read(self.request.bookie, &no_response(limit));
+            self.report(RangeEvent::Late).await;
+            // It cannot fail while the sender exists.
+            let _ = progress.changed().await;
+            // The bookie was only slow. If it never responds, the hedge has replaced its work, and is refunded.
+            price.into_iter().for_each(|price| price.forget());
+        }
+    }
+
+    /// Waits until a limit has passed, and returns that limit.
+    async fn exhausted(&self, patience: Patience) -> Duration {
+        loop {
+            let (end, limit) = self.end(patience);
+            if end <= Instant::now() {
+                return limit;
+            }
+            sleep_until(end).await;
+        }
+    }
+
+    /// Returns when the first of the limits passes if nothing arrives, and that limit.
+    fn end(&self, Patience { silent, busy, counts_parts }: Patience) -> (Instant, Duration) {
+        let end = |since, limit| (self.connections.clock().end(since, limit), limit);
+        let of_bookie = end(self.began.max(self.window.heard_at()), silent);
+        let trickled_at = self.trickled_at.lock().filter(|_| counts_parts);
+        let progressed_at = trickled_at.max(*self.progressed_at.borrow());
+        progressed_at.map_or(of_bookie, |since| end(since, busy).min(of_bookie))
+    }
+
+    async fn report(&self, event: RangeEvent) {
+        // The reader may have ended.
+        let _ = self.events.send((self.request.id, event)).await;
+    }
+}
+
+fn no_response(limit: Duration) -> Refusal {
+    Refusal::Unknown(format!("no response within {limit:?}"))
+}

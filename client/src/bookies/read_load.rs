@@ -1,0 +1,78 @@
+//! The load that a client's range reads put on the bookies: a window for each bookie, and a budget of hedges.
+//!
+//! Requests wait in the client, where that costs the bookies nothing. So any number of logs can be replayed at once.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use inkfast_protocol::BookieId;
+use inkfast_wire::sync::Mutex;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::Instant;
+
+/// The long requests that a bookie has at a time. Their credit fits into the receive window of a connection.
+const LONG_REQUESTS_MAX: usize = 16;
+/// The same for short requests. They have slots of their own, so that a takeover does not wait for a replay.
+const SHORT_REQUESTS_MAX: usize = 256;
+/// This many answered requests pay for one hedge.
+const REQUESTS_PER_HEDGE: u32 = 10;
+/// The most that is saved up for hedges: enough for all long requests to a bookie that freezes.
+const SAVINGS_MAX: usize = LONG_REQUESTS_MAX * REQUESTS_PER_HEDGE as usize;
+
+/// The range reads of one client.
+pub(super) struct ReadLoad {
+    windows: Mutex<BTreeMap<BookieId, Arc<ReadWindow>>>,
+    /// Has a permit for each answered request that has not paid for a hedge yet.
+    savings: Semaphore,
+}
+
+/// The range reads of one client from one bookie.
+pub(super) struct ReadWindow {
+    long: Semaphore,
+    short: Semaphore,
+    /// When the bookie last sent something for any of them.
+    heard_at: Mutex<Instant>,
+}
+
+impl ReadLoad {
+    pub(super) fn new() -> Self {
+        Self { windows: Mutex::default(), savings: Semaphore::new(SAVINGS_MAX) }
+    }
+
+    pub(super) fn window(&self, bookie: BookieId) -> Arc<ReadWindow> {
+        let new = || ReadWindow {
+            long: Semaphore::new(LONG_REQUESTS_MAX),
+            short: Semaphore::new(SHORT_REQUESTS_MAX),
+            heard_at: Mutex::new(Instant::now()),
+        };
+        Arc::clone(self.windows.lock().entry(bookie).or_insert_with(|| Arc::new(new())))
+    }
+
+    /// Notes that a request has returned entries.
+    pub(super) fn on_answered(&self) {
+        if self.savings.available_permits() < SAVINGS_MAX {
+            self.savings.add_permits(1);
+        }
+    }
+
+    /// Waits until the budget allows a hedge. Forgetting the permit pays for it, and dropping it is a refund.
+    pub(super) async fn reserve_hedge(&self) -> SemaphorePermit<'_> {
+        self.savings.acquire_many(REQUESTS_PER_HEDGE).await.expect("the semaphore is never closed")
+    }
+}
+
+impl ReadWindow {
+    /// Waits for a slot, in arrival order.
+    pub(super) async fn enter(&self, is_short: bool) -> SemaphorePermit<'_> {
+        let slots = if is_short { &self.short } else { &self.long };
+        slots.acquire().await.expect("the semaphore is never closed")
+    }
+
+    pub(super) fn on_heard(&self) {
+        *self.heard_at.lock() = Instant::now();
+    }
+
+    pub(super) fn heard_at(&self) -> Instant {
+        *self.heard_at.lock()
+    }
+}

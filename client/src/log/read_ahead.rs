@@ -1,0 +1,120 @@
+//! Opens the next segments of a read before the user gets to them.
+//!
+//! Otherwise each segment would cost a round trip to the metastore and one to a bookie, one after the other. The read
+//! never waits for this: it opens a segment itself if that is not ready, and so also meets any error itself.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, OnceLock};
+
+use futures::future::join_all;
+use inkfast_protocol::log::Segment;
+use inkfast_protocol::{ENTRY_HEADER_BYTES, EntryId, LedgerState, RunSlice};
+
+use super::chain::Chain;
+use crate::{Items, LedgerReader};
+
+/// The most segments whose metadata is requested ahead.
+const SEGMENTS_MAX: usize = 64;
+/// The most bytes of segments that are read ahead. Beside a larger segment, a round trip does not matter.
+const BYTES_MAX: u64 = 4 << 20;
+
+/// The segments that follow the one being read.
+#[derive(Default)]
+pub(super) struct ReadAhead {
+    segments: VecDeque<SegmentAhead>,
+    /// How many of them are wanted. The number doubles with each segment, so a read that stops early wastes little.
+    count: usize,
+}
+
+struct SegmentAhead {
+    segment: Segment,
+    /// It is set once the ledger is known to be closed, with entries that all belong to the read.
+    ledger: Arc<OnceLock<ClosedLedger>>,
+    /// These entries, once their read has begun.
+    entries: Option<Items<Vec<RunSlice>>>,
+}
+
+struct ClosedLedger {
+    reader: LedgerReader,
+    last: EntryId,
+    bytes: u64,
+}
+
+impl ReadAhead {
+    /// Moves on to the first of some segments, in a read that ends at the position `end`. Returns all entries of that
+    /// segment if it is ready.
+    pub(super) fn advance(
+        &mut self,
+        chain: &Chain,
+        segments: &[Segment],
+        end: u64,
+    ) -> Option<Items<Vec<RunSlice>>> {
+        let (current, later) = segments.split_first()?;
+        while self.segments.pop_front_if(|ahead| ahead.segment != *current).is_some() {}
+        let entries = self.segments.pop_front().and_then(|mut ahead| {
+            ahead.begin();
+            ahead.entries
+        });
+        // The metastore gets the requests in batches.
+        if self.segments.len() <= self.count / 2 {
+            let wanted = later.iter().take(self.count).skip(self.segments.len());
+            self.look_up(chain, wanted.take_while(|segment| segment.first < end), end);
+        }
+        self.count = (2 * self.count).clamp(2, SEGMENTS_MAX);
+        let mut bytes = 0_u64;
+        for ahead in &mut self.segments {
+            bytes = bytes.saturating_add(ahead.ledger.get().map_or(0, |ledger| ledger.bytes));
+            if bytes > BYTES_MAX {
+                break;
+            }
+            ahead.begin();
+        }
+        entries
+    }
+
+    /// Adds segments, and reads their metadata in the background.
+    fn look_up<'a>(
+        &mut self,
+        chain: &Chain,
+        segments: impl Iterator<Item = &'a Segment>,
+        end: u64,
+    ) {
+        let mut lookups = Vec::new();
+        for &segment in segments {
+            let (chain, ledger) = (chain.clone(), Arc::<OnceLock<_>>::default());
+            self.segments.push_back(SegmentAhead {
+                segment,
+                ledger: ledger.clone(),
+                entries: None,
+            });
+            lookups.push(async move {
+                let found = ClosedLedger::find(&chain, segment).await;
+                if let Some(found) = found.filter(|it| segment.first + it.last.get() < end) {
+                    ledger.get_or_init(|| found);
+                }
+            });
+        }
+        if !lookups.is_empty() {
+            chain.log.client.runtime().spawn(async move { drop(join_all(lookups).await) });
+        }
+    }
+}
+
+impl SegmentAhead {
+    fn begin(&mut self) {
+        if let Some(ClosedLedger { reader, last, .. }) = self.ledger.get() {
+            self.entries.get_or_insert_with(|| reader.read_runs(..=*last));
+        }
+    }
+}
+
+impl ClosedLedger {
+    async fn find(chain: &Chain, segment: Segment) -> Option<Self> {
+        let reader = chain.ledger(segment.ledger, |known| known.known_count().1).await.ok()?;
+        let LedgerState::Closed { last: Some(last), length } = reader.metadata().state else {
+            return None;
+        };
+        let headers = last.next().get().saturating_mul(ENTRY_HEADER_BYTES as u64);
+        Some(Self { reader, last, bytes: length.saturating_add(headers) })
+    }
+}

@@ -1,0 +1,111 @@
+//! Decides when a tail has waited long enough for a bookie.
+
+use inkfast_protocol::EntryId;
+use tokio::time::{Duration, Instant};
+
+use super::{Response, TailDriver};
+use crate::bookies::push_stream::notice_interval_ms;
+use crate::read::reader::HEDGING_DELAY;
+
+/// How long a confirmed entry may be missing before its whole write set is asked once more.
+const OVERDUE: Duration = Duration::from_secs(30);
+/// After how long without an event all bookies are asked for their last add confirmed. The ones
+/// that push may have lost the connection to the writer.
+const QUIET: Duration = Duration::from_secs(10);
+
+/// The next entry for the user: it is confirmed, and has not come.
+#[derive(Clone, Copy)]
+pub(super) struct Awaited {
+    entry: EntryId,
+    stripe: usize,
+    since: Instant,
+    /// When another bookie is tried.
+    late_at: Instant,
+    /// When the whole write set is asked once more.
+    overdue_at: Instant,
+}
+
+impl TailDriver {
+    /// Returns when the next timer ends.
+    pub(super) fn alarm_at(&self) -> Instant {
+        let awaited = self.awaited.map(|awaited| awaited.late_at.min(awaited.overdue_at));
+        let due = self.retry_at.into_iter().chain(awaited);
+        due.fold(self.quiet_since + QUIET, Instant::min)
+    }
+
+    pub(super) fn on_alarm(&mut self) {
+        let now = Instant::now();
+        if self.retry_at.is_some_and(|at| at <= now) {
+            self.retry_at = None;
+            self.tail.on_retry();
+        }
+        if let Some(awaited) = &mut self.awaited {
+            let stripe = &mut self.stripes[awaited.stripe];
+            if awaited.overdue_at <= now {
+                // Not late at the same time: if this process was suspended, the entry may be among
+                // the events that wait.
+                awaited.overdue_at = now + OVERDUE;
+                awaited.late_at = now + stripe.lateness();
+                self.tail.on_overdue();
+            } else if awaited.late_at <= now {
+                stripe.on_late();
+                awaited.late_at = now + stripe.lateness();
+                self.tail.on_late();
+            }
+        }
+        if self.quiet_since + QUIET <= now {
+            self.quiet_since = now;
+            let reader = self.reader.clone();
+            self.requests.push(Box::pin(async move {
+                Response::LastConfirmed(reader.read_last_confirmed(&reader.metadata()).await)
+            }));
+        }
+    }
+
+    /// Notes since when the next entry is awaited. It is not awaited while its stripe has no
+    /// credit, because the user has not taken the entries before it.
+    pub(super) fn note_awaited(&mut self) {
+        let next = self.tail.awaited_entry();
+        let has_credit = |entry: &EntryId| self.stripes[self.tail.stripe_of(*entry)].has_credit();
+        let entry = next.filter(has_credit);
+        if self.awaited.map(|awaited| awaited.entry) == entry {
+            return;
+        }
+        if let Some(arrived) = self.awaited.filter(|awaited| Some(awaited.entry) != next) {
+            let least = self.reader.connections.deadlines().read;
+            self.stripes[arrived.stripe].on_arrival(arrived.since.elapsed(), least);
+        }
+        let now = Instant::now();
+        self.awaited = entry.map(|entry| {
+            let stripe = self.tail.stripe_of(entry);
+            let late_at = now + self.lateness(stripe);
+            Awaited { entry, stripe, since: now, late_at, overdue_at: now + OVERDUE }
+        });
+    }
+
+    /// Returns how long the bookie of a stripe may be silent while its entry is awaited.
+    fn lateness(&self, stripe: usize) -> Duration {
+        // A near bookie was not chosen for its speed.
+        let most = if self.tail.is_pushed_from_near() { HEDGING_DELAY } else { Duration::MAX };
+        self.stripes[stripe].lateness().min(most)
+    }
+
+    /// Gives a bookie more time for the awaited entry, which it has. Another one would have to queue the read again.
+    pub(super) fn on_busy(&mut self, stripe: usize) {
+        let late_at = Instant::now() + self.lateness(stripe);
+        if let Some(awaited) = &mut self.awaited
+            && awaited.stripe == stripe
+            && awaited.since.elapsed() < OVERDUE
+        {
+            awaited.late_at = awaited.late_at.max(late_at);
+        }
+    }
+
+    /// Notes that a stripe gets another stream from an entry on. Returns how often its bookie has to say that it is busy.
+    pub(super) fn on_new_stream(&mut self, stripe: usize, from: EntryId) -> u32 {
+        if let Some(awaited) = self.awaited.as_mut().filter(|awaited| awaited.entry == from) {
+            awaited.late_at = Instant::now() + self.stripes[stripe].lateness();
+        }
+        notice_interval_ms(self.lateness(stripe).min(self.reader.connections.deadlines().read))
+    }
+}
