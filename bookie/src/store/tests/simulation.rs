@@ -7,7 +7,8 @@
 //! fenced must be refused, and those of new ledgers admitted.
 
 use fastrand::Rng;
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Handle};
+use tokio::time::sleep;
 
 use super::*;
 use crate::store::maintenance::compaction::{self, FreeSpace};
@@ -291,11 +292,13 @@ impl Expected {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "needs --profile optimised")]
 fn acknowledged_records_survive_all_failures_of_the_disk() {
     simulate(fail_the_disk());
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "needs --profile optimised")]
 fn acknowledged_entries_are_never_absent_after_the_journal_has_decayed() {
     simulate(decay_the_journal());
 }
@@ -316,7 +319,7 @@ async fn fail_the_disk() {
         for life in 0..5 {
             let at = format!("seed {seed}, life {life}");
             model.work_with_failures(&world, &mut random).await;
-            let disk = world.abort().await;
+            let disk = end_life(world).await;
             end_power_or_process(&disk, &mut random);
             if random.u8(..4) == 0 {
                 Index::remove(&*disk).unwrap();
@@ -327,7 +330,7 @@ async fn fail_the_disk() {
                 disk.lose_power_at(random.u64(1..60));
                 let opened = World::open_with(disk.clone(), model.next_ledger.clone()).await;
                 if let Ok(world) = opened {
-                    world.abort().await;
+                    end_life(world).await;
                 }
                 end_power_or_process(&disk, &mut random);
             }
@@ -361,7 +364,7 @@ async fn decay_the_journal() {
             decayed += usize::from(decay(&world.disk, &mut random));
             model.check_uncertain(&world, &at).await;
             model.work(&world, &mut random, 50).await;
-            let disk = world.abort().await;
+            let disk = end_life(world).await;
             end_power_or_process(&disk, &mut random);
             decayed += usize::from(decay(&disk, &mut random));
             if random.u8(..3) == 0 {
@@ -398,6 +401,19 @@ fn used_bytes(disk: &MemoryDisk) -> usize {
     let names = disk.list().unwrap();
     let bytes = names.iter().map(|name| disk.open(name).unwrap().len_bytes().unwrap());
     usize::try_from(bytes.sum::<u64>()).unwrap()
+}
+
+/// Ends a store with all its tasks. A journal that waits for disk space would otherwise write its batch again after
+/// the backoff, into the journal of the next life.
+async fn end_life(world: World) -> Arc<MemoryDisk> {
+    let disk = world.abort().await;
+    let ended = async {
+        while Handle::current().metrics().num_alive_tasks() > 0 {
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    timeout(TIMEOUT, ended).await.expect("the tasks of the store end");
+    disk
 }
 
 /// Simulates a power loss, which loses unsynced writes, or the end of the process, which loses
