@@ -1,4 +1,4 @@
-"""An unmodified SQLite whose commits survive the loss of its machine. sqlite.md explains it.
+"""A SQLite database for one process, whose commits survive the loss of its machine. sqlite.md explains it.
 
 The log is the database, and the local file only a cache of it. After each local commit, the primary appends the new
 pages in SQLite's write-ahead log (WAL), and waits for their confirmation. A standby writes them to a file of its own.
@@ -6,14 +6,18 @@ pages in SQLite's write-ahead log (WAL), and waits for their confirmation. A sta
 
 import contextlib
 import io
+import logging
 import os
 import sqlite3
 import struct
+import sys
 import tempfile
 import threading
+import time
+import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 import inkfast
 
@@ -29,8 +33,159 @@ RECORD_PAGES_MAX = 256
 CHECKPOINT_BYTES = 4 << 20
 # A snapshot is due when the log has grown by this much, and by twice the size of the database.
 SNAPSHOT_BYTES = 4 << 20
+# A step of a snapshot waits this long for the metastore. After a failure, it is repeated after RETRY_SECONDS.
+HOUSEKEEPING_TIMEOUT, RETRY_SECONDS = 5, 60
 # No other connection can see a commit before it is confirmed, and only this class empties the WAL.
-PRAGMAS = {"page_size": PAGE_BYTES, "locking_mode": "exclusive", "journal_mode": "wal", "wal_autocheckpoint": 0}
+PRAGMAS = {"page_size": str(PAGE_BYTES), "locking_mode": "exclusive", "journal_mode": "wal", "wal_autocheckpoint": "0"}
+# A block cannot change these either. SQLite would ignore the first two, and this class needs the third.
+FIXED_PRAGMAS = PRAGMAS | {"auto_vacuum": "0", "encoding": "utf-8", "query_only": "0"}
+PRAGMA_VALUES = dict.fromkeys(("on", "true", "yes"), "1") | dict.fromkeys(("off", "false", "no", "none"), "0")
+
+ONLY_THE_BLOCK_COMMITS = "only the end of the block commits, and only an exception rolls it back"
+OUTSIDE_A_BLOCK = "outside `with database.transaction()`, a write would not reach the log"
+
+logger = logging.getLogger(__name__)
+# A program may respond to a failed call by creating a new database, which must then not wait for the one that is open.
+databases_with_a_failed_call: dict[tuple[Path, str], "Database"] = {}
+
+
+def refusal(reason: str) -> sqlite3.DatabaseError:
+    return sqlite3.DatabaseError(f"not authorized: {reason}")
+
+
+def guarded(method: Callable[..., Any]) -> Any:
+    """Makes a method of a connection or a cursor work only in a block, and say why a statement is refused."""
+
+    def call(self: Any, *arguments: Any, **options: Any) -> Any:
+        connection: Connection = self if isinstance(self, Connection) else self.connection
+        if connection.block_thread != threading.get_ident() and self is not connection.block_cursor:
+            raise refusal(OUTSIDE_A_BLOCK)
+        # After `insert or rollback`, SQLite would commit each further statement on its own.
+        if not connection.in_transaction:
+            raise refusal("an earlier statement has rolled back the transaction")
+        connection.reason = None
+        try:
+            result = method(self, *arguments, **options)
+        except sqlite3.DatabaseError as error:
+            if connection.reason:
+                error.args = refusal(connection.reason).args
+            raise
+        if hasattr(result, "close"):
+            connection.opened.add(result)
+        return result
+
+    return call
+
+
+class Cursor(sqlite3.Cursor):
+    execute = guarded(sqlite3.Cursor.execute)
+    executemany = guarded(sqlite3.Cursor.executemany)
+    executescript = guarded(sqlite3.Cursor.executescript)
+
+
+class Connection(sqlite3.Connection):
+    """Lets statements run only inside a block, and lets only the end of the block commit."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self.block_thread: int | None = None
+        self.block_cursor: sqlite3.Cursor | None = None
+        # The cursors and blobs of a block are closed at its end, or they could read later, unconfirmed commits.
+        self.opened: weakref.WeakSet[Any] = weakref.WeakSet()
+        self.foreign_keys, self.is_own_statement = True, False
+        # This is why `authorize` has denied the current statement.
+        self.reason: str | None = None
+        super().set_authorizer(self.authorize)
+
+    backup = guarded(sqlite3.Connection.backup)
+    if sys.version_info >= (3, 11):
+        blobopen = guarded(sqlite3.Connection.blobopen)
+        serialize = guarded(sqlite3.Connection.serialize)
+
+    @guarded
+    def cursor(self, factory: type[sqlite3.Cursor] = Cursor) -> sqlite3.Cursor:
+        return super().cursor(factory)
+
+    def execute(self, *arguments: Any) -> Any:
+        return self.cursor().execute(*arguments)
+
+    def executemany(self, *arguments: Any) -> Any:
+        return self.cursor().executemany(*arguments)
+
+    def commit(self, *_: object) -> NoReturn:
+        raise refusal(OUTSIDE_A_BLOCK if self.block_thread is None else ONLY_THE_BLOCK_COMMITS)
+
+    rollback = executescript = __enter__ = commit
+
+    def close(self) -> None:
+        raise refusal("the connection belongs to the database: call `database.close()`")
+
+    def set_authorizer(self, _: object) -> None:
+        raise refusal("the database needs its own authorizer")
+
+    def begin_block(self, foreign_keys: bool) -> sqlite3.Cursor:
+        self.abort()
+        # SQLite ignores this pragma inside a transaction.
+        self.execute_own(f"pragma foreign_keys={foreign_keys:d}")
+        self.execute_own("pragma query_only=off")
+        # Its release commits, and fails if a statement has rolled the transaction back.
+        self.execute_own("savepoint own")
+        self.foreign_keys, self.block_thread = foreign_keys, threading.get_ident()
+        cursor: sqlite3.Cursor = self.cursor()
+        self.block_cursor = cursor
+        return cursor
+
+    def close_opened(self) -> None:
+        while self.opened:
+            self.opened.pop().close()
+
+    def end_block(self) -> None:
+        """Rolls back what is not committed, and makes SQLite itself refuse the writes that `guarded` cannot see."""
+        self.block_thread = self.block_cursor = None
+        self.close_opened()
+        self.execute_own("pragma query_only=on")
+        self.abort()
+        # `other.backup(connection)` ignores `query_only`, but cannot overwrite a database that is being read.
+        self.execute_own("begin")
+        self.execute_own("pragma schema_version")
+
+    def abort(self) -> None:
+        if self.in_transaction:
+            self.execute_own("rollback")
+
+    def execute_own(self, statement: str) -> list[Any]:
+        self.is_own_statement = True
+        try:
+            # The comment keeps a caller's statement from matching this one in the cache, which skips `authorize`.
+            return sqlite3.Cursor(self).execute(f"{statement} /* own */").fetchall()
+        finally:
+            self.is_own_statement = False
+
+    def authorize(self, action: int, name: str | None, value: str | None, *_: object) -> int:
+        if self.is_own_statement or not (reason := self.objection(action, str(name).lower(), value and value.lower())):
+            return sqlite3.SQLITE_OK
+        self.reason = reason
+        return sqlite3.SQLITE_DENY
+
+    def objection(self, action: int, name: str, value: str | None) -> str | None:
+        """Returns why a statement would bypass the log or have no effect, if it would."""
+        if self.block_thread is None:
+            return OUTSIDE_A_BLOCK
+        if action == sqlite3.SQLITE_TRANSACTION or (action == sqlite3.SQLITE_SAVEPOINT and value == "own"):
+            return ONLY_THE_BLOCK_COMMITS
+        if action == sqlite3.SQLITE_ATTACH:
+            return "an attached database is not replicated"
+        if action == sqlite3.SQLITE_PRAGMA and name == "wal_checkpoint":
+            return "the database makes its own checkpoints"
+        if action == sqlite3.SQLITE_PRAGMA and value is not None:
+            value = PRAGMA_VALUES.get(value, value)
+            if name == "foreign_keys" and value != f"{self.foreign_keys:d}":
+                if self.foreign_keys:
+                    return "SQLite would ignore it here: use `database.transaction(foreign_keys=False)`"
+                return "SQLite would ignore it here: omit it, because foreign keys are on again after the block"
+            if value != FIXED_PRAGMAS.get(name, value):
+                return f"{name} is fixed at {FIXED_PRAGMAS[name]}"
+        return None
 
 
 class Replica:
@@ -75,12 +230,17 @@ class Replica:
 
 
 class Database:
-    """The primary. Threads can share it. After an error of Inkfast it is closed, and a commit may have taken effect."""
+    """The primary. Threads can share it. It closes when it is fenced, or cannot tell whether a commit is in the log."""
 
     def __init__(self, config: str | Path, log: str, name: str, directory: str | None = None, lease: float = 5) -> None:
         """Follows a log as a standby, and returns when this instance has become the primary."""
+        self.key = (Path(config).resolve(), log)
+        if previous := databases_with_a_failed_call.pop(self.key, None):
+            previous.close()
         self.lock = threading.RLock()
-        self.is_closed = self.is_ahead = self.is_own_statement = False
+        self.is_closed = self.is_ahead = False
+        self.pending_trim: int | None = None
+        self.next_snapshot_at = time.monotonic()
         with contextlib.ExitStack() as resources:
             path = Path(resources.enter_context(tempfile.TemporaryDirectory(dir=directory)), "cache.db")
             # It stays open: closing any descriptor of the file would release SQLite's locks.
@@ -97,42 +257,46 @@ class Database:
                 raise RuntimeError("the log has no snapshot: only its primary may trim it")
             self.file.flush()
             self.bytes_since_snapshot = replica.bytes_since_snapshot
-            self._sql = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
-            resources.callback(self._sql.close)
-            for pragma, value in (PRAGMAS | {"synchronous": "off", "foreign_keys": "on"}).items():
-                self.execute_own(f"pragma {pragma}={value}")
-            # The first read creates the WAL.
-            self.execute_own("pragma schema_version")
-            self._sql.set_authorizer(self.authorize)
+            self._sql = sqlite3.connect(path, isolation_level=None, check_same_thread=False, factory=Connection)
+            resources.callback(sqlite3.Connection.close, self._sql)
+            for pragma, value in (PRAGMAS | {"synchronous": "off"}).items():
+                self._sql.execute_own(f"pragma {pragma}={value}")
+            # This reads the database, which creates the WAL.
+            self._sql.end_block()
             self.wal = resources.enter_context(open(f"{path}-wal", "rb", buffering=0))
             self.shipped = WAL_HEADER_BYTES
             self.resources = resources.pop_all()
 
     @contextlib.contextmanager
-    def transaction(self) -> Iterator[sqlite3.Cursor]:
+    def transaction(self, *, foreign_keys: bool = True) -> Iterator[sqlite3.Cursor]:
         """Commits at the end of the block, and waits until that is confirmed. An exception rolls back."""
         with self.lock:
-            if not self.is_closed and self._sql.in_transaction:
+            if not self.is_closed and self._sql.block_thread is not None:
                 raise RuntimeError("transactions cannot be nested: use the cursor of the block")
             if self.is_closed or self.is_ahead:
                 self.discard()
                 raise inkfast.Closed("the database is closed: create a new one")
-            # It stays set if anything, even Ctrl-C, comes between a local commit and its confirmation.
-            self.is_ahead = True
             try:
                 self.maintain()
-                # Its release commits, and fails if a statement has rolled the transaction back.
-                self.execute_own("savepoint own")
+                # It stays set if anything, even Ctrl-C, comes between a local commit and its confirmation.
+                self.is_ahead = True
                 try:
-                    with contextlib.closing(self._sql.cursor()) as cursor:
-                        yield cursor
-                    self.execute_own("release own")
-                except Exception:
+                    yield self._sql.begin_block(foreign_keys)
+                    self._sql.close_opened()
+                    self._sql.execute_own("release own")
+                except BaseException as error:
                     self.roll_back()
+                    # An error is a result too, such as "no such table", and must not come from a former primary.
+                    if isinstance(error, Exception) and not self.is_ahead:
+                        self.writer.ensure_linearizable()
                     raise
                 self.ship()
+            except BaseException as error:
+                if isinstance(error, inkfast.Error) or not isinstance(error, Exception):
+                    databases_with_a_failed_call[self.key] = self
+                raise
             finally:
-                if self.is_ahead:
+                if self.is_ahead or self.writer.is_closed:
                     self.discard()
 
     def query(self, statement: str, parameters: Sequence[object] = ()) -> list[Any]:
@@ -151,40 +315,21 @@ class Database:
             self.is_closed = True
             self.resources.close()
 
-    def authorize(self, action: int, name: str | None, value: str | None, *_: object) -> int:
-        """Denies the statements that could commit or move pages without this class."""
-        key = str(name).lower()
-        is_reserved = (
-            action in (sqlite3.SQLITE_TRANSACTION, sqlite3.SQLITE_ATTACH)
-            or (action == sqlite3.SQLITE_SAVEPOINT and str(value).lower() == "own")
-            or (action == sqlite3.SQLITE_PRAGMA and (key == "wal_checkpoint" or (key in PRAGMAS and value is not None)))
-        )
-        return sqlite3.SQLITE_DENY if is_reserved and not self.is_own_statement else sqlite3.SQLITE_OK
-
-    def execute_own(self, statement: str) -> list[Any]:
-        self.is_own_statement = True
-        try:
-            # The comment keeps a caller's statement from matching this one in the cache, which skips `authorize`.
-            return self._sql.execute(f"{statement} /* own */").fetchall()
-        finally:
-            self.is_own_statement = False
-
     def ship(self) -> None:
         """Waits until the last local commit is confirmed."""
+        self._sql.end_block()
         pages, page_count = self.read_commits()
         if pages:
             self.append(0, page_count, len(pages), pages.items())
-        else:
+        self.is_ahead = False
+        if not pages:
             # What the transaction has read is current only if no other primary has taken over.
             self.writer.ensure_linearizable()
-        self.is_ahead = False
 
     def roll_back(self) -> None:
-        if self._sql.in_transaction:
-            self.execute_own("rollback")
-        # After `insert or rollback`, the remaining statements of the block run in autocommit mode.
-        if not self.read_commits()[0]:
-            self.ship()
+        self._sql.end_block()
+        # `other.backup(connection)` commits immediately, so a block that fails can leave a commit behind.
+        self.is_ahead = bool(self.read_commits()[0])
 
     def read_commits(self) -> tuple[dict[int, bytes], int]:
         """Returns the pages that were committed since the last call, and the number of all pages."""
@@ -212,22 +357,59 @@ class Database:
         self.bytes_since_snapshot += count * PAGE.size
 
     def maintain(self) -> None:
-        """Keeps the WAL and the log short."""
-        size = os.fstat(self.file.fileno()).st_size
-        needs_snapshot = self.bytes_since_snapshot > max(SNAPSHOT_BYTES, 2 * size)
-        if needs_snapshot or os.fstat(self.wal.fileno()).st_size > CHECKPOINT_BYTES:
-            if self.read_commits()[0] or self.execute_own("pragma wal_checkpoint(truncate)")[0][0]:
+        """Keeps the WAL and the log short. Commits do not depend on that, so a failure only postpones it."""
+        is_due = self.bytes_since_snapshot > max(SNAPSHOT_BYTES, 2 * os.fstat(self.file.fileno()).st_size)
+        if os.fstat(self.wal.fileno()).st_size > CHECKPOINT_BYTES:
+            self.checkpoint()
+        if time.monotonic() < self.next_snapshot_at:
+            return
+        try:
+            self.trim()
+            if is_due:
+                self.snapshot()
+                self.trim()
+        except (inkfast.Error, TimeoutError, sqlite3.OperationalError) as error:
+            if self.writer.is_closed or self.is_ahead:
+                raise
+            self.next_snapshot_at = time.monotonic() + RETRY_SECONDS
+            logger.warning("the log is not trimmed, retrying in %s s: %r", RETRY_SECONDS, error)
+
+    def checkpoint(self) -> bool:
+        """Moves all pages from the WAL into the file. Returns false if a plain `sqlite3.Cursor` still reads."""
+        # If this is interrupted, `shipped` may be wrong, and later commits would be missed.
+        self.is_ahead = True
+        self._sql.abort()
+        try:
+            if self.read_commits()[0] or self._sql.execute_own("pragma wal_checkpoint(truncate)")[0][0]:
                 raise RuntimeError("the connection was used outside a transaction")
-            self.shipped = WAL_HEADER_BYTES
-        if needs_snapshot:
-            # A trim deletes only whole segments, so the snapshot starts a new one.
-            self.log.roll()
-            begin, file = self.writer.flush(), self.file.fileno()
-            count = os.fstat(file).st_size // PAGE_BYTES
-            pages = ((index + 1, os.pread(file, PAGE_BYTES, index * PAGE_BYTES)) for index in range(count))
-            self.append(SNAPSHOT, count, count, pages)
-            self.log.trim(begin)
-            self.bytes_since_snapshot = 0
+            self.shipped, is_done = WAL_HEADER_BYTES, True
+        except sqlite3.OperationalError as error:
+            if "table is locked" not in str(error):
+                raise
+            is_done = False
+        self._sql.end_block()
+        self.is_ahead = False
+        return is_done
+
+    def snapshot(self) -> None:
+        """Appends all pages of the database."""
+        if not self.checkpoint():
+            raise sqlite3.OperationalError("cannot checkpoint: close the cursors of earlier blocks")
+        # A trim deletes only whole segments, so the snapshot starts a new one.
+        self.log.roll(timeout=HOUSEKEEPING_TIMEOUT)
+        begin, file = self.writer.flush(), self.file.fileno()
+        count = os.fstat(file).st_size // PAGE_BYTES
+        pages = ((index + 1, os.pread(file, PAGE_BYTES, index * PAGE_BYTES)) for index in range(count))
+        self.append(SNAPSHOT, count, count, pages)
+        self.pending_trim, self.bytes_since_snapshot = begin, 0
+
+    def trim(self) -> None:
+        """Deletes the records before the last snapshot."""
+        if self.pending_trim is not None:
+            # The log may have been deleted since the snapshot, and another one may have its name.
+            self.writer.ensure_linearizable(timeout=HOUSEKEEPING_TIMEOUT)
+            self.log.trim(self.pending_trim, timeout=HOUSEKEEPING_TIMEOUT)
+            self.pending_trim = None
 
 
 @contextlib.contextmanager
