@@ -1,119 +1,212 @@
-//! Durable counters: a replicated service on a log.
+//! Durable counters: a replicated service on a log. client/docs/replicated-service.md has the rules that it follows.
 #![expect(clippy::print_stdout, reason = "an example prints its steps")]
 
 use std::collections::BTreeMap;
+use std::fmt::Write;
 
 use futures::future::try_join_all;
-use inkfast::{BatchWriter, Error, Log, LogOptions, LogWriter};
+use inkfast::{Error, Log, LogWriter, Records};
 use inkfast_testing::Cluster;
 use tokio::sync::Mutex;
 
-/// The service's state: the result of all changes in the log.
-type Counters = BTreeMap<String, i64>;
+#[cfg(test)]
+#[path = "replicated_service/tests.rs"]
+mod tests;
 
-/// How many counters a snapshot writes before it releases the lock.
+/// The counters, and the number and the response of each client's last request.
+type State = BTreeMap<String, i64>;
+type AnyError = Box<dyn std::error::Error + Send + Sync>;
+
+/// How many keys a snapshot writes before it releases the lock.
 const SNAPSHOT_CHUNK: usize = 100;
+
+/// Identifies a request. A client numbers its requests, and repeats each until it has a response.
+#[derive(Clone, Copy)]
+struct RequestId {
+    client: u64,
+    number: i64,
+}
+
+/// The state that the records before a position give.
+#[derive(Default)]
+struct Replica {
+    state: State,
+    position: u64,
+    /// An operator has accepted the gaps that end at this position or before.
+    accepted_gap: u64,
+}
+
+impl Replica {
+    async fn tail(&mut self, log: &Log) -> Result<(), Error> {
+        log.created().await?;
+        self.follow(|position| log.tail(position)).await
+    }
+
+    /// Applies the records from `position` on.
+    async fn follow(&mut self, read: impl Fn(u64) -> Records) -> Result<(), Error> {
+        let mut records = read(self.position);
+        while let Some(record) = records.next().await {
+            match record {
+                Ok(record) => {
+                    apply(&mut self.state, &String::from_utf8_lossy(&record.bytes));
+                    self.position = record.position + 1;
+                }
+                // The trimmed records may have deleted keys. The remaining ones hold the whole state.
+                Err(Error::Trimmed { first, .. }) => {
+                    self.state.clear();
+                    (self.position, records) = (first, read(first));
+                }
+                Err(Error::Lost { to, .. }) if to <= self.accepted_gap => {
+                    (self.position, records) = (to, read(to));
+                }
+                Err(error) if error.is_retryable() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}
 
 /// The instance that serves clients. Its methods can be called concurrently.
 struct Leader {
-    writer: BatchWriter,
-    /// Includes changes that are not confirmed yet.
-    counters: Mutex<Counters>,
+    writer: LogWriter,
+    /// It includes changes that are not confirmed yet, so it is discarded with the writer.
+    state: Mutex<State>,
 }
 
 impl Leader {
-    /// Waits until this instance is the leader, and replays the log.
-    async fn elect(log: &Log, address: &'static str) -> Result<Self, Error> {
-        let writer = log.campaign(address).await?;
-        let counters = Mutex::new(replay(&writer).await?);
-        Ok(Self { writer: BatchWriter::new(writer), counters })
+    /// Follows the log as a warm standby, until this instance is the leader.
+    async fn elect(log: &Log, address: &'static str, mut replica: Replica) -> Result<Self, Error> {
+        let writer = tokio::select! {
+            writer = log.campaign(address) => writer?,
+            Err(error) = replica.tail(log) => return Err(error),
+        };
+        if replica.position > writer.flush().await? {
+            // The log was deleted, and the campaign has created another one.
+            replica = Replica::default();
+        }
+        replica.follow(|position| writer.read(position..)).await?;
+        let leader = Self { writer, state: Mutex::new(replica.state) };
+        if replica.accepted_gap > 0 {
+            // This trims the gap, so that no other instance stops at it.
+            leader.snapshot().await?;
+        }
+        Ok(leader)
     }
 
     /// Adds to a counter, and returns the new value once it is durable.
-    async fn add(&self, name: &str, amount: i64) -> Result<i64, Error> {
-        let mut counters = self.counters.lock().await;
-        let value = counters.get(name).unwrap_or(&0) + amount;
-        // Log the result, in execution order.
-        let append = self.writer.append(change(name, value)).await?;
-        counters.insert(name.to_owned(), value);
-        drop(counters);
+    async fn add(&self, id: RequestId, name: &str, amount: i64) -> Result<i64, AnyError> {
+        self.update(id, name, |value| Some(value + amount)).await
+    }
+
+    async fn delete(&self, id: RequestId, name: &str) -> Result<(), AnyError> {
+        self.update(id, name, |_| None).await.map(drop)
+    }
+
+    /// Executes a request, unless it has been executed already.
+    async fn update(
+        &self,
+        RequestId { client, number }: RequestId,
+        name: &str,
+        compute: impl FnOnce(i64) -> Option<i64>,
+    ) -> Result<i64, AnyError> {
+        let counter = counter_key(name);
+        let (last_number, last_response) =
+            (format!("number/{client}"), format!("response/{client}"));
+        let mut state = self.state.lock().await;
+        let current = |key: &str| state.get(key).copied().unwrap_or(0);
+        if state.get(&last_number).is_some_and(|last| number < *last) {
+            return Err("the request is outdated: a client that restarts needs a new id".into());
+        }
+        let record = if state.get(&last_number) != Some(&number) {
+            let value = compute(current(&counter));
+            let response = Some(value.unwrap_or(0));
+            encode([(&counter, value), (&last_number, Some(number)), (&last_response, response)])
+        } else {
+            // A repeated request appends its response again, so it too waits until the first attempt is confirmed.
+            encode([(&last_response, Some(current(&last_response)))])
+        };
+        let append = self.writer.append(record.clone()).await?;
+        apply(&mut state, &record);
+        let response = state[&last_response];
+        drop(state);
         append.await?;
-        Ok(value)
+        Ok(response)
     }
 
     /// Returns the current value of a counter, as a linearizable read.
     async fn get(&self, name: &str) -> Result<Option<i64>, Error> {
-        let value = self.counters.lock().await.get(name).copied();
+        let value = self.state.lock().await.get(&counter_key(name)).copied();
         self.writer.ensure_linearizable().await?;
         Ok(value)
     }
 
-    /// Appends all counters again without blocking updates for long, and trims the earlier records.
+    /// Appends the whole state again without blocking updates for long, and trims the earlier records.
     async fn snapshot(&self) -> Result<(), Error> {
-        let begin = self.writer.flush().await?;
-        let names: Vec<_> = self.counters.lock().await.keys().cloned().collect();
-        for names in names.chunks(SNAPSHOT_CHUNK) {
-            let counters = self.counters.lock().await;
-            for name in names {
-                // Not awaited: `flush` below waits for all appends.
-                drop(self.writer.append(change(name, counters[name])).await?);
-            }
+        // A trim deletes only whole segments, so the snapshot starts a new one.
+        let begin = self.writer.log().roll().await?;
+        let keys: Vec<_> = self.state.lock().await.keys().cloned().collect();
+        for keys in keys.chunks(SNAPSHOT_CHUNK) {
+            let state = self.state.lock().await;
+            // A key that was deleted in the meantime is written as a deletion.
+            let record = encode(keys.iter().map(|key| (key, state.get(key).copied())));
+            // `ensure_linearizable` waits for the confirmation.
+            drop(self.writer.append(record).await?);
         }
-        self.writer.flush().await?;
-        self.writer.writer().log().trim(begin).await.map(drop)
+        self.writer.ensure_linearizable().await?;
+        self.writer.log().trim(begin).await.map(drop)
     }
 }
 
-/// Computes the counters from the records before the new writer's.
-async fn replay(writer: &LogWriter) -> Result<Counters, Error> {
-    let (mut counters, mut records) = (Counters::new(), writer.read(..));
-    while let Some(record) = records.next().await {
-        match record {
-            Ok(record) => counters.extend(record.commands()?.iter().filter_map(|it| parse(it))),
-            // The previous leader trimmed the log concurrently. The remaining records hold the full state.
-            Err(Error::Trimmed { .. }) => (counters, records) = (Counters::new(), writer.read(..)),
-            Err(error) if error.is_retryable() => {}
-            Err(error) => return Err(error),
-        }
+/// Escapes the name, so that the key has no line break.
+fn counter_key(name: &str) -> String {
+    format!("counter/{}", name.escape_default())
+}
+
+/// Returns a record with one line for each change: `KEY=VALUE`, or `KEY=deleted`.
+fn encode<'a>(changes: impl IntoIterator<Item = (&'a String, Option<i64>)>) -> String {
+    let mut record = String::new();
+    for (key, value) in changes {
+        let _ = match value {
+            Some(value) => writeln!(record, "{key}={value}"),
+            None => writeln!(record, "{key}=deleted"),
+        };
     }
-    Ok(counters)
+    record
 }
 
-fn change(name: &str, value: i64) -> String {
-    format!("{name}={value}")
-}
-
-fn parse(change: &[u8]) -> Option<(String, i64)> {
-    let (name, value) = std::str::from_utf8(change).ok()?.split_once('=')?;
-    Some((name.to_owned(), value.parse().ok()?))
+fn apply(state: &mut State, record: &str) {
+    for (key, value) in record.lines().filter_map(|change| change.rsplit_once('=')) {
+        match value.parse() {
+            Ok(value) => state.insert(key.to_owned(), value),
+            Err(_) => state.remove(key),
+        };
+    }
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
+async fn main() -> Result<(), AnyError> {
     let cluster = Cluster::start(3).await?;
-    // Small segments, so that this short log can be trimmed, too.
-    let options = LogOptions::default().with_segment_bytes(4096);
-    let log = cluster.client().await?.log("counters").with_options(options);
-    let first = Leader::elect(&log, "10.0.0.1:8080").await?;
-    let standby = cluster.client().await?.log("counters");
-    let standby = tokio::spawn(async move { Leader::elect(&standby, "10.0.0.2:8080").await });
-    for _ in 0..20 {
-        try_join_all((0..100).map(|_| first.add("visits", 1))).await?;
+    let log = cluster.client().await?.log("counters");
+    let first = Leader::elect(&log, "10.0.0.1:8080", Replica::default()).await?;
+    let log = cluster.client().await?.log("counters");
+    let standby =
+        tokio::spawn(async move { Leader::elect(&log, "10.0.0.2:8080", Replica::default()).await });
+    for number in 1..=20 {
+        let visits = (0..100).map(|client| first.add(RequestId { client, number }, "visits", 1));
+        try_join_all(visits).await?;
         first.snapshot().await?;
     }
-    assert!(log.info().await?.first > 0, "the snapshots have replaced the first records");
 
     // The first leader shuts down. If it crashed instead, the standby would wait for its lease to expire.
     first.writer.close().await?;
     let second = standby.await??;
-    assert_eq!(second.add("visits", 1).await?, 2001);
+    // The new leader recognises a repeated request, and executes only the next one.
+    second.add(RequestId { client: 0, number: 20 }, "visits", 1).await?;
+    assert_eq!(second.add(RequestId { client: 0, number: 21 }, "visits", 1).await?, 2001);
     assert!(first.get("visits").await.is_err(), "a former leader serves nothing");
     println!("the second leader has counted {:?} visits", second.get("visits").await?);
+    second.delete(RequestId { client: 0, number: 22 }, "visits").await?;
     cluster.stop().await;
     Ok(())
-}
-
-#[test]
-fn example_runs() {
-    main().unwrap();
 }

@@ -38,7 +38,7 @@
 //! When a writer has crashed, or appears to have, another client calls [`Log::take_over`], or waits
 //! for that moment with [`Log::campaign`]. Safety does not depend on locks or clocks: the previous writer is
 //! fenced on the bookies, so it cannot add records even if it was only slow.
-//! The [`replicated_service`] module shows how to build a service on this.
+//! The [`replicated_service`] module has a service that is built on this.
 //!
 //! # Guarantees
 //! - A confirmed record is durable on an ack quorum of bookies, and so is every earlier record.

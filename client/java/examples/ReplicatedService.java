@@ -8,89 +8,188 @@ import io.inkfast.LogIterator;
 import io.inkfast.LogRecord;
 import io.inkfast.LogWriter;
 import io.inkfast.TestCluster;
+import java.time.Duration;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
-import java.util.stream.Stream;
+import java.util.function.BooleanSupplier;
+import java.util.function.LongFunction;
+import java.util.stream.IntStream;
 
-/** Durable counters: a replicated service on a log. An instance is the leader, and can be called concurrently. */
+/**
+ * Durable counters: a replicated service on a log. An instance is the leader, and can be called concurrently.
+ * client/docs/replicated-service.md has the rules that it follows.
+ */
 public final class ReplicatedService implements AutoCloseable {
-    /** How many counters a snapshot writes before it releases the lock. */
+    /** How many keys a snapshot writes before it releases the lock. */
     private static final int SNAPSHOT_CHUNK = 100;
+    /** How often a standby without new records looks at its campaign. */
+    private static final Duration POLL = Duration.ofMillis(20);
 
-    private final LogWriter writer;
-    /** The result of all changes, including those that are not confirmed yet. Guarded by its monitor. */
-    private final Map<String, Long> counters;
+    /** Sets a key of the state, or deletes it if the value is null. */
+    record Change(String key, Long value) {
+        static Change decode(byte[] command) {
+            String[] parts = new String(command, UTF_8).split("=", 2);
+            return new Change(parts[1], parts[0].isEmpty() ? null : Long.valueOf(parts[0]));
+        }
 
-    private ReplicatedService(LogWriter writer, Map<String, Long> counters) {
-        this.writer = writer;
-        this.counters = counters;
+        byte[] encode() {
+            return ((value == null ? "" : value) + "=" + key).getBytes(UTF_8);
+        }
+
+        void applyTo(Map<String, Long> state) {
+            state.compute(key, (same, old) -> value);
+        }
     }
 
-    /** Waits until this instance is the leader, and replays the log. */
-    static ReplicatedService elect(Log log, String address) {
-        LogWriter writer = log.campaign(address.getBytes(UTF_8)).run();
+    /** The state that the records before a position give. */
+    static final class Replica {
+        /** The counters, and the number and the response of each client's last request. */
+        private final Map<String, Long> state = new HashMap<>();
+        /** An operator has accepted the gaps that end at this position or before. */
+        private final long acceptedGap;
+
+        private long position;
+
+        Replica() {
+            this(0);
+        }
+
+        Replica(long acceptedGap) {
+            this.acceptedGap = acceptedGap;
+        }
+
+        /** Applies the records from the position on, until they end or the condition holds. */
+        void follow(LongFunction<LogIterator<LogRecord>> read, BooleanSupplier isDone) {
+            while (true) {
+                try (LogIterator<LogRecord> records = read.apply(position)) {
+                    while (!records.hasEnded() && !isDone.getAsBoolean()) {
+                        applyNext(records);
+                    }
+                    return;
+                } catch (InkfastException.Trimmed trimmed) {
+                    // The trimmed records may have deleted keys. The remaining ones hold the whole state.
+                    restartAt(trimmed.first());
+                } catch (InkfastException.Lost lost) {
+                    if (lost.to() > acceptedGap) {
+                        throw lost;
+                    }
+                    position = lost.to();
+                }
+            }
+        }
+
+        private void applyNext(LogIterator<LogRecord> records) {
+            try {
+                records.poll(POLL).ifPresent(record -> {
+                    record.commands().forEach(command -> Change.decode(command).applyTo(state));
+                    position = record.position() + 1;
+                });
+            } catch (InkfastException.Unavailable error) {
+                System.err.println("retrying a read: " + error.getMessage());
+            }
+        }
+
+        private void restartAt(long first) {
+            state.clear();
+            position = first;
+        }
+    }
+
+    final LogWriter writer;
+    /** It includes changes that are not confirmed yet, so it is discarded with the writer. Guarded by its monitor. */
+    private final Map<String, Long> state;
+
+    private ReplicatedService(LogWriter writer, Map<String, Long> state) {
+        this.writer = writer;
+        this.state = new HashMap<>(state);
+    }
+
+    /** Follows the log as a warm standby, until this instance is the leader. */
+    static ReplicatedService elect(Log log, String address, Replica replica) {
+        CompletableFuture<LogWriter> campaign = log.campaign(address.getBytes(UTF_8)).runAsync();
         try {
-            return new ReplicatedService(writer, replay(log));
+            log.awaitCreated();
+            replica.follow(log::tail, campaign::isDone);
+            LogWriter writer = campaign.join();
+            if (replica.position > writer.start()) {
+                // The log was deleted, and the campaign has created another one.
+                replica.restartAt(0);
+            }
+            replica.follow(writer::read, () -> false);
+            ReplicatedService leader = new ReplicatedService(writer, replica.state);
+            if (replica.acceptedGap > 0) {
+                // This trims the gap, so that no other instance stops at it.
+                leader.snapshot();
+            }
+            return leader;
         } catch (RuntimeException error) {
-            // Let another instance lead.
-            writer.abort();
+            // Another instance can then lead.
+            campaign.cancel(false);
+            campaign.thenAccept(LogWriter::abort);
             throw error;
         }
     }
 
-    private static Map<String, Long> replay(Log log) {
-        while (true) {
-            try (LogIterator<LogRecord> records = log.read()) {
-                Map<String, Long> counters = new HashMap<>();
-                for (LogRecord record : records) {
-                    for (byte[] change : record.commands()) {
-                        String[] parts = new String(change, UTF_8).split("=", 2);
-                        counters.put(parts[1], Long.valueOf(parts[0]));
-                    }
-                }
-                return counters;
-            } catch (InkfastException.Trimmed | InkfastException.Unavailable error) {
-                // If the previous leader has trimmed the log concurrently, the remaining records hold the full state.
-                System.err.println("replaying the log again: " + error.getMessage());
-            }
-        }
+    /** Adds to a counter. The future has the new value once it is durable. */
+    CompletableFuture<Long> add(String client, long number, String name, long amount) {
+        return update(client, number, name, value -> value + amount);
     }
 
-    /** Adds to a counter. The future has the new value once it is durable. */
-    CompletableFuture<Long> add(String name, long amount) {
-        synchronized (counters) {
-            long value = counters.getOrDefault(name, 0L) + amount;
-            // Log the result, in execution order.
-            Append append = writer.appendCommands(List.of(change(name, value)));
-            counters.put(name, value);
-            return append.confirmed().thenApply(position -> value);
+    CompletableFuture<?> delete(String client, long number, String name) {
+        return update(client, number, name, value -> null);
+    }
+
+    /** Executes a request once. A client numbers its requests, and repeats each until it has a response. */
+    private CompletableFuture<Long> update(String client, long number, String name, LongFunction<Long> compute) {
+        String counter = "counter/" + name;
+        String lastNumber = "number/" + client;
+        String lastResponse = "response/" + client;
+        synchronized (state) {
+            if (number < state.getOrDefault(lastNumber, number)) {
+                String why = "request " + number + " is outdated: a client that restarts needs a new id";
+                return CompletableFuture.failedFuture(new IllegalArgumentException(why));
+            }
+            List<Change> changes = List.of(new Change(lastResponse, state.getOrDefault(lastResponse, 0L)));
+            if (number > state.getOrDefault(lastNumber, Long.MIN_VALUE)) {
+                Long value = compute.apply(state.getOrDefault(counter, 0L));
+                changes = List.of(
+                        new Change(counter, value),
+                        new Change(lastNumber, number),
+                        new Change(lastResponse, value == null ? 0L : value));
+            }
+            // A repeated request appends its response again, so it too waits until the first attempt is confirmed.
+            Append append = writer.appendCommands(changes.stream().map(Change::encode).toList());
+            changes.forEach(change -> change.applyTo(state));
+            long response = state.get(lastResponse);
+            return append.confirmed().thenApply(position -> response);
         }
     }
 
     /** Returns the current value of a counter, as a linearizable read. */
     long get(String name) {
         long value;
-        synchronized (counters) {
-            value = counters.getOrDefault(name, 0L);
+        synchronized (state) {
+            value = state.getOrDefault("counter/" + name, 0L);
         }
         writer.ensureLinearizable();
         return value;
     }
 
-    /** Appends all counters again without blocking updates for long, and trims the earlier records. */
+    /** Appends the whole state again without blocking updates for long, and trims the earlier records. */
     void snapshot() {
         // A trim deletes only whole segments, so the snapshot starts a new one.
         long begin = writer.log().roll();
-        List<String> names;
-        synchronized (counters) {
-            names = List.copyOf(counters.keySet());
+        List<String> keys;
+        synchronized (state) {
+            keys = List.copyOf(state.keySet());
         }
-        for (int from = 0; from < names.size(); from += SNAPSHOT_CHUNK) {
-            List<String> chunk = names.subList(from, Math.min(from + SNAPSHOT_CHUNK, names.size()));
-            synchronized (counters) {
-                writer.appendCommands(chunk.stream().map(name -> change(name, counters.get(name))).toList());
+        for (int from = 0; from < keys.size(); from += SNAPSHOT_CHUNK) {
+            List<String> chunk = keys.subList(from, Math.min(from + SNAPSHOT_CHUNK, keys.size()));
+            synchronized (state) {
+                // A key that was deleted in the meantime is written as a deletion.
+                writer.appendCommands(chunk.stream().map(key -> new Change(key, state.get(key)).encode()).toList());
             }
         }
         writer.ensureLinearizable();
@@ -103,26 +202,27 @@ public final class ReplicatedService implements AutoCloseable {
         writer.close();
     }
 
-    private static byte[] change(String name, long value) {
-        return (value + "=" + name).getBytes(UTF_8);
-    }
-
     public static void main(String[] arguments) {
         try (TestCluster cluster = TestCluster.start();
                 Client one = cluster.connect();
                 Client two = cluster.connect()) {
-            ReplicatedService first = elect(one.log("counters"), "10.0.0.1:8080");
-            var standby = CompletableFuture.supplyAsync(() -> elect(two.log("counters"), "10.0.0.2:8080"));
-            for (int round = 0; round < 20; round++) {
-                Stream.generate(() -> first.add("visits", 1)).limit(100).toList().forEach(CompletableFuture::join);
+            ReplicatedService first = elect(one.log("counters"), "10.0.0.1:8080", new Replica());
+            Log log = two.log("counters");
+            var standby = CompletableFuture.supplyAsync(() -> elect(log, "10.0.0.2:8080", new Replica()));
+            for (int number : IntStream.rangeClosed(1, 20).toArray()) {
+                IntStream.range(0, 100)
+                        .mapToObj(client -> first.add("client-" + client, number, "visits", 1))
+                        .toList()
+                        .forEach(CompletableFuture::join);
                 first.snapshot();
             }
-            check(one.log("counters").info().first() > 0, "the snapshots have replaced the first records");
 
             // The first leader shuts down. If it crashed instead, the standby would wait for its lease to expire.
             first.close();
             try (ReplicatedService second = standby.join()) {
-                check(second.add("visits", 1).join() == 2001, "the second leader has all changes");
+                // The new leader recognises a repeated request, and executes only the next one.
+                second.add("client-0", 20, "visits", 1).join();
+                check(second.add("client-0", 21, "visits", 1).join() == 2001, "each request counts once");
                 System.out.println("the second leader has counted " + second.get("visits") + " visits");
             }
             try {
@@ -134,7 +234,7 @@ public final class ReplicatedService implements AutoCloseable {
         }
     }
 
-    private static void check(boolean holds, String expectation) {
+    static void check(boolean holds, String expectation) {
         if (!holds) {
             throw new AssertionError("expected that " + expectation);
         }

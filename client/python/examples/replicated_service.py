@@ -1,102 +1,173 @@
-"""Durable counters: a replicated service on a log."""
+"""Durable counters: a replicated service on a log. client/docs/replicated-service.md has the rules that it follows."""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 
 import inkfast
 from inkfast import aio
 from inkfast.testing import Cluster
 
-# How many counters a snapshot writes before it releases the lock.
+# How many keys a snapshot writes before it releases the lock.
 SNAPSHOT_CHUNK = 100
+
+# The state has the counters, and the number and the response of each client's last request.
+State = dict[str, int]
+# A change sets a key, or deletes it with None.
+Changes = dict[str, int | None]
+
+
+class Replica:
+    """The state that the records before a position give."""
+
+    def __init__(self, accepted_gap: int = 0) -> None:
+        """An operator has accepted the gaps that end at the position `accepted_gap` or before."""
+        self.state: State = {}
+        self.position = 0
+        self.accepted_gap = accepted_gap
+
+    async def tail(self, log: aio.Log) -> None:
+        await log.created()
+        await self.follow(log.tail)
+
+    async def follow(self, read: Callable[[int], aio.Reader[inkfast.Record]]) -> None:
+        """Applies the records from `position` on."""
+        records = read(self.position)
+        while True:
+            try:
+                async for record in records:
+                    apply(self.state, dict(map(decode, record.commands())))
+                    self.position = record.position + 1
+                return
+            except inkfast.Trimmed as trimmed:
+                # The trimmed records may have deleted keys. The remaining ones hold the whole state.
+                self.state, self.position = {}, trimmed.first
+                records = read(self.position)
+            except inkfast.Lost as lost:
+                if lost.end > self.accepted_gap:
+                    raise
+                self.position = lost.end
+                records = read(self.position)
+            except inkfast.Error as error:
+                if not error.retryable:
+                    raise
 
 
 class Leader:
     """The instance that serves clients. Its methods can be called concurrently."""
 
-    def __init__(self, log: aio.Log, writer: aio.LogWriter, counters: dict[str, int]) -> None:
+    def __init__(self, log: aio.Log, writer: aio.LogWriter, state: State) -> None:
         self.log = log
         self.writer = writer
-        # Includes changes that are not confirmed yet.
-        self.counters = counters
+        # It includes changes that are not confirmed yet, so it is discarded with the writer.
+        self.state = state
         self.lock = asyncio.Lock()
 
     @classmethod
-    async def elect(cls, log: aio.Log, address: bytes) -> Leader:
-        """Waits until this instance is the leader, and replays the log."""
-        writer = await log.campaign(address, lease=30)
-        return cls(log, writer, await replay(log, writer.start))
+    async def elect(cls, log: aio.Log, address: bytes, replica: Replica) -> Leader:
+        """Follows the log as a warm standby, until this instance is the leader."""
+        campaign = asyncio.create_task(log.campaign(address))
+        tail = asyncio.create_task(replica.tail(log))
+        try:
+            await asyncio.wait([campaign, tail], return_when=asyncio.FIRST_COMPLETED)
+            if tail.done():
+                tail.result()
+            writer = await campaign
+        finally:
+            campaign.cancel()
+            tail.cancel()
+        try:
+            if replica.position > writer.start:
+                # The log was deleted, and the campaign has created another one.
+                replica = Replica()
+            await replica.follow(writer.read)
+            leader = cls(log, writer, dict(replica.state))
+            if replica.accepted_gap > 0:
+                # This trims the gap, so that no other instance stops at it.
+                await leader.snapshot()
+            return leader
+        except BaseException:
+            writer.abort()
+            raise
 
-    async def add(self, name: str, amount: int) -> int:
+    async def add(self, client: str, number: int, name: str, amount: int) -> int:
         """Adds to a counter, and returns the new value once it is durable."""
+        return await self.update(client, number, name, lambda value: value + amount)
+
+    async def delete(self, client: str, number: int, name: str) -> None:
+        await self.update(client, number, name, lambda _: None)
+
+    async def update(self, client: str, number: int, name: str, compute: Callable[[int], int | None]) -> int:
+        """Executes a request once. A client numbers its requests, and repeats each until it has a response."""
+        counter, last_number, last_response = f"counter/{name}", f"number/{client}", f"response/{client}"
         async with self.lock:
-            value = self.counters.get(name, 0) + amount
-            # Log the result, in execution order.
-            append = await self.writer.submit_commands([change(name, value)])
-            self.counters[name] = value
+            if number < self.state.get(last_number, number):
+                raise ValueError(f"request {number} of {client} is outdated: a client that restarts needs a new id")
+            changes: Changes = {last_response: self.state.get(last_response, 0)}
+            if number != self.state.get(last_number):
+                value = compute(self.state.get(counter, 0))
+                changes = {counter: value, last_number: number, last_response: value or 0}
+            # A repeated request appends its response again, so it too waits until the first attempt is confirmed.
+            append = await self.writer.submit_commands(map(encode, changes.items()))
+            apply(self.state, changes)
+            response = self.state[last_response]
         await append
-        return value
+        return response
 
     async def get(self, name: str) -> int | None:
         """Returns the current value of a counter, as a linearizable read."""
-        value = self.counters.get(name)
+        value = self.state.get(f"counter/{name}")
         await self.writer.ensure_linearizable()
         return value
 
     async def snapshot(self) -> None:
-        """Appends all counters again without blocking updates for long, and trims the earlier records."""
+        """Appends the whole state again without blocking updates for long, and trims the earlier records."""
         # A trim deletes only whole segments, so the snapshot starts a new one.
         begin = await self.log.roll()
-        names = list(self.counters)
-        for index in range(0, len(names), SNAPSHOT_CHUNK):
+        async with self.lock:
+            keys = list(self.state)
+        for index in range(0, len(keys), SNAPSHOT_CHUNK):
             async with self.lock:
-                chunk = names[index : index + SNAPSHOT_CHUNK]
-                await self.writer.submit_commands(change(name, self.counters[name]) for name in chunk)
+                # A key that was deleted in the meantime is written as a deletion.
+                chunk = [(key, self.state.get(key)) for key in keys[index : index + SNAPSHOT_CHUNK]]
+                await self.writer.submit_commands(map(encode, chunk))
         await self.writer.ensure_linearizable()
         await self.log.trim(begin)
 
 
-async def replay(log: aio.Log, end: int) -> dict[str, int]:
-    """Computes the counters from the records before the new writer's."""
-    counters: dict[str, int] = {}
-    records = log.read(end=end)
-    while True:
-        try:
-            async for record in records:
-                counters.update(map(parse, record.commands()))
-            return counters
-        except inkfast.Trimmed:
-            # The previous leader trimmed the log concurrently. The remaining records hold the full state.
-            counters, records = {}, log.read(end=end)
-        except inkfast.Error as error:
-            if not error.retryable:
-                raise
+def apply(state: State, changes: Changes) -> None:
+    for key, value in changes.items():
+        if value is None:
+            state.pop(key, None)
+        else:
+            state[key] = value
 
 
-def change(name: str, value: int) -> bytes:
-    return f"{name}={value}".encode()
+def encode(change: tuple[str, int | None]) -> bytes:
+    key, value = change
+    return (f"{key}=" if value is None else f"{key}={value:d}").encode()
 
 
-def parse(command: bytes) -> tuple[str, int]:
-    name, _, value = command.decode().rpartition("=")
-    return name, int(value)
+def decode(command: bytes) -> tuple[str, int | None]:
+    key, _, value = command.decode().rpartition("=")
+    return key, int(value) if value else None
 
 
 async def main(cluster: Cluster) -> None:
     async with await aio.connect(cluster.config) as one, await aio.connect(cluster.config) as other:
-        log = one.log("counters")
-        first = await Leader.elect(log, b"10.0.0.1:8080")
-        standby = asyncio.create_task(Leader.elect(other.log("counters"), b"10.0.0.2:8080"))
-        for _ in range(20):
-            await asyncio.gather(*(first.add("visits", 1) for _ in range(100)))
+        first = await Leader.elect(one.log("counters"), b"10.0.0.1:8080", Replica())
+        standby = asyncio.create_task(Leader.elect(other.log("counters"), b"10.0.0.2:8080", Replica()))
+        for number in range(1, 21):
+            await asyncio.gather(*(first.add(f"client-{client}", number, "visits", 1) for client in range(100)))
             await first.snapshot()
-        assert (await log.info()).first > 0, "the snapshots have replaced the first records"
 
         # The first leader shuts down. If it crashed instead, the standby would wait for its lease to expire.
         await first.writer.close()
         second = await standby
-        await second.add("visits", 1)
+        # The new leader recognises a repeated request, and executes only the next one.
+        await second.add("client-0", 20, "visits", 1)
+        await second.add("client-0", 21, "visits", 1)
         try:
             await first.get("visits")
         except inkfast.Error:

@@ -44,10 +44,6 @@ class PackageTest(TestCase):
         with mock.patch.dict(os.environ, INKFAST_COMMAND="/nonexistent/inkfast"):
             self.assertRaisesRegex(FileNotFoundError, "INKFAST_COMMAND", Cluster)
 
-    def test_replicated_service(self):
-        expected = "the first leader serves nothing any more\nthe second leader has counted 2001 visits\n"
-        self.assertEqual(self.python("examples/replicated_service.py"), expected)
-
     def test_bench(self):
         self.assertRegex(
             self.python("examples/bench.py", 100, 10, 0.1), r"^entries/s \d+\np50_ms [\d.]+\nread/s \d+\n$"

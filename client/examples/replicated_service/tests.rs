@@ -1,0 +1,77 @@
+//! Runs the example through failovers.
+
+use inkfast::{Client, LedgerId, LedgerMetadata};
+use inkfast_metastore::{DEFAULT_TIMEOUT, Metastore, RemoteMetastore, Transaction};
+use inkfast_wire::Endpoint;
+use uuid::Uuid;
+
+use super::*;
+
+const fn id(client: u64, number: i64) -> RequestId {
+    RequestId { client, number }
+}
+
+/// Deletes the ledger of a segment, which the metastore permits only once it no longer belongs to a log.
+async fn lose(cluster: &Cluster, ledger: LedgerId) {
+    let config = cluster.admin_config();
+    let endpoint = Endpoint::client(&config.net, &config.identity, Uuid::new_v4(), None).unwrap();
+    let metastore = RemoteMetastore::new(&endpoint, config.metastore.clone(), DEFAULT_TIMEOUT);
+    let admin = Client::connect(config).await.unwrap();
+    let metadata = LedgerMetadata { log: None, ..admin.ledger_metadata(ledger).await.unwrap() };
+    let key = format!("ledgers/{:016}", ledger.get());
+    let detach = Transaction::new().put(key, metadata.encode().unwrap());
+    metastore.commit(detach).await.unwrap();
+    admin.delete_ledger(ledger).await.unwrap();
+}
+
+#[test]
+fn example_runs() {
+    main().unwrap();
+}
+
+#[tokio::test]
+async fn a_snapshot_keeps_request_ids_and_a_lagging_standby_forgets_deleted_counters() {
+    let cluster = Cluster::start(3).await.unwrap();
+    let log = cluster.client().await.unwrap().log("counters");
+    let first = Leader::elect(&log, "first", Replica::default()).await.unwrap();
+    let mut lagging = Replica::default();
+    first.add(id(0, 1), "deleted", 1).await.unwrap();
+    lagging.follow(|position| first.writer.read(position..)).await.unwrap();
+    first.delete(id(0, 2), "deleted").await.unwrap();
+    first.add(id(1, 1), "kept=\n", 5).await.unwrap();
+    first.add(id(0, 3), "kept=\n", 1).await.unwrap();
+    first.snapshot().await.unwrap();
+    assert_eq!(log.info().await.unwrap().first, 4);
+    drop(first);
+
+    let second = Leader::elect(&log, "second", lagging).await.unwrap();
+    assert_eq!(second.add(id(1, 1), "kept=\n", 5).await.unwrap(), 5);
+    let outdated = second.add(id(0, 1), "kept=\n", 1).await.unwrap_err();
+    assert!(outdated.to_string().contains("outdated"), "{outdated}");
+    assert_eq!(second.get("kept=\n").await.unwrap(), Some(6));
+    assert_eq!(second.get("deleted").await.unwrap(), None);
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_gap_stops_the_service_until_it_is_accepted() {
+    let cluster = Cluster::start(3).await.unwrap();
+    let log = cluster.client().await.unwrap().log("counters");
+    let first = Leader::elect(&log, "first", Replica::default()).await.unwrap();
+    for (number, name) in (1..).zip(["before", "lost", "after"]) {
+        first.add(id(0, number), name, 1).await.unwrap();
+        log.roll().await.unwrap();
+    }
+    first.writer.close().await.unwrap();
+    lose(&cluster, log.segments().await.unwrap()[1].ledger).await;
+    let refusal = Leader::elect(&log, "refused", Replica::default()).await.err();
+    let Some(Error::Lost { to, .. }) = refusal else { panic!("{refusal:?}") };
+
+    let accepting = Replica { accepted_gap: to, ..Replica::default() };
+    Leader::elect(&log, "second", accepting).await.unwrap().writer.close().await.unwrap();
+    let third = Leader::elect(&log, "third", Replica::default()).await.unwrap();
+    for (name, value) in [("before", Some(1)), ("lost", None), ("after", Some(1))] {
+        assert_eq!(third.get(name).await.unwrap(), value);
+    }
+    cluster.stop().await;
+}
