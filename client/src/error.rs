@@ -156,7 +156,7 @@ pub enum Error {
     Invalid(String),
     /// The metastore refused the request or is unreachable. Retry if it [is
     /// unavailable](Self::is_metastore_unavailable).
-    #[error("metastore: {0}")]
+    #[error("{}", name_metastore(.0))]
     Metastore(MetastoreError),
     /// This version of the library cannot use the stored metadata. Upgrade the program.
     #[error("{0}")]
@@ -273,6 +273,15 @@ impl From<inkfast_wire::Error> for Error {
 impl From<MetadataError> for Error {
     fn from(error: MetadataError) -> Self {
         Self::Metadata(error.to_string())
+    }
+}
+
+/// Describes an error of the metastore, and names the metastore once.
+fn name_metastore(error: &MetastoreError) -> String {
+    use inkfast_metastore::Error::{TimedOut, Unavailable};
+    match error.0 {
+        Unavailable { .. } | TimedOut { .. } => error.to_string(),
+        _ => format!("metastore: {error}"),
     }
 }
 

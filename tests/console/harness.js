@@ -32,6 +32,8 @@ export async function startCluster(...args) {
     /** Runs a command against the cluster, and returns its output. */
     run: (command, input = '') =>
       execFileSync(COMMAND, ['--config', config, ...command], {input, encoding: 'utf8', stdio: 'pipe', timeout: TIMEOUT_MS}),
+    /** Starts a command against the cluster, with a pipe as its input. */
+    start: (command) => spawn(COMMAND, ['--config', config, ...command], {stdio: ['pipe', 'ignore', 'ignore']}),
     /** Interrupts the process, and returns its exit status. */
     stop: async () => {
       child.kill('SIGINT');

@@ -121,6 +121,22 @@ test('of 300 bookies, the one that is down stands out', async () => {
   await page.locator('a.daemon').nth(299).waitFor();
 });
 
+test('in three racks on a laptop, no latency or time is cut off', async () => {
+  const overview = await (await fetch(`${cluster.url}/overview`)).json();
+  const load = {bytes_per_second: 123_456_789, write_latency: {p50_ms: 1.23, p99_ms: 8.11}};
+  overview.bookies = overview.bookies.map((bookie, index) => ({...bookie, rack: `r${index}`, ledgers: 12_345, stored_bytes: 987e9, load}));
+  page = await open(browser, 'about:blank', {viewport: {width: 1280, height: 800}});
+  await page.route((url) => url.pathname === '/overview', (route) => route.fulfill({json: overview}));
+  await page.goto(cluster.url);
+  await page.locator('.details', {hasText: 'p99 8.11'}).nth(2).waitFor();
+  await page.locator('.plot text', {hasText: /^\d\d:\d\d/}).first().waitFor();
+  const cut = await page.evaluate(() => [
+    ...[...document.querySelectorAll('.details')].filter((it) => it.scrollWidth > it.clientWidth),
+    ...[...document.querySelectorAll('.plot text[text-anchor=middle]')].filter((it) => it.getBBox().x < 0),
+  ].map((it) => it.textContent));
+  assert.deepEqual(cut, []);
+});
+
 test('no page is wider than a phone, and the dark theme is dark', async () => {
   page = await open(browser, cluster.url, {viewport: {width: 360, height: 740}, colorScheme: 'dark'});
   const bookie = await page.locator('a.daemon').first().getAttribute('href');

@@ -117,6 +117,7 @@ fn retention_waits_for_the_archiver_and_status_says_so() {
     assert_eq!(json(&cluster, "status")["archived_logs"], behind);
     assert_eq!(json(&cluster, "log stats --interval 1s")[0]["archive_lag"], 7);
     assert_notes(&cluster, "log retain orders --age 1d", "no longer waits for the archiver");
+    assert_notes(&cluster, "log retain orders --age 2d", "from position 300 on are kept until");
     assert_notes(&cluster, "log delete orders --yes", "7 positions are not archived");
 }
 

@@ -212,7 +212,9 @@ fn a_drained_bookie_gets_no_ledger_and_a_decommissioned_one_stays_out() {
         assert!(cluster.fragments(&ledger).iter().all(|it| !it.bookies.contains(&3)));
         cluster.bookies[3].restart_with(&[]);
         let log = cluster.bookies[3].process().log();
-        assert!(log.contains("read_only: Some(") && !log.contains("read_only: None"), "{log}");
+        let registered = Vec::from_iter(log.lines().filter(|line| line.contains(" registered ")));
+        assert!(!registered.is_empty(), "{log}");
+        assert!(registered.iter().all(|line| line.contains("read_only=")), "{log}");
     }
     cluster.bookies[3].kill();
     cluster.cli.run(&["bookie", "decommission", &address]).expect_success();

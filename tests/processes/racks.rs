@@ -195,7 +195,7 @@ fn a_rack_is_lost_during_a_rebalance_and_replaced() {
     writers.iter_mut().for_each(|writer| confirm(writer, 19_999));
     grow(&mut cluster);
     let mut rebalance = cluster.cli.start(&["bookie", "rebalance"]);
-    rebalance.wait_for_line("    NOW MB");
+    rebalance.wait_for_line("   NOW MiB");
     let (rack, count) = (random.pick(&[0, 1, 2]), cluster.bookies.len());
     cluster.bookies.iter_mut().skip(rack).step_by(3).for_each(|bookie| bookie.kill());
     drop(writers.map(Process::kill));

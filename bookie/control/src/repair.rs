@@ -197,7 +197,9 @@ impl Repairs {
             failures.extend(planned.err().map(|error| (ledger, error)));
         }
         let Roles { lost, drained, .. } = &round.roles;
-        tracing::info!(due = count, open = open.len(), ?lost, ?drained, "repairs planned");
+        let [lost, drained] = [lost, drained]
+            .map(|bookies| Vec::from_iter(bookies.iter().map(ToString::to_string)).join(","));
+        tracing::info!(due = count, open = open.len(), %lost, %drained, "repairs planned");
         if let Some((ledger, error)) = failures.first_key_value() {
             tracing::warn!(failed = failures.len(), %ledger, %error, "repair not planned, retrying");
         }

@@ -10,14 +10,14 @@ pub fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// Describes a number of bytes in MB, rounded up so that it is 0 only if nothing is left.
-pub fn megabytes(bytes: u64) -> String {
-    format!("{} MB", bytes.div_ceil(1 << 20))
+/// Describes a number of bytes in MiB, rounded up so that it is 0 only if nothing is left.
+pub fn mebibytes(bytes: u64) -> String {
+    format!("{} MiB", bytes.div_ceil(1 << 20))
 }
 
 /// Describes an upper bound of missing bytes, to follow other text. Open ledgers have none.
 pub fn up_to(bytes: u64) -> String {
-    if bytes == 0 { String::new() } else { format!(", up to {}", megabytes(bytes)) }
+    if bytes == 0 { String::new() } else { format!(", up to {}", mebibytes(bytes)) }
 }
 
 /// Some logs or ledgers: their number, and the names of the first ones.

@@ -195,7 +195,14 @@ impl Registrar {
             let copied = directories.find(|directory| directory.journal() == journal);
             return Err(replaced(copied.map_or_else(|| Path::new(""), OpenDirectory::path)));
         }
-        tracing::info!(bookie = %self.bookie, ?registration, "registered");
+        tracing::info!(
+            bookie = %self.bookie,
+            addresses = %registration.addresses.join(","),
+            rack = registration.rack,
+            group = registration.group,
+            read_only = registration.read_only,
+            "registered"
+        );
         *registered = Some(Registered { lease, registration });
         Ok(())
     }

@@ -125,7 +125,7 @@ impl SpaceGauge {
                 SpaceLevel::Low => "free disk space low: refusing writers",
                 SpaceLevel::Full => "disk nearly full: refusing writers and recoveries",
             };
-            tracing::warn!(%dir, free_bytes, ?watermarks, "{event}");
+            tracing::warn!(%dir, free_bytes, min_free_bytes = watermarks.low_below, "{event}");
         }
         *last = Measurement { space, level, at: Some(Instant::now()), admitted_bytes: 0 };
         self.free_space.send_replace(FreeSpace {

@@ -277,7 +277,8 @@ impl OpenDirectory {
 async fn settle(store: &Store, report: &ReplayReport, directory: &Directory) {
     let dir = directory.path.display();
     if let Some(torn_tail) = &report.torn_tail {
-        tracing::info!(%dir, ?torn_tail, "journal truncated after its last complete batch");
+        let (segment, offset, bytes) = (torn_tail.segment, torn_tail.offset, torn_tail.bytes);
+        tracing::info!(%dir, %segment, offset, bytes, "journal truncated after its last complete batch");
     }
     for corruption in &report.corruptions {
         tracing::error!(%dir, %corruption, "journal corrupt");

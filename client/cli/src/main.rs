@@ -51,6 +51,7 @@ mod error;
 mod http;
 mod input;
 mod output;
+mod synonyms;
 
 /// The default log levels of servers. `openraft::raft` also returns its errors to the metastore, which reports those
 /// that matter: the others are part of every election and of every shutdown.
@@ -63,7 +64,7 @@ fn main() -> ExitCode {
         return fail(&CommandError::Usage(error.to_string()));
     }
     let is_unsafe = |it: &str| output::escaped(it) != it;
-    let arguments = match Arguments::try_parse() {
+    let arguments = match Arguments::try_parse().map_err(synonyms::suggest) {
         Ok(arguments) => arguments,
         // The parser quotes an argument as it is.
         Err(error)

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::fmt;
 use std::io::{self, Write};
 use std::iter::repeat_n;
+use std::ops::Range;
 use std::pin::pin;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -104,6 +105,21 @@ pub(crate) fn date(unix_time_ms: u64) -> String {
     match OffsetDateTime::from_unix_timestamp(seconds) {
         Ok(time) => format!("{} {:02}:{:02}", time.date(), time.hour(), time.minute()),
         Err(_) => "after the year 9999".to_owned(),
+    }
+}
+
+/// Formats a number of records, such as `1 record` or `2 records`.
+pub(crate) fn records(count: u64) -> String {
+    format!("{count} record{}", if count == 1 { "" } else { "s" })
+}
+
+/// Describes consecutive records, such as `3 records, at positions 0 to 2`.
+pub(crate) fn records_at(positions: Range<u64>) -> String {
+    let Range { start, end } = positions;
+    match end.saturating_sub(start) {
+        0 => "no records".to_owned(),
+        1 => format!("1 record, at position {start}"),
+        count => format!("{count} records, at positions {start} to {}", end - 1),
     }
 }
 

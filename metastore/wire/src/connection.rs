@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 use uuid::Uuid;
 
+use crate::net::canonical;
 use crate::{Error, Frame, PeerName, Stream, cluster::Origin, congestion, error::CLOSE_DONE};
 
 /// The process at the other end of a connection.
@@ -107,10 +108,10 @@ impl Connection {
             answer.ok_or_else(|| Error::malformed("the peer closed the stream without a response"))
         };
         timeout(deadline, exchange).await.map_err(|_| {
-            let name = &self.peer.name;
-            let address = self.quinn.remote_address();
+            let role = self.peer.name.role;
+            let address = canonical(self.quinn.remote_address());
             Error::TimedOut {
-                what: format!("a request to {name} at {address} (limit {deadline:?})"),
+                what: format!("a request to the {role} at {address} (limit {deadline:?})"),
             }
         })?
     }

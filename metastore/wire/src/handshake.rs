@@ -11,6 +11,7 @@ use crate::{
     admission::{ConnectionLimits, Slot},
     cluster::Origin,
     error::{CLOSE_BUSY, CLOSE_REFUSED},
+    net::canonical,
     proto::{Hello, Welcome},
 };
 
@@ -34,7 +35,7 @@ pub(crate) async fn connect(
     connecting: Connecting,
     expected_instance: Option<Uuid>,
 ) -> Result<Connection, Error> {
-    let address = connecting.remote_address().to_string();
+    let address = canonical(connecting.remote_address()).to_string();
     let failed =
         |error| Error::connecting_failed(&address, error, endpoint.certificate_ends_at_ms());
     let quinn = connecting.await.map_err(failed)?;

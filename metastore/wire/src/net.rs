@@ -156,3 +156,9 @@ fn request_buffers(socket: &UdpSocket, state: &UdpSocketState) -> io::Result<usi
     // Linux doubles the requested size for its own bookkeeping, and reports the double (socket(7)).
     Ok(if cfg!(target_os = "linux") { bytes / 2 } else { bytes })
 }
+
+/// Returns an address as users write it. A socket for both families reports 127.0.0.1 as `::ffff:127.0.0.1`.
+pub(crate) fn canonical(mut address: SocketAddr) -> SocketAddr {
+    address.set_ip(address.ip().to_canonical());
+    address
+}

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::archive::ArchiveOption;
 use crate::error::CommandError;
 use crate::input::confirm;
-use crate::output::{Format, Output, note, print_line, say_if_long};
+use crate::output::{Format, Output, note, print_line, records, say_if_long};
 use cursors::archived_before;
 use print::{FormatArgs, Printer};
 use takeovers::TakeoversView;
@@ -302,18 +302,21 @@ async fn delete(client: &Client, name: &str, yes: bool) -> Result<(), CommandErr
             tokio::join!(timeout(END_TIMEOUT, log.end()), timeout(END_TIMEOUT, log.segments()));
         let end = end.ok().and_then(Result::ok);
         let mut size = match end {
-            Some(next) => format!("positions {first} to {next}"),
-            None => format!("positions from {first}"),
+            Some(next) if first < next => format!("positions {first} to {}", next - 1),
+            _ => format!("positions from {first}"),
         };
         if let (Some(next), Ok(Ok(segments))) = (end, segments) {
             // A gap has positions, but no records.
             let stored = segments.iter().filter(|it| it.metadata.is_some());
-            let records = stored.map(|it| it.end.unwrap_or(next).saturating_sub(it.first));
-            size += &format!(", {} records", records.sum::<u64>());
+            let counts = stored.map(|it| it.end.unwrap_or(next).saturating_sub(it.first));
+            size += &format!(", {}", records(counts.sum()));
         }
         if let Ok(Some(archived)) = archived_before(client, name, known.id).await {
             let missing = end.map(|end| end.saturating_sub(archived.max(first)));
-            size += &format!(", of which {} positions are not archived", view::figure(missing));
+            size += &match missing {
+                Some(0) => ", all archived".to_owned(),
+                _ => format!(", of which {} positions are not archived", view::figure(missing)),
+            };
             kept = Some(folder(&log.identity(known.id)?)).filter(|_| archived > 0);
         }
         confirm(format_args!("log {name}, {size}: it will be permanently deleted"), yes)?;

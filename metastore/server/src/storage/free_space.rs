@@ -89,7 +89,7 @@ impl SpaceGauge {
                 SpaceLevel::Low => "free disk space low: new ledgers and logs may be refused",
                 SpaceLevel::Full => "disk nearly full: writes that need more space may be refused",
             };
-            tracing::warn!(free_bytes, ?watermarks, "{event}");
+            tracing::warn!(free_bytes, min_free_bytes = watermarks.low_below, "{event}");
         }
     }
 }

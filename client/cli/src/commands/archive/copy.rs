@@ -236,8 +236,9 @@ impl fmt::Display for PassView {
             (counted(self.logs - self.failed.len(), "log"), counted(self.objects, "object"));
         write!(
             f,
-            "{logs} archived: {} new records, {} bytes, in {objects}",
-            self.records, self.bytes
+            "{logs} archived: copied {}, {} bytes, in {objects}",
+            crate::output::records(self.records),
+            self.bytes
         )
     }
 }

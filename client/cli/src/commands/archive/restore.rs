@@ -171,7 +171,8 @@ impl fmt::Display for RestoreView {
         let Self { log, first, next, records, .. } = self;
         write!(
             f,
-            "log {log} restored: {records} records, at the positions {first} to {}",
+            "log {log} restored: {}, at positions {first} to {}",
+            crate::output::records(*records),
             next - 1
         )?;
         match self.gap {

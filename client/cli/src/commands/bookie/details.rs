@@ -5,7 +5,7 @@ use std::fmt;
 use inkfast::{BookieId, Error};
 use inkfast_catalog::Catalog;
 use inkfast_control::bookies::Bookies;
-use inkfast_control::text::megabytes;
+use inkfast_control::text::mebibytes;
 use serde::Serialize;
 
 use crate::output::counted;
@@ -87,12 +87,12 @@ impl fmt::Display for BookieDetails {
             writeln!(f, "group    {group}")?;
         }
         if let (Some(free), Some(capacity)) = (self.free_bytes, self.capacity_bytes) {
-            writeln!(f, "free     {} of {} GB", free >> 30, capacity >> 30)?;
+            writeln!(f, "free     {} of {} GiB", free >> 30, capacity >> 30)?;
         }
         write!(f, "ledgers  {ledgers}")?;
         if self.incomplete_ledgers > 0 {
             let (ledgers, bytes) =
-                (counted(self.incomplete_ledgers, "ledger"), megabytes(self.missing_bytes));
+                (counted(self.incomplete_ledgers, "ledger"), mebibytes(self.missing_bytes));
             write!(f, "\nmissing  entries of {ledgers}, up to {bytes}")?;
         }
         for DirectoryView { log, starts, incomplete_below } in &self.directories {

@@ -12,7 +12,7 @@ use inkfast_catalog::rebalances::{RebalanceProgress, RebalanceReporter};
 use inkfast_control::bookies::Bookies;
 use inkfast_control::planner::Planner;
 use inkfast_control::rebalance::{self, Plan};
-use inkfast_control::text::{counted, megabytes};
+use inkfast_control::text::{counted, mebibytes};
 use serde::Serialize;
 use tokio::signal::ctrl_c;
 use tokio::sync::Semaphore;
@@ -198,7 +198,7 @@ impl Tally {
 
     fn print(&self) {
         let Self { verb, moved, .. } = self;
-        let (ledgers, bytes) = (counted(self.ledgers, "ledger"), megabytes(self.bytes));
+        let (ledgers, bytes) = (counted(self.ledgers, "ledger"), mebibytes(self.bytes));
         note(format_args!("{verb} {moved} of {ledgers} ({bytes})"));
     }
 }
@@ -239,7 +239,7 @@ impl PlanView {
 
 impl fmt::Display for PlanView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "    NOW MB    AFTER MB     DISK GB  RACK          GROUP         BOOKIE")?;
+        writeln!(f, "   NOW MiB   AFTER MiB    DISK GiB  RACK          GROUP         BOOKIE")?;
         for UsageView { address, rack, group, capacity_bytes, bytes_before, bytes_after, .. } in
             &self.bookies
         {
@@ -256,7 +256,7 @@ impl fmt::Display for PlanView {
                 f,
                 "\nnothing to move: usage is as even as racks, groups, free space and the closed ledgers allow"
             ),
-            count => write!(f, "\n{} to move, {}", counted(count, "ledger"), megabytes(self.bytes)),
+            count => write!(f, "\n{} to move, {}", counted(count, "ledger"), mebibytes(self.bytes)),
         }
     }
 }

@@ -81,7 +81,7 @@ impl BookieView {
 
 impl fmt::Display for BookiesView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "BOOKIE      LEDGERS     FREE GB  RACK          ADDRESS, ID")?;
+        write!(f, "BOOKIE      LEDGERS    FREE GiB  RACK          ADDRESS, ID")?;
         for view in &self.0 {
             let BookieView { id, state, reason, address, rack, free_bytes, ledgers, .. } = view;
             let free = free_bytes.map_or_else(|| "-".to_owned(), |free| (free >> 30).to_string());

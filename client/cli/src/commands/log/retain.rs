@@ -75,8 +75,12 @@ impl RetainArgs {
         let view =
             RetainView::new(&self.name, &status, client.catalog().is_retention_paused().await?);
         warn_of_large_segments(&log, &status).await;
-        if let Some(archiver) = status.retention.archived_by {
-            warn_of_archiver(client, &self.name, archiver).await?;
+        match status.retention.archived_by {
+            Some(archiver) => warn_of_archiver(client, &self.name, archiver).await?,
+            None if new.is_some_and(|new| !self.forever && !new.ignores_cursors) => {
+                note_archive_cursors(&log).await;
+            }
+            None => {}
         }
         if let Some(new) = new {
             self.warnings(old, new).for_each(|warning| note(format_args!("warning: {warning}")));
@@ -137,6 +141,17 @@ async fn warn_of_large_segments(log: &Log, status: &RetentionStatus) {
         note(format_args!(
             "warning: {kept} bytes remain for now, because segments are not split; to free them at once, run \
              `inkfast log roll` and `inkfast log trim`"
+        ));
+    }
+}
+
+/// Says that the policy waits for an archive. A single `archive copy` leaves a cursor that nothing moves afterwards.
+async fn note_archive_cursors(log: &Log) {
+    let (cursors, log) = (log.cursors().await.unwrap_or_default(), log.name());
+    for (cursor, position) in cursors.iter().filter(|(cursor, _)| is_archive_cursor(cursor)) {
+        note(format_args!(
+            "records from position {position} on are kept until `inkfast archive copy` has copied them; if that \
+             archive is no longer used, run `inkfast log cursors {log} --delete {cursor}`"
         ));
     }
 }

@@ -1,6 +1,7 @@
 //! `inkfast log write`: appends standard input to a log.
 
 use std::fmt;
+use std::io::{IsTerminal, stderr};
 
 use futures::future::try_join;
 use inkfast::{Append, Client, Error, LogOptions, LogWriter};
@@ -10,7 +11,7 @@ use tokio::sync::mpsc;
 use super::options::OptionChanges;
 use crate::error::CommandError;
 use crate::input::{check_chunk_bytes, parse_size, stdin_entries};
-use crate::output::{note, print_line, say_if_long};
+use crate::output::{note, print_line, records_at, say_if_long};
 
 /// How many records may be unconfirmed. The budget of the client bounds their bytes.
 const IN_FLIGHT_MAX: usize = 10_000;
@@ -54,7 +55,10 @@ impl WriteArgs {
         }
         print_line(format_args!("log {} epoch {epoch} position {position}", self.name))?;
         self.append_all(&writer).await?;
-        writer.close().await?;
+        let end = writer.close().await?;
+        if stderr().is_terminal() {
+            note(format_args!("wrote {}", records_at(position..end)));
+        }
         Ok(())
     }
 

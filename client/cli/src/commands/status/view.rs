@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use inkfast_control::health::{ArchivedLog, Health, Severity};
-use inkfast_control::text::{counted, megabytes, up_to};
+use inkfast_control::text::{counted, mebibytes, up_to};
 use serde::Serialize;
 
 use crate::commands::bookie::view::BookiesView;
@@ -165,8 +165,8 @@ impl fmt::Display for ClusterView {
             write!(f, "\n\n{}", counted(self.misplaced_ledgers, "misplaced ledger"))?;
         }
         if let Some(Rebalance { planned_bytes, finished_bytes }) = self.rebalance {
-            let left = megabytes(planned_bytes.saturating_sub(finished_bytes));
-            write!(f, "\n\nrebalancing: {left} of {} left", megabytes(planned_bytes))?;
+            let left = mebibytes(planned_bytes.saturating_sub(finished_bytes));
+            write!(f, "\n\nrebalancing: {left} of {} left", mebibytes(planned_bytes))?;
         }
         for bookie in &self.missing_since_restore {
             write!(f, "\n\nbookie {bookie} has not registered since the metastore was restored")?;

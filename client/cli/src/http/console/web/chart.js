@@ -105,7 +105,9 @@ export class Chart {
     const [right, bottom] = [width - MARGIN.right, height - MARGIN.bottom];
     const x = (/** @type {number} */ time) => round(left + ((time - from) / (to - from)) * (right - left));
     const y = (/** @type {number} */ value) => round(bottom - (value / ticks[ticks.length - 1]) * (bottom - MARGIN.top));
-    const times = timeTicks(from, to, (right - left) / timeLabelPx(to - from)).filter((time) => x(time) < right - timeLabelPx(to - from) / 3);
+    const labelPx = timeLabelPx(to - from);
+    // A label is centred on its time, and must not be cut off by either edge.
+    const times = timeTicks(from, to, (right - left) / labelPx).filter((time) => labelPx / 2 <= x(time) && x(time) <= width - labelPx / 2);
     const hasSeconds = times.some((time) => time % 60_000 !== 0);
     const at = this.#cursorIndex();
     const marked = at < 0 ? [] : this.#points.map((points) => points[at]);

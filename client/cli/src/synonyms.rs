@@ -1,0 +1,51 @@
+//! Suggests a subcommand to a user who has typed the name that another tool has for it.
+
+use clap::error::{ContextKind, ContextValue};
+
+/// Each subcommand of `log` and `ledger`, with the words that are often tried for it.
+const SYNONYMS: [(&str, &[&str]); 6] = [
+    ("write", &["create", "append", "add", "put", "produce"]),
+    ("read", &["cat", "get", "consume"]),
+    ("tail", &["follow", "watch"]),
+    ("show", &["describe", "info"]),
+    ("list", &["ls"]),
+    ("delete", &["rm", "remove", "drop"]),
+];
+
+/// Replaces the parser's suggestion, which is based on spelling: for `log create`, it would be `read`.
+pub(crate) fn suggest(mut error: clap::Error) -> clap::Error {
+    let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let (typed, usage) = (context(ContextKind::InvalidSubcommand), context(ContextKind::Usage));
+    let parent = usage.split_whitespace().find(|word| matches!(*word, "log" | "ledger"));
+    let meant = SYNONYMS.iter().find(|(_, words)| words.contains(&typed.as_str()));
+    let (Some(parent), Some((meant, _))) = (parent, meant) else { return error };
+    let mut tip = format!("use `inkfast {parent} {meant}`");
+    if *meant == "write" {
+        tip += &format!(", which creates the {parent} and appends standard input");
+    }
+    error.remove(ContextKind::SuggestedSubcommand);
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    error
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use crate::commands::Arguments;
+
+    #[test]
+    fn a_synonym_gets_the_name_of_the_subcommand() {
+        let refusal = |line: &str| {
+            let error = Arguments::try_parse_from(line.split(' ')).err().unwrap();
+            super::suggest(error).to_string()
+        };
+        for line in ["inkfast log create orders", "inkfast --log json log append orders"] {
+            let text = refusal(line);
+            assert!(text.contains("`inkfast log write`") && !text.contains("'read'"), "{text}");
+        }
+        assert!(refusal("inkfast ledger rm 7").contains("`inkfast ledger delete`"));
+        assert!(!refusal("inkfast bookie add").contains("write"));
+        assert!(refusal("inkfast log raed").contains("'read'"));
+    }
+}
