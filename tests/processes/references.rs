@@ -68,7 +68,7 @@ fn assert_is_current(name: &str, generated: &str) {
     }
     assert!(
         fs::read_to_string(&path).unwrap().replace("\r\n", "\n") == generated,
-        "{name} is outdated: run `UPDATE_GOLDENFILES=1 cargo test --workspace --test processes references`"
+        "{name} is outdated: run `UPDATE_GOLDENFILES=1 cargo test --workspace --profile optimised --test processes references`"
     );
 }
 

@@ -179,7 +179,7 @@ pub(crate) fn explore(tests: &[&'static str], seeds: impl Iterator<Item = u64> +
     let seconds = started.elapsed().as_secs_f64();
     println!("{runs} seeds in {seconds:.0} s, with:");
     counts.iter().for_each(|(event, count)| println!("{count:>12} {event}"));
-    // Shortening repeats a run for each fault, which would hold up `cargo test` for many minutes.
+    // Shortening repeats a run for each fault, which would hold up the suite for many minutes.
     if let Some((test, seed)) = failed.first()
         && env::var_os("INKFAST_HOURS").is_some()
     {

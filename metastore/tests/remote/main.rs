@@ -133,13 +133,20 @@ async fn learned_members_are_found_after_an_outage() {
 
 #[tokio::test]
 async fn redirects_in_a_circle_time_out() {
-    let cluster = Cluster::start(2).await;
-    cluster.follow(0, 1, 1);
-    cluster.follow(1, 0, 1);
     let patience = Duration::from_secs(1);
-    let store = cluster.client_of_all(patience);
-    let asked = Instant::now();
-    let error = store.commit(put("key")).await.unwrap_err();
+    let mut attempts = 1..5;
+    let (cluster, asked, error) = loop {
+        let cluster = Cluster::start(2).await;
+        cluster.follow(0, 1, 1);
+        cluster.follow(1, 0, 1);
+        let store = cluster.client_of_all(patience);
+        let asked = Instant::now();
+        match store.commit(put("key")).await.unwrap_err() {
+            // The deadline can fall between a request and its redirect. The outcome is then rightly unknown.
+            Error::TimedOut { .. } if attempts.next().is_some() => {}
+            error => break (cluster, asked, error),
+        }
+    };
     let Error::Unavailable { why } = &error else { panic!("nothing was done: {error}") };
     assert!(cluster.members.iter().all(|it| why.contains(&it.address)), "{why}");
     assert!(asked.elapsed() >= patience, "{:?}", asked.elapsed());

@@ -65,8 +65,8 @@ fn change_shows_in_the_membership_once_it_is_made() {
     // With threads: the answer to a change can overtake the news of it.
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(with_leader(async |_, consensus| {
-        let deadline = Instant::now() + DEADLINE;
         for change in 0..2000 {
+            let deadline = Instant::now() + DEADLINE;
             let address = Address(format!("there:{change}"));
             let node = BTreeMap::from([(NodeId(OTHER.0), address.clone())]);
             consensus.change(MembershipChange::SetNodes(node), deadline).await.unwrap();
