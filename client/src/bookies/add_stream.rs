@@ -19,6 +19,7 @@ use inkfast_protocol::{BookieId, EntryId, Refusal};
 use inkfast_wire::sync::Mutex;
 use inkfast_wire::{Frame, FrameReceiver, FrameSender, Stream};
 use tokio::sync::watch;
+use tokio::task::yield_now;
 use tokio::time::{Duration, Instant, sleep_until};
 
 use super::backlog::Backlog;
@@ -237,6 +238,10 @@ impl Shared {
                 return Ok(());
             } else {
                 self.ready.woken().await;
+                // Tokio runs this task right after the caller that has woken it, ahead of the callers of other logs.
+                if self.state.lock().sessions.is_in_burst() {
+                    yield_now().await;
+                }
             }
         }
     }

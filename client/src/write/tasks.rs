@@ -9,6 +9,7 @@ use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::writer::{CasOutcome, Writer};
 use inkfast_wire::sync::Mutex;
 use tokio::sync::{mpsc, watch};
+use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
 use super::driver::{MetadataRequest, NewLedger, NextRun, WriterDriver};
@@ -70,6 +71,11 @@ async fn run_timers(
     mut registry_changes: watch::Receiver<()>,
 ) {
     loop {
+        // Tokio runs a task right after the one that has woken it. Without a yield, the first caller's record would be
+        // sent alone, although a thousand other tasks are ready to append theirs.
+        if driver.0.upgrade().is_some_and(|driver| driver.lock().has_staged()) {
+            yield_now().await;
+        }
         let registry_changed = registry_changes.has_changed().unwrap_or(false);
         registry_changes.mark_unchanged();
         let Some(driver) = driver.0.upgrade() else { return };

@@ -25,6 +25,8 @@ use crate::bookies::send_queue::{ReplicaQueue, SendBatch};
 pub(super) const STREAM_SESSIONS_MAX: usize = if cfg!(test) { 3 } else { SESSIONS_MAX };
 /// Sessions that are ready wait for the next turn once this many bytes of entries are gathered.
 const GATHERED_BYTES: usize = 256 << 10;
+/// After this many entries without an acknowledgement between them, more are probably about to follow.
+const BURST_FROM: u64 = 4;
 /// The bytes of the frames around the entries of a session: its number, and the last add confirmed.
 const TURN_BYTES: usize = 2 * FRAME_HEADER_BYTES + size_of::<u32>() + size_of::<u64>();
 
@@ -37,6 +39,8 @@ pub(super) struct Sessions {
     /// Sessions that have ended, which the bookie does not know yet.
     ended: Vec<u32>,
     next_number: u32,
+    /// How many entries were sent since the last acknowledgement.
+    sent_in_a_row: u64,
     /// The session of the last entries that were sent. Entries that follow belong to it too.
     current: Option<u32>,
     /// The sessions that were taken from the ready list, and wait for their turn.
@@ -58,6 +62,11 @@ impl Sessions {
         // The bookie counts a session until it knows that the session has ended.
         let count = self.active.len() + self.ended.len();
         count < STREAM_SESSIONS_MAX && self.next_number < u32::MAX
+    }
+
+    /// Returns whether the next entries are likely to be followed by more.
+    pub(super) const fn is_in_burst(&self) -> bool {
+        self.sent_in_a_row >= BURST_FROM
     }
 
     pub(super) fn open(
@@ -108,6 +117,7 @@ impl Sessions {
     ) -> Option<(OnAddEvent, Instant)> {
         let session = self.active.get_mut(&number)?;
         session.is_new = false;
+        self.sent_in_a_row = 0;
         let sent_at = session.unacknowledged.remove(first, last).unwrap_or_else(Instant::now);
         Some((Arc::clone(&session.on_event), sent_at))
     }
@@ -173,6 +183,7 @@ impl Sessions {
                 continue;
             };
             batch.runs().for_each(|run| session.unacknowledged.push(run.first(), run.last(), now));
+            self.sent_in_a_row += batch.runs().map(|run| u64::from(run.count())).sum::<u64>();
             bytes += batch.bytes();
             batches.push((number, batch));
         }
@@ -259,6 +270,21 @@ mod tests {
         assert_eq!(stream.next_frames(), expected);
         push(&third);
         assert_eq!(stream.next_frames(), entry_frames(2));
+    }
+
+    #[test]
+    fn a_burst_lasts_until_an_acknowledgement() {
+        let mut stream = Stream::new();
+        for _ in 0..BURST_FROM {
+            assert!(!stream.sessions.is_in_burst());
+            push(&stream.open());
+            stream.next_frames();
+        }
+        let _open = stream.open();
+        assert!(stream.sessions.is_in_burst());
+        let number = stream.sessions.next_number - 1;
+        stream.sessions.acknowledge(number, EntryId::FIRST, EntryId::FIRST);
+        assert!(!stream.sessions.is_in_burst());
     }
 
     #[test]

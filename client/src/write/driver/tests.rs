@@ -1,12 +1,13 @@
 //! The driver, with a bookie whose answers the test decides.
 
 use std::future::pending;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use inkfast_protocol::messages::{Added, decode_number, kind};
-use inkfast_protocol::{Entry, Refusal};
+use inkfast_protocol::{Entry, Refusal, Run};
 use inkfast_wire::{Frame, Peer, Service, Stream, denied};
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::{Duration, timeout};
 
 use super::*;
@@ -113,4 +114,41 @@ async fn a_tail_does_not_wait_for_the_other_writers_of_the_client() {
         let confirmed = timeout(Duration::from_secs(30), announced.recv()).await;
         assert_eq!(confirmed.expect("the bookie is told"), Some(Some(entry)));
     }
+}
+
+/// Acknowledges each run, and counts them.
+#[derive(Clone, Default)]
+struct CountingBookie(Arc<AtomicUsize>);
+
+impl Service for CountingBookie {
+    async fn serve(&self, _: Arc<Peer>, mut stream: Stream) {
+        while let Ok(Some(frame)) = stream.receiver.next().await {
+            if frame.kind == kind::ENTRY {
+                self.0.fetch_add(1, Ordering::Relaxed);
+                let run = Run::decode(frame.body).unwrap();
+                let body =
+                    Added { session: 0, first: run.first(), last: run.last() }.encode().to_vec();
+                stream.sender.send(&Frame { kind: kind::ADDED, body: body.into() }).await.unwrap();
+            }
+        }
+    }
+}
+
+/// Only this kind of runtime runs a woken task ahead of the others. With one worker, the order is always the same.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn the_records_of_many_tasks_share_their_runs() {
+    const TASKS: usize = 200;
+    let (bookie, (deadlines, budgets)) = (CountingBookie::default(), Default::default());
+    let (bookies, catalog) = test_bookie::start(bookie.clone(), deadlines, budgets).await;
+    let created = test_ledger::create_ledger(&catalog).await;
+    let writer = Arc::new(LedgerWriter::start(&bookies, catalog, created, Vec::new()));
+    // The worker spawns the tasks, so that all are ready before the first one runs.
+    let handle_requests = async move {
+        let handle =
+            |writer: Arc<LedgerWriter>| async move { writer.append("an entry").await?.await };
+        JoinSet::from_iter(vec![writer; TASKS].into_iter().map(handle)).join_all().await
+    };
+    assert!(tokio::spawn(handle_requests).await.unwrap().iter().all(Result::is_ok));
+    let runs = bookie.0.load(Ordering::Relaxed);
+    assert!(runs < TASKS / 2, "{runs} runs");
 }
