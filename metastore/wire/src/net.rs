@@ -11,6 +11,8 @@ use std::{
 use quinn::udp::UdpSocketState;
 use socket2::{Domain, Protocol, Socket, Type};
 
+use crate::bursts::BurstRuntime;
+
 /// The requested size of a socket's send and receive buffers. The system may grant less.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
@@ -93,7 +95,7 @@ impl Net {
 
     pub(crate) fn runtime(&self) -> Arc<dyn quinn::Runtime> {
         match self {
-            Self::Os => Arc::new(quinn::TokioRuntime),
+            Self::Os => Arc::new(BurstRuntime),
             Self::Given(_, runtime) => runtime.clone(),
         }
     }
