@@ -112,7 +112,7 @@ impl Bookie {
             claim_directories(&config, options, &metastore, &remote, &catalog).await?;
         let (bookie, OpenedDirectories { directories, store_tasks, monitor }) =
             open_directories(&config, &catalog, claimed).await?;
-        let endpoint = listen(&config, &bookie).await?;
+        let endpoint = listen(&config, &bookie).await?.with_loss_limit(options.loss_limit);
         // Before the first stream is served.
         let (states, writers) =
             check_directories(&remote, (predecessor, options), process, &directories).await?;

@@ -106,8 +106,8 @@ impl Client {
         for error in skipped {
             tracing::warn!(%error, "metastore address ignored");
         }
-        let endpoint =
-            adapt(Endpoint::client(&config.net, &config.identity, Uuid::new_v4(), None)?);
+        let endpoint = Endpoint::client(&config.net, &config.identity, Uuid::new_v4(), None)?;
+        let endpoint = adapt(endpoint.with_loss_limit(config.budgets.loss_limit));
         let store = RemoteMetastore::new(&endpoint, addresses, config.deadlines.metastore);
         store.cluster().await?;
         let catalog = Catalog::new(Arc::new(store));

@@ -5,7 +5,7 @@ use std::num::NonZeroU8;
 use std::path::Path;
 use std::time::Duration;
 
-use inkfast_wire::{Identity, IdentityError, Net, Role, check_no_key};
+use inkfast_wire::{Identity, IdentityError, LossLimit, Net, Role, check_no_key};
 
 use crate::Error;
 
@@ -140,6 +140,8 @@ pub struct Budgets {
     /// One core encrypts the traffic of a connection, so more of them let many busy logs use more cores. Each ledger
     /// uses one. They are opened on demand, and each counts towards the bookie's `--max-clients`.
     pub connections: NonZeroU8,
+    /// The share of lost packets that appends tolerate before they slow down. Default: 1.65 %.
+    pub loss_limit: LossLimit,
 }
 
 impl Budgets {
@@ -160,11 +162,22 @@ impl Budgets {
     pub const fn with_connections(self, connections: NonZeroU8) -> Self {
         Self { connections, ..self }
     }
+
+    /// Sets the share of lost packets that appends tolerate, such as `"8%".parse()?`.
+    #[must_use]
+    pub const fn with_loss_limit(self, loss_limit: LossLimit) -> Self {
+        Self { loss_limit, ..self }
+    }
 }
 
 impl Default for Budgets {
     fn default() -> Self {
-        Self { unconfirmed_bytes: 32 << 20, backlog_bytes: 64 << 20, connections: NonZeroU8::MIN }
+        Self {
+            unconfirmed_bytes: 32 << 20,
+            backlog_bytes: 64 << 20,
+            connections: NonZeroU8::MIN,
+            loss_limit: LossLimit::default(),
+        }
     }
 }
 

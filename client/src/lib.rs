@@ -118,7 +118,7 @@ pub use config::{Budgets, Config, Deadlines};
 pub use error::{Error, ErrorKind, MetastoreError, NetworkError};
 pub use inkfast_protocol::log::Outcome;
 pub use inkfast_protocol::{Group, PAYLOAD_BYTES_MAX, Replication};
-pub use inkfast_wire::{Identity, IdentityError, Role};
+pub use inkfast_wire::{Identity, IdentityError, LossLimit, Role};
 pub use items::Items;
 pub use log::{
     Append, ArchiveSource, BatchWriter, Campaign, CommandAppend, CommandPosition, Consumer, Cursor,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use inkfast_disk::{Disks, MinFree};
 use inkfast_protocol::{BookieId, Group};
-use inkfast_wire::{DEFAULT_MAX_CLIENTS, Identity, Net};
+use inkfast_wire::{DEFAULT_MAX_CLIENTS, Identity, LossLimit, Net};
 
 use crate::cluster::registration::DEFAULT_LEASE;
 
@@ -82,6 +82,8 @@ pub struct Options {
     /// Whether the directories are from a snapshot, and may be missing acknowledged entries. The bookie
     /// then refills them, although it may not have detected the rollback.
     pub is_rolled_back: bool,
+    /// The share of lost packets that the responses to reads tolerate before they slow down.
+    pub loss_limit: LossLimit,
 }
 
 impl Default for Options {
@@ -94,6 +96,7 @@ impl Default for Options {
             rejoins_in_place: false,
             group: None,
             is_rolled_back: false,
+            loss_limit: LossLimit::default(),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::num::NonZeroU8;
 use std::path::{Path, PathBuf};
 
 use inkfast_wire::text_file::read_text;
-use inkfast_wire::{Identity, check_no_key};
+use inkfast_wire::{Identity, LossLimit, check_no_key};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 
@@ -28,6 +28,8 @@ struct ClientFile {
     /// The number of connections to each bookie.
     #[serde(default, deserialize_with = "connections")]
     connections: Option<NonZeroU8>,
+    #[serde(default, deserialize_with = "loss_limit")]
+    loss_limit: LossLimit,
     /// The client's deadlines. Those that are not in the file have their defaults.
     #[serde(default, deserialize_with = "deadlines")]
     deadlines: Deadlines,
@@ -41,6 +43,7 @@ impl Config {
     /// certs = "certs"                # a directory, relative to this file
     /// identity = "billing"           # only if the certificates have names
     /// connections = 4                # to each bookie; the default is 1
+    /// loss_limit = "8%"              # only for a link that loses packets
     ///
     /// [deadlines]                    # any of the fields of `Deadlines`
     /// quorum = "5m"                  # or 250ms, 30s, 2h, 7d; a bare number means seconds
@@ -68,12 +71,15 @@ impl Config {
         path: &Path,
         identity_in: fn(&Path, Option<&str>) -> Result<Identity, Error>,
     ) -> Result<Self, Error> {
-        let ClientFile { metastore, certs, identity, connections, deadlines } = read(path)?;
+        let ClientFile { metastore, certs, identity, connections, loss_limit, deadlines } =
+            read(path)?;
         if metastore.is_empty() {
             return Err(Error::Invalid(format!("{}: `metastore` has no address", path.display())));
         }
         let identity = identity_in(&relative_to(path, certs), identity.as_deref())?;
-        let budgets = Budgets::default().with_connections(connections.unwrap_or(NonZeroU8::MIN));
+        let budgets = Budgets::default()
+            .with_connections(connections.unwrap_or(NonZeroU8::MIN))
+            .with_loss_limit(loss_limit);
         Ok(Self { deadlines, budgets, ..Self::new(metastore, identity) })
     }
 
@@ -110,6 +116,11 @@ pub fn relative_to(file: &Path, path: PathBuf) -> PathBuf {
 fn connections<'de, D: Deserializer<'de>>(from: D) -> Result<Option<NonZeroU8>, D::Error> {
     let invalid = |_| D::Error::custom("`connections` must be a number from 1 to 255");
     NonZeroU8::deserialize(from).map(Some).map_err(invalid)
+}
+
+/// Reads the key `loss_limit`. A value that is no string gets the same error as a wrong one.
+fn loss_limit<'de, D: Deserializer<'de>>(from: D) -> Result<LossLimit, D::Error> {
+    String::deserialize(from).unwrap_or_default().parse().map_err(D::Error::custom)
 }
 
 /// Reads the table `[deadlines]`.
@@ -206,6 +217,8 @@ mod tests {
         assert!(missing.contains("missing field `certs`"), "{missing}");
         let zero = error("metastore = []\ncerts = 'c'\nconnections = 0");
         assert!(zero.starts_with("line 3: `connections` must be a number from 1"), "{zero}");
+        let share = error("metastore = []\ncerts = 'c'\nloss_limit = 0.08");
+        assert!(share.starts_with("line 3: a loss limit must be a percentage"), "{share}");
         let broken = error("metastore = []\ncerts = ");
         assert!(broken.starts_with("line 2: "), "{broken}");
     }

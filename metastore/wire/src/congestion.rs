@@ -3,6 +3,7 @@
 use std::{
     any::Any,
     mem,
+    str::FromStr,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -22,11 +23,43 @@ const QUEUE_DELAY_MIN: Duration = Duration::from_millis(1);
 /// packets are also delayed by acknowledgements that are held back, and by busy processors.
 const SAMPLES_MIN: u32 = 8;
 
-/// With a larger share of lost packets among the latest [`LOSS_PACKETS`], a path is congested at any
-/// delay: its queue may be too short to notice. Links that lose one packet in a hundred for other
-/// reasons stay below.
-const LOSS_MAX: f64 = 0.0165;
+/// The share of lost packets is an average over about this many.
 const LOSS_PACKETS: f64 = 1024.0;
+
+/// The share of lost packets above which a path counts as congested, although its delay has not grown: its queue may
+/// be too short to notice. It is written as a percentage, such as `8%`.
+///
+/// The default is 1.65 %, so a link that loses one packet in a hundred for other reasons keeps its throughput. A higher
+/// limit helps on a link that loses more, but takes bandwidth from TCP on a link that is full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LossLimit {
+    hundredths_of_a_percent: u16,
+}
+
+impl LossLimit {
+    fn share(self) -> f64 {
+        f64::from(self.hundredths_of_a_percent) / 10_000.0
+    }
+}
+
+impl Default for LossLimit {
+    fn default() -> Self {
+        Self { hundredths_of_a_percent: 165 }
+    }
+}
+
+impl FromStr for LossLimit {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let percent = text.trim().strip_suffix('%').and_then(|it| it.trim().parse::<f64>().ok());
+        let percent = percent.filter(|percent| (0.0..=25.0).contains(percent));
+        let percent =
+            percent.ok_or("a loss limit must be a percentage from 0% to 25%, such as 8%")?;
+        #[expect(clippy::cast_possible_truncation, reason = "the range is checked")]
+        Ok(Self { hundredths_of_a_percent: (percent * 100.0).round() as u16 })
+    }
+}
 
 /// Counts the packets of a connection that its peer has acknowledged.
 pub(crate) fn acknowledged_packets(connection: &quinn::Connection) -> u64 {
@@ -35,7 +68,7 @@ pub(crate) fn acknowledged_packets(connection: &quinn::Connection) -> u64 {
 }
 
 /// Creates the congestion controller of each connection.
-pub(crate) struct LossTolerantFactory;
+pub(crate) struct LossTolerantFactory(pub(crate) LossLimit);
 
 impl ControllerFactory for LossTolerantFactory {
     fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
@@ -51,6 +84,7 @@ impl ControllerFactory for LossTolerantFactory {
             samples: 0,
             period_end: now,
             loss: 0.0,
+            loss_max: self.0.share(),
         })
     }
 }
@@ -60,7 +94,8 @@ impl ControllerFactory for LossTolerantFactory {
 ///
 /// CUBIC alone reduces its rate with every loss, and so becomes very slow on a link that loses one
 /// packet in a hundred. Where packets are lost because the link is full, this controller behaves
-/// like CUBIC, and shares the link fairly with TCP.
+/// like CUBIC if the queue is long enough to show in the delay. Behind a shorter one, only the
+/// [`LossLimit`] slows it down, so it takes more of the link than TCP does.
 #[derive(Clone)]
 struct LossTolerant {
     cubic: Cubic,
@@ -80,13 +115,14 @@ struct LossTolerant {
     period_end: Instant,
     /// The share of lost packets, as a moving average.
     loss: f64,
+    loss_max: f64,
 }
 
 impl LossTolerant {
     fn is_congested(&self) -> bool {
         let recent_rtt_min = self.previous_rtt_min.min(self.current_rtt_min);
         let queue_delay = recent_rtt_min.saturating_sub(self.rtt_min);
-        queue_delay > QUEUE_DELAY_MIN.max(self.rtt_min / 5) || self.loss > LOSS_MAX
+        queue_delay > QUEUE_DELAY_MIN.max(self.rtt_min / 5) || self.loss > self.loss_max
     }
 }
 
@@ -125,7 +161,7 @@ impl Controller for LossTolerant {
         if is_marked || is_persistent_congestion || self.is_congested() {
             // This reduction answers the loss so far. Without the cap, the next lost packet would
             // reduce the window again.
-            self.loss = self.loss.min(LOSS_MAX / 2.0);
+            self.loss = self.loss.min(self.loss_max / 2.0);
             self.cubic.on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
         }
     }
@@ -158,7 +194,8 @@ mod tests {
 
     /// Creates a controller with these lowest and recent round-trip times.
     fn controller(rtt_min_us: u64, recent_rtt_us: u64) -> LossTolerant {
-        let controller = Arc::new(LossTolerantFactory).build(Instant::now(), 1200);
+        let controller =
+            Arc::new(LossTolerantFactory(LossLimit::default())).build(Instant::now(), 1200);
         let controller = *controller.into_any().downcast::<LossTolerant>().unwrap();
         LossTolerant {
             rtt_min: Duration::from_micros(rtt_min_us),
@@ -190,6 +227,17 @@ mod tests {
     fn many_lost_packets_mean_congestion_without_a_queue() {
         assert!(!reduces_window(controller(500, 500), 16));
         assert!(reduces_window(controller(500, 500), 17));
+    }
+
+    #[test]
+    fn a_higher_limit_tolerates_more_lost_packets() {
+        let loss_max = "8%".parse::<LossLimit>().unwrap().share();
+        assert!(!reduces_window(LossTolerant { loss_max, ..controller(500, 500) }, 81));
+        assert!(reduces_window(LossTolerant { loss_max, ..controller(500, 500) }, 82));
+        assert_eq!(" 1.65 %".parse(), Ok(LossLimit::default()));
+        for invalid in ["8", "0.08", "26%", "-1%", "NaN%", ""] {
+            assert!(invalid.parse::<LossLimit>().is_err(), "{invalid}");
+        }
     }
 
     #[test]

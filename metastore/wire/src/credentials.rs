@@ -15,7 +15,7 @@ use crate::{
     algorithms::{SUPPORTED_KEYS, explain_unsupported_key},
     chain::Chain,
     names::check_no_key,
-    quic_config::{client_config, server_config},
+    quic_config::server_config,
     text_file::{normalise_pem, read_bytes},
 };
 
@@ -115,7 +115,7 @@ impl<'a> VerifiedChain<'a> {
         Ok(Credentials {
             name,
             state,
-            client: client_config(Arc::new(client)),
+            client: quinn::ClientConfig::new(Arc::new(client)),
             server: Arc::new(server_config(Arc::new(server))),
         })
     }

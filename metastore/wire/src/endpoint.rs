@@ -16,12 +16,12 @@ use uuid::Uuid;
 
 use crate::sync::RwLock;
 use crate::{
-    Backoff, Connection, Error, Identity, Net, PROTOCOL_VERSIONS, PeerName, Role,
+    Backoff, Connection, Error, Identity, LossLimit, Net, PROTOCOL_VERSIONS, PeerName, Role,
     cluster::{KnownCluster, Origin, OwnGeneration},
     error::CLOSE_DONE,
     handshake,
     names::role_name,
-    quic_config::endpoint_config,
+    quic_config::{client_transport, endpoint_config, server_transport},
     resolver::Resolver,
 };
 
@@ -47,6 +47,7 @@ pub struct Endpoint {
     /// Whether it takes the cluster id of the first server if it has none.
     adopts_cluster: bool,
     is_health_check: bool,
+    loss_limit: LossLimit,
 }
 
 struct Inner {
@@ -197,7 +198,12 @@ impl Endpoint {
             roles,
             newest_version: AtomicU32::new(*PROTOCOL_VERSIONS.end()),
         });
-        Ok(Self { inner, adopts_cluster: true, is_health_check: false })
+        Ok(Self {
+            inner,
+            adopts_cluster: true,
+            is_health_check: false,
+            loss_limit: LossLimit::default(),
+        })
     }
 
     /// Returns the socket's address, with the port that was selected.
@@ -222,6 +228,12 @@ impl Endpoint {
     #[must_use]
     pub fn for_health_checks(&self) -> Self {
         Self { is_health_check: true, ..self.clone() }
+    }
+
+    /// Returns an endpoint on the same socket whose connections tolerate this share of lost packets when they send.
+    #[must_use]
+    pub fn with_loss_limit(&self, loss_limit: LossLimit) -> Self {
+        Self { loss_limit, ..self.clone() }
     }
 
     pub(crate) const fn is_health_check(&self) -> bool {
@@ -313,8 +325,10 @@ impl Endpoint {
         let server_name = role_name(&self.name().cluster, role);
         let unreachable = |why| Error::Unreachable { address: address.to_string(), why };
         let quinn = self.quinn().ok_or_else(|| unreachable("this endpoint is closed".into()))?;
+        let mut config = self.inner.identity.credentials().client.clone();
+        config.transport_config(client_transport(self.loss_limit));
         let connecting = quinn
-            .connect_with(self.inner.identity.credentials().client.clone(), address, &server_name)
+            .connect_with(config, address, &server_name)
             .map_err(|error| unreachable(error.to_string()))?;
         // A handle would keep the socket open while the endpoint closes.
         drop(quinn);
@@ -328,7 +342,9 @@ impl Endpoint {
 
     /// Returns the configuration of the next connection that is accepted.
     pub(crate) fn server_config(&self) -> Arc<quinn::ServerConfig> {
-        self.inner.identity.credentials().server.clone()
+        let mut config = (*self.inner.identity.credentials().server).clone();
+        config.transport_config(server_transport(self.loss_limit));
+        Arc::new(config)
     }
 
     /// Returns quinn's endpoint, unless this endpoint is closed. The handle keeps the socket open.

@@ -187,6 +187,7 @@ pub use authority::CertificateAuthority;
 pub use backoff::Backoff;
 pub use bursts::expect_burst;
 pub use certificate_state::{CertificateState, certificate_warning};
+pub use congestion::LossLimit;
 pub use connection::{Connection, Peer};
 pub use denial::{AUDIT, denial, denied};
 pub use endpoint::{Endpoint, ServerConfig, check_listen_address};

@@ -4,12 +4,12 @@ use std::{sync::Arc, time::Duration};
 
 use quinn::{
     EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt,
-    crypto::rustls::{QuicClientConfig, QuicServerConfig},
+    crypto::rustls::QuicServerConfig,
 };
 use quinn_proto::RandomConnectionIdGenerator;
 use ring::hmac;
 
-use crate::congestion::LossTolerantFactory;
+use crate::congestion::{LossLimit, LossTolerantFactory};
 
 /// How long a client's connection may be idle before it sends a ping. A client that only waits for
 /// an answer notices an outage by the missing acknowledgement.
@@ -60,18 +60,19 @@ pub(crate) fn endpoint_config(reset_key: Option<&[u8; 64]>) -> EndpointConfig {
     config
 }
 
-pub(crate) fn client_config(tls: Arc<QuicClientConfig>) -> quinn::ClientConfig {
-    let mut config = quinn::ClientConfig::new(tls);
+pub(crate) fn client_transport(loss_limit: LossLimit) -> Arc<TransportConfig> {
     // Servers open no streams.
-    let mut transport = transport_config(0);
+    let mut transport = transport_config(0, loss_limit);
     transport.keep_alive_interval(Some(KEEP_ALIVE));
-    config.transport_config(Arc::new(transport));
-    config
+    Arc::new(transport)
+}
+
+pub(crate) fn server_transport(loss_limit: LossLimit) -> Arc<TransportConfig> {
+    Arc::new(transport_config(FIRST_STREAMS_MAX, loss_limit))
 }
 
 pub(crate) fn server_config(tls: Arc<QuicServerConfig>) -> quinn::ServerConfig {
     let mut config = quinn::ServerConfig::with_crypto(tls);
-    config.transport_config(Arc::new(transport_config(FIRST_STREAMS_MAX)));
     config.max_incoming(INCOMING_MAX);
     config.incoming_buffer_size(INCOMING_BYTES_MAX);
     config.incoming_buffer_size_total(INCOMING_BYTES_TOTAL);
@@ -79,12 +80,12 @@ pub(crate) fn server_config(tls: Arc<QuicServerConfig>) -> quinn::ServerConfig {
 }
 
 /// Returns the parameters of a connection whose peer may open `peer_streams_max` streams.
-fn transport_config(peer_streams_max: u32) -> TransportConfig {
+fn transport_config(peer_streams_max: u32, loss_limit: LossLimit) -> TransportConfig {
     let mut discovery = MtuDiscoveryConfig::default();
     discovery.upper_bound(DATAGRAM_BYTES_MAX);
     let mut config = TransportConfig::default();
     config
-        .congestion_controller_factory(Arc::new(LossTolerantFactory))
+        .congestion_controller_factory(Arc::new(LossTolerantFactory(loss_limit)))
         .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(IDLE_TIMEOUT_MS))))
         .mtu_discovery_config(Some(discovery))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))

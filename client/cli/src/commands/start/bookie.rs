@@ -9,7 +9,7 @@ use inkfast_bookie::{Bookie, Config, MinFree, Options};
 use inkfast_control::health::Readiness;
 use inkfast_disk::{Disks, parse_bytes};
 use inkfast_metastore::limits::LEASE_TTL_MAX;
-use inkfast_wire::{Net, Role};
+use inkfast_wire::{LossLimit, Net, Role};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 
@@ -104,6 +104,11 @@ pub(crate) struct BookieSettings {
     /// one of them cannot use up --max-clients [default: unlimited]
     #[arg(long, value_name = "N")]
     max_clients_per_name: Option<NonZeroU32>,
+    /// The share of lost packets that reads from this bookie tolerate before they slow down, such as 8%. A higher
+    /// limit takes bandwidth from TCP on a full link [default: 1.65%]
+    #[arg(long, value_name = "N%")]
+    #[serde(deserialize_with = "loss_limit")]
+    loss_limit: Option<LossLimit>,
     /// The HTTP address for metrics, health checks, cluster status and the web console, host:port.
     /// There is no TLS or authentication
     #[arg(long, value_name = "ADDR")]
@@ -147,6 +152,7 @@ impl BookieSettings {
             lease: self.lease.or(file.lease),
             max_clients: self.max_clients.or(file.max_clients),
             max_clients_per_name: self.max_clients_per_name.or(file.max_clients_per_name),
+            loss_limit: self.loss_limit.or(file.loss_limit),
             http: self.http.or(file.http),
             http_host: or(self.http_host, file.http_host),
             http_records: self.http_records || file.http_records,
@@ -169,6 +175,7 @@ impl BookieSettings {
             max_clients_per_name: per_name,
             group,
             is_rolled_back: self.rolled_back,
+            loss_limit: self.loss_limit.unwrap_or_default(),
             ..default
         };
         let http = http_config(self.http.as_ref(), &self.http_host, self.http_records)?;
@@ -291,6 +298,10 @@ fn bytes<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
         Some(MinFree::Bytes(bytes)) => Ok(Some(bytes)),
         _ => Err(D::Error::custom("expected a size such as 256MiB, not a percentage")),
     }
+}
+
+fn loss_limit<'de, D: Deserializer<'de>>(from: D) -> Result<Option<LossLimit>, D::Error> {
+    String::deserialize(from).unwrap_or_default().parse().map(Some).map_err(D::Error::custom)
 }
 
 fn lease(text: &str) -> Result<Duration, String> {
