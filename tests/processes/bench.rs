@@ -16,6 +16,12 @@ fn appends_reads_and_tails_are_measured() {
     for command in ["append", "read", "tail"] {
         assert_measured(&json(cluster.cli.run(&[&["bench", command], &LIGHT[..]].concat())));
     }
+    let tasks =
+        ["bench", "append", "--seconds", "1", "--tasks", "5", "--logs", "2", "--no-baseline"];
+    assert_measured(&json(cluster.cli.run(&[&tasks[..], &["-o", "json"]].concat())));
+    let error =
+        cluster.cli.run(&["bench", "append", "--tasks", "1", "--logs", "2"]).expect_failure(2);
+    assert!(error.contains("--tasks 1 is out of range: use 2 to"), "{error}");
     let rate = ["bench", "append", "--seconds", "1", "--rate", "200", "--ledgers", "3"];
     assert_measured(&json(cluster.cli.run(&[&rate[..], &["-o", "json"]].concat())));
 }

@@ -8,9 +8,16 @@ import java.util.Arrays;
 import java.util.Locale;
 import java.util.Random;
 import java.util.UUID;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executor;
+import java.util.function.Supplier;
 import java.util.stream.LongStream;
+import java.util.stream.Stream;
 
-/** Measures appends and reads on the cluster of INKFAST_CONFIG. Arguments: RECORD_BYTES WINDOW SECONDS. */
+/**
+ * Measures appends and reads on the cluster of INKFAST_CONFIG. Arguments: RECORD_BYTES WINDOW SECONDS [threads]. With
+ * the last one, each record in flight is that of a thread, which waits for its confirmation.
+ */
 public final class Bench {
     /** How long the warm-up for the JIT compiler takes. */
     private static final double WARM_UP_SECONDS = 6;
@@ -20,8 +27,9 @@ public final class Bench {
     private Bench() {}
 
     public static void main(String[] arguments) {
-        if (arguments.length != 3) {
-            System.err.println("usage: Bench RECORD_BYTES WINDOW SECONDS");
+        boolean hasThreads = arguments.length == 4 && arguments[3].equals("threads");
+        if (arguments.length != 3 && !hasThreads) {
+            System.err.println("usage: Bench RECORD_BYTES WINDOW SECONDS [threads]");
             System.exit(2);
         }
         byte[] record = new byte[Integer.parseInt(arguments[0])];
@@ -31,8 +39,8 @@ public final class Bench {
         try (Client client = Client.fromEnv()) {
             Log warmUp = client.log("bench-" + UUID.randomUUID());
             Log log = client.log("bench-" + UUID.randomUUID());
-            measure(warmUp, record, window, WARM_UP_SECONDS);
-            Result result = measure(log, record, window, seconds);
+            measure(warmUp, record, window, WARM_UP_SECONDS, hasThreads);
+            Result result = measure(log, record, window, seconds, hasThreads);
             System.out.printf(Locale.ROOT, "entries/s %.0f%np50_ms %.3f%nread/s %.0f%n",
                     result.appendsPerSecond(), result.medianMillis(), result.readsPerSecond());
             warmUp.delete();
@@ -40,12 +48,17 @@ public final class Bench {
         }
     }
 
-    private static Result measure(Log log, byte[] record, int window, double seconds) {
+    private static Result measure(Log log, byte[] record, int window, double seconds, boolean hasThreads) {
         LongStream.Builder latencies = LongStream.builder();
         double appendSeconds;
         try (LogWriter writer = log.takeOver().run()) {
             long start = System.nanoTime();
-            append(writer, record, window, (long) (seconds * 1e9), latencies);
+            long nanos = (long) (seconds * 1e9);
+            if (hasThreads) {
+                appendFromThreads(writer, record, window, start + nanos).forEach(latencies);
+            } else {
+                append(writer, record, window, nanos, latencies);
+            }
             appendSeconds = secondsSince(start);
         }
         long[] sorted = latencies.build().toArray();
@@ -88,6 +101,21 @@ public final class Bench {
                 return;
             }
         }
+    }
+
+    /** Runs threads that each append one record at a time, and returns the latencies of all. */
+    private static LongStream appendFromThreads(LogWriter writer, byte[] record, int threads, long end) {
+        Supplier<LongStream> handleRequests = () -> {
+            LongStream.Builder latencies = LongStream.builder();
+            for (long sent = System.nanoTime(); sent - end < 0; sent = System.nanoTime()) {
+                writer.append(record).await();
+                latencies.add(System.nanoTime() - sent);
+            }
+            return latencies.build();
+        };
+        Executor newThread = handler -> new Thread(handler).start();
+        var handlers = Stream.generate(() -> CompletableFuture.supplyAsync(handleRequests, newThread)).limit(threads);
+        return handlers.toList().stream().flatMapToLong(CompletableFuture::join);
     }
 
     private static double secondsSince(long start) {

@@ -45,9 +45,9 @@ class PackageTest(TestCase):
             self.assertRaisesRegex(FileNotFoundError, "INKFAST_COMMAND", Cluster)
 
     def test_bench(self):
-        self.assertRegex(
-            self.python("examples/bench.py", 100, 10, 0.1), r"^entries/s \d+\np50_ms [\d.]+\nread/s \d+\n$"
-        )
+        for callers in [], ["threads"], ["tasks"]:
+            output = self.python("examples/bench.py", 100, 10, 0.1, *callers)
+            self.assertRegex(output, r"^entries/s \d+\np50_ms [\d.]+\nread/s \d+\n$")
 
     def test_examples_in_the_manual(self):
         examples = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)

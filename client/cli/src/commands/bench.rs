@@ -33,6 +33,7 @@ mod read;
 mod replay;
 mod schedule;
 mod tail;
+mod tasks;
 mod trace;
 
 /// Longer latencies are recorded as this one.
@@ -63,6 +64,9 @@ pub(crate) enum EntriesCommand {
         /// Appends to this many new logs instead of bare ledgers, and deletes them at the end
         #[arg(long, value_name = "N", conflicts_with = "ledgers")]
         logs: Option<usize>,
+        /// Appends from this many tasks, each of which awaits its own entry, like the request handlers of a database
+        #[arg(long, value_name = "N", conflicts_with = "window")]
+        tasks: Option<usize>,
         /// Also prints the latency of each stage. Tracing slows appends down: use it with `--window
         /// 1`
         #[arg(long)]
@@ -129,6 +133,10 @@ impl EntriesCommand {
         if let Self::Append { logs: Some(logs), .. } = self {
             check_range("logs", logs, 1..=LEDGERS_MAX)?;
         }
+        if let Self::Append { tasks: Some(tasks), logs, .. } = self {
+            // Each task appends to one log, and none may stay idle.
+            check_range("tasks", tasks, logs.unwrap_or(load.ledgers)..=WINDOW_MAX)?;
+        }
         let baseline = match &self {
             Self::Append { .. } | Self::Read(_) if !load.no_baseline => {
                 Some(Baseline::measure_briefly(load.dir.as_deref(), load.entry_bytes).await?)
@@ -182,8 +190,8 @@ impl EntriesCommand {
             return Box::pin(read.replay.measure(read, client, logs)).await;
         }
         let load = self.load();
-        if let Self::Append { logs: Some(logs), .. } = self {
-            return append::measure_logs(load, client, *logs).await;
+        if let Self::Append { logs: Some(logs), tasks, .. } = self {
+            return append::measure_logs(load, *tasks, client, *logs).await;
         }
         let options = load.replication.options()?;
         let create = |_| client.create_ledger(options.clone());
@@ -191,7 +199,7 @@ impl EntriesCommand {
         let writers: Vec<_> = created.try_collect().await?;
         let ledgers: Vec<_> = writers.iter().map(LedgerWriter::id).collect();
         let measurement = match self {
-            Self::Append { load, .. } => append::measure(load, writers).await,
+            Self::Append { load, tasks, .. } => append::measure(load, *tasks, writers).await,
             Self::Read(read) => read.measure_new(client, writers).await,
             Self::Tail(load) => tail::measure(load, client, writers).await,
         };
@@ -272,6 +280,12 @@ impl Latencies {
 
     fn record(&mut self, latency: Duration) {
         self.0.saturating_record(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX));
+    }
+
+    fn merged(all: impl IntoIterator<Item = Self>) -> Self {
+        let mut merged = Self::new();
+        all.into_iter().for_each(|part| merged.merge(&part));
+        merged
     }
 
     fn merge(&mut self, other: &Self) {

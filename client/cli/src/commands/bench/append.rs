@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
@@ -9,9 +10,11 @@ use bytes::Bytes;
 use futures::future::{FutureExt, TryFutureExt};
 use futures::stream::{FuturesUnordered, StreamExt, TryStreamExt, iter};
 use inkfast::{Append, Client, EntryAppend, Error, LedgerWriter, Log, LogWriter};
+use parking_lot::Mutex;
 use uuid::Uuid;
 
 use super::schedule::Schedule;
+use super::tasks::{cores, run_all, share};
 use super::{CONCURRENT_LEDGERS_MAX, Latencies, LoadArgs, Measurement};
 use crate::error::CommandError;
 
@@ -24,7 +27,7 @@ pub(super) trait Writer: Send + Sync + 'static {
     type Position: Send;
 
     fn append(&self, payload: Bytes) -> impl Future<Output = Result<Self::Append, Error>> + Send;
-    fn close(self) -> impl Future<Output = Result<(), Error>> + Send;
+    fn close(&self) -> impl Future<Output = Result<(), Error>> + Send;
 }
 
 impl Writer for LedgerWriter {
@@ -35,8 +38,8 @@ impl Writer for LedgerWriter {
         self.append(payload)
     }
 
-    async fn close(self) -> Result<(), Error> {
-        Self::close(&self).await.map(drop)
+    async fn close(&self) -> Result<(), Error> {
+        Self::close(self).await.map(drop)
     }
 }
 
@@ -48,14 +51,15 @@ impl Writer for LogWriter {
         self.append(payload)
     }
 
-    async fn close(self) -> Result<(), Error> {
-        Self::close(&self).await.map(drop)
+    async fn close(&self) -> Result<(), Error> {
+        Self::close(self).await.map(drop)
     }
 }
 
 /// Measures with new logs, which are deleted at the end.
 pub(super) async fn measure_logs(
     load: &LoadArgs,
+    tasks: Option<usize>,
     client: &Client,
     count: usize,
 ) -> Result<Measurement, CommandError> {
@@ -64,7 +68,7 @@ pub(super) async fn measure_logs(
     let logs: Vec<_> = (0..count).map(log).collect();
     let writers = iter(&logs).map(Log::take_over).buffer_unordered(CONCURRENT_LEDGERS_MAX);
     let measured = match writers.try_collect().await {
-        Ok(writers) => measure(load, writers).await,
+        Ok(writers) => measure(load, tasks, writers).await,
         Err(error) => Err(error.into()),
     };
     let deleting = iter(&logs).map(Log::delete).buffer_unordered(CONCURRENT_LEDGERS_MAX);
@@ -72,23 +76,13 @@ pub(super) async fn measure_logs(
     measured.and_then(|measured| Ok(deleted.map(|()| measured)?))
 }
 
-/// Appends with the writers in turn, and closes them.
-pub(super) async fn measure(
+/// Appends with the writers, and closes them. Without `tasks`, each core has a part of the writers and of the window.
+pub(super) async fn measure<W: Writer>(
     load: &LoadArgs,
-    writers: Vec<impl Writer>,
-) -> Result<Measurement, CommandError> {
-    // In a task, as most applications append. The main thread is no worker of the runtime, and to
-    // wake it costs as much as an append.
-    let measuring = tokio::spawn(append_in_turn(load.clone(), writers));
-    measuring
-        .await
-        .map_err(|error| CommandError::Failed(format!("the benchmark failed: {error}")))?
-}
-
-async fn append_in_turn<W: Writer>(
-    load: LoadArgs,
+    tasks: Option<usize>,
     writers: Vec<W>,
 ) -> Result<Measurement, CommandError> {
+    let writers = Vec::from_iter(writers.into_iter().map(Arc::new));
     let payload = Bytes::from(vec![b'x'; load.entry_bytes]);
     // One append each opens the connections and streams before the measurement.
     let warm_up = |index: usize| writers[index].append(payload.clone()).try_flatten();
@@ -97,9 +91,63 @@ async fn append_in_turn<W: Writer>(
         .buffer_unordered(CONCURRENT_LEDGERS_MAX)
         .try_for_each(async |_| Ok(()))
         .await?;
-    let mut latencies = Latencies::new();
     let start = Instant::now();
-    let schedule = Schedule::start(load.duration(), load.rate);
+    let schedule = Arc::new(Schedule::start(load.duration(), load.rate));
+    let parts = cores().min(writers.len()).min(load.window);
+    let in_turn = |part| {
+        let writers = writers.iter().skip(part).step_by(parts).cloned().collect();
+        let window = share(load.window, parts, part);
+        // Without a rate, all of a burst count from its start: a clock costs a tenth of an append.
+        let burst = if load.rate.is_some() { 1 } else { BURST };
+        append_in_turn(writers, payload.clone(), Arc::clone(&schedule), window, burst)
+    };
+    let latencies = match tasks {
+        Some(tasks) => append_from_tasks(&writers, &payload, &schedule, tasks).await?,
+        None => Latencies::merged(run_all((0..parts).map(in_turn)).await?),
+    };
+    let elapsed = start.elapsed();
+    iter(0..writers.len())
+        .map(|index| writers[index].close())
+        .buffer_unordered(CONCURRENT_LEDGERS_MAX)
+        .try_for_each(async |()| Ok(()))
+        .await?;
+    Ok(Measurement::of_entries(latencies, elapsed, load.entry_bytes))
+}
+
+/// Runs tasks that each append one entry at a time, to one of the writers.
+async fn append_from_tasks<W: Writer>(
+    writers: &[Arc<W>],
+    payload: &Bytes,
+    schedule: &Arc<Schedule>,
+    tasks: usize,
+) -> Result<Latencies, CommandError> {
+    // A histogram for each task would not fit into the processor's cache.
+    let latencies = Arc::new(Mutex::new(Latencies::new()));
+    let handlers = writers.iter().cycle().take(tasks).map(|writer| {
+        let (writer, payload) = (Arc::clone(writer), payload.clone());
+        let (schedule, latencies) = (Arc::clone(schedule), Arc::clone(&latencies));
+        async move {
+            while let Some(since) = schedule.next().await {
+                writer.append(payload.clone()).await?.await?;
+                let latency = since.elapsed();
+                latencies.lock().record(latency);
+            }
+            Ok(())
+        }
+    });
+    run_all(handlers).await?;
+    Ok(std::mem::replace(&mut latencies.lock(), Latencies::new()))
+}
+
+/// Keeps a window of appends in flight, with the writers in turn.
+async fn append_in_turn<W: Writer>(
+    writers: Vec<Arc<W>>,
+    payload: Bytes,
+    schedule: Arc<Schedule>,
+    window: usize,
+    burst: usize,
+) -> Result<Latencies, Error> {
+    let mut latencies = Latencies::new();
     let mut pending = PendingAppends::<W>::new(writers.len());
     let mut ledgers = (0..writers.len()).cycle();
     let mut over = false;
@@ -107,10 +155,9 @@ async fn append_in_turn<W: Writer>(
         tokio::select! {
             biased;
             confirmed = pending.confirmed(&mut latencies), if pending.count > 0 => confirmed?,
-            since = schedule.next(), if !over && pending.count < load.window => {
+            since = schedule.next(), if !over && pending.count < window => {
                 over = since.is_none();
-                // Without a rate, all of a burst count from its start: a clock costs a tenth of an append.
-                let burst = if load.rate.is_some() { 1 } else { BURST.min(load.window - pending.count) };
+                let burst = burst.min(window - pending.count);
                 for (since, ledger) in since.into_iter().cycle().zip(&mut ledgers).take(burst) {
                     let append = writers[ledger].append(payload.clone()).await?;
                     pending.push(PendingAppend { ledger, append, since });
@@ -118,13 +165,7 @@ async fn append_in_turn<W: Writer>(
             }
         }
     }
-    let elapsed = start.elapsed();
-    iter(writers)
-        .map(W::close)
-        .buffer_unordered(CONCURRENT_LEDGERS_MAX)
-        .try_for_each(async |_| Ok(()))
-        .await?;
-    Ok(Measurement::of_entries(latencies, elapsed, load.entry_bytes))
+    Ok(latencies)
 }
 
 /// The unconfirmed appends. A ledger confirms in order, so only its first append is polled.

@@ -43,7 +43,9 @@ impl Schedule {
     /// `None` when the measurement is over.
     pub(super) async fn next(&self) -> Option<Instant> {
         let due = self.next_in_time().await;
-        let is_first = self.owes_operation.swap(false, Ordering::Relaxed);
+        // The load keeps the cores from competing for the flag.
+        let owes = &self.owes_operation;
+        let is_first = owes.load(Ordering::Relaxed) && owes.swap(false, Ordering::Relaxed);
         due.or_else(|| is_first.then(Instant::now))
     }
 

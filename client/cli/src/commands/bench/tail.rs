@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures::future::try_join_all;
+use futures::future::{TryFutureExt, try_join, try_join_all};
 use futures::{Stream, TryStreamExt};
 use inkfast::{Client, Entry, EntryAppend, EntryId, Error, LedgerWriter};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::schedule::Schedule;
+use super::tasks::{cores, run_all, share};
 use super::{Latencies, LoadArgs, Measurement};
 use crate::error::CommandError;
 
@@ -35,24 +36,32 @@ pub(super) async fn measure(
     }
     // The first entries open the connections and streams before the measurement.
     try_join_all(ledgers.iter_mut().map(|(_, tail)| tail.try_next())).await?;
-    let window = &Arc::new(Semaphore::new(load.window));
+    let window = Arc::new(Semaphore::new(load.window));
     let start = Instant::now();
-    let schedule = &Schedule::start(load.duration(), Some(load.rate.unwrap_or(RATE_DEFAULT)));
-    let ledgers = ledgers.into_iter().map(|(writer, tail)| {
-        let (appended, appends) = mpsc::channel(load.window);
-        let (confirmed, confirmations) = mpsc::channel(UNDELIVERED_MAX);
-        let writing = async move {
-            let appending = append(&writer, payload, window, schedule, appended);
-            tokio::try_join!(appending, await_confirmations(appends, confirmed))?;
-            writer.close().await
-        };
-        async { tokio::try_join!(writing, follow(tail, confirmations)) }
-    });
-    let mut latencies = Latencies::new();
-    for (_, of_ledger) in try_join_all(ledgers).await? {
-        latencies.merge(&of_ledger);
-    }
-    Ok(Measurement::of_entries(latencies, start.elapsed(), load.entry_bytes))
+    let schedule =
+        Arc::new(Schedule::start(load.duration(), Some(load.rate.unwrap_or(RATE_DEFAULT))));
+    let (total, parts) = (ledgers.len(), cores().min(ledgers.len()));
+    let mut ledgers = ledgers.into_iter();
+    let drive = |part| {
+        let (mut writers, mut followers) = (Vec::new(), Vec::new());
+        for (writer, tail) in ledgers.by_ref().take(share(total, parts, part)) {
+            let (writer, (appended, appends)) = (Arc::new(writer), mpsc::channel(load.window));
+            let (confirmed, confirmations) = mpsc::channel(UNDELIVERED_MAX);
+            writers.push((Arc::clone(&writer), appended));
+            let closing = async move {
+                await_confirmations(appends, confirmed).await?;
+                writer.close().await
+            };
+            followers.push(try_join(closing, follow(tail, confirmations)).map_ok(|(_, it)| it));
+        }
+        let appending =
+            append_in_turn(writers, payload.clone(), Arc::clone(&window), Arc::clone(&schedule));
+        try_join(appending, try_join_all(followers)).map_ok(|((), latencies)| latencies)
+    };
+    let latencies = run_all((0..parts).map(drive)).await?;
+    let elapsed = start.elapsed();
+    let latencies = Latencies::merged(latencies.into_iter().flatten());
+    Ok(Measurement::of_entries(latencies, elapsed, load.entry_bytes))
 }
 
 /// An unconfirmed append. It occupies a permit of the window until it is dropped.
@@ -61,23 +70,23 @@ struct WindowedAppend {
     _permit: OwnedSemaphorePermit,
 }
 
-/// Appends on schedule, as far as the window allows, until the measurement is over.
-async fn append(
-    writer: &LedgerWriter,
-    payload: &Bytes,
-    window: &Arc<Semaphore>,
-    schedule: &Schedule,
-    appended: mpsc::Sender<WindowedAppend>,
+/// Appends with the writers in turn, on schedule and as far as the window allows, until the measurement is over.
+async fn append_in_turn(
+    writers: Vec<(Arc<LedgerWriter>, mpsc::Sender<WindowedAppend>)>,
+    payload: Bytes,
+    window: Arc<Semaphore>,
+    schedule: Arc<Schedule>,
 ) -> Result<(), Error> {
-    loop {
-        let Ok(permit) = Arc::clone(window).acquire_owned().await else { return Ok(()) };
+    for (writer, appended) in writers.iter().cycle() {
+        let Ok(permit) = Arc::clone(&window).acquire_owned().await else { break };
         if schedule.next().await.is_none() {
-            return Ok(());
+            break;
         }
         let append = writer.append(payload.clone()).await?;
         // Never waits: the channel has the capacity of the window.
         let _ = appended.send(WindowedAppend { append, _permit: permit }).await;
     }
+    Ok(())
 }
 
 /// Sends the time at which each append was confirmed.

@@ -1,0 +1,33 @@
+//! Spreads a load over tasks, so that it can use all cores.
+
+use std::num::NonZeroUsize;
+use std::thread::available_parallelism;
+
+use inkfast::Error;
+use tokio::task::JoinSet;
+
+use crate::error::CommandError;
+
+/// Returns the number of tasks that drive a load.
+pub(super) fn cores() -> usize {
+    available_parallelism().map_or(1, NonZeroUsize::get)
+}
+
+/// Returns the size of one of some parts of a total. The sizes differ by at most one.
+pub(super) const fn share(total: usize, parts: usize, part: usize) -> usize {
+    (total + part) / parts
+}
+
+/// Runs each load in a task of its own, and returns their results. The first error ends all.
+///
+/// Applications work in tasks too. The main thread is no worker of the runtime, and waking it costs as much as an append.
+pub(super) async fn run_all<T: Send + 'static>(
+    loads: impl IntoIterator<Item = impl Future<Output = Result<T, Error>> + Send + 'static>,
+) -> Result<Vec<T>, CommandError> {
+    let (mut tasks, mut results) = (JoinSet::from_iter(loads), Vec::new());
+    while let Some(ended) = tasks.join_next().await {
+        let failed = |error| CommandError::Failed(format!("the benchmark failed: {error}"));
+        results.push(ended.map_err(failed)??);
+    }
+    Ok(results)
+}
