@@ -1,4 +1,4 @@
-/* Adds a millisecond to each positioned read, as a cloud volume does. `scripts/figures` preloads it. */
+/* Adds a millisecond to each positioned read, as a cloud volume does. `scripts/bench/figures` preloads it. */
 #define _GNU_SOURCE
 #include <sys/syscall.h>
 #include <unistd.h>

@@ -7,8 +7,11 @@
 //   delay=US     one-way delay in microseconds
 //   loss=PPM     lost packets in a million
 //   late=PPM     reordered packets in a million, which take 2 ms and one delay longer
-//   rate=KBIT    rate in kbit/s, with a queue of 64 KiB that drops packets when it is full
+//   jitter=US    up to this much more delay, which changes every 50 ms
+//   rate=KBIT    rate in kbit/s, with a queue that drops packets when it is full
+//   queue=KIB    the length of that queue, by default 64
 //   cut=1        an outage: all packets are lost
+// TCP is neither lost at random nor reordered, but shares the rate and the queue.
 // On SIGHUP it prints the number of UDP packets since the last SIGHUP, and of those dropped by a full
 // queue.
 #define _GNU_SOURCE
@@ -37,10 +40,12 @@
 #define VIRTIO_NET_HDR_GSO_UDP_L4 5
 #endif
 
-enum { HOSTS_MAX = 16, FRAME_MAX = 70000, UDP_HEADER = 8, QUEUE_BYTES = 64 << 10 };
+enum { HOSTS_MAX = 16, FRAME_MAX = 70000, UDP_HEADER = 8, QUEUE_KIB = 64, JITTER_PERIOD_NS = 50000000 };
 
 typedef struct {
-    int64_t delay, loss, late, rate, cut;
+    int64_t delay, loss, late, jitter, rate, queue, cut;
+    int64_t jitter_ns, jitter_until; // The present jitter, and when it changes.
+    int64_t last_due; // Later packets do not arrive earlier, unless they are meant to be reordered.
     int64_t free_at; // The time at which the queue will be empty.
 } Link;
 
@@ -112,6 +117,25 @@ static int resize(unsigned char *frame, int payload, int segment) {
     return sizeof *virtio + ip_header + UDP_HEADER + payload;
 }
 
+// Returns when a packet that is sent now would arrive, without a queue.
+static int64_t arrival(Link *link, int64_t now) {
+    if (now >= link->jitter_until) {
+        link->jitter_ns = random() % (link->jitter + 1) * 1000;
+        link->jitter_until = now + JITTER_PERIOD_NS;
+    }
+    int64_t due = now + link->delay * 1000 + link->jitter_ns;
+    return link->last_due = due > link->last_due ? due : link->last_due;
+}
+
+// Returns how long a packet takes to pass the queue, or -1 if the queue is full.
+static int64_t enqueue(Link *link, int64_t now, int bytes) {
+    if (!link->rate) return 0;
+    if (link->free_at < now) link->free_at = now;
+    if ((link->free_at - now) * link->rate / 8000000 > (link->queue ? link->queue : QUEUE_KIB) << 10) return -1;
+    link->free_at += bytes * 8000000ll / link->rate;
+    return link->free_at - now;
+}
+
 static void forward(int from, unsigned char *frame, int length) {
     struct virtio_net_hdr *virtio = (void *)frame;
     unsigned char *ip = frame + sizeof *virtio;
@@ -119,8 +143,12 @@ static void forward(int from, unsigned char *frame, int length) {
     if (ip[0] >> 4 != 4 || ip[16] != 10 || ip[17] != 9 || to < 0 || to >= hosts) return;
     Link *link = &links[from][to];
     if (link->cut) return;
-    int64_t now = now_ns(), due = now + link->delay * 1000;
-    if (ip[9] != IPPROTO_UDP) return deliver_at(due, to, frame, length);
+    int64_t now = now_ns(), due = arrival(link, now);
+    if (ip[9] != IPPROTO_UDP) {
+        int64_t queued = enqueue(link, now, length);
+        if (queued >= 0) deliver_at(due + queued, to, frame, length);
+        return;
+    }
 
     int head = sizeof *virtio + (ip[0] & 15) * 4 + UDP_HEADER, payload = length - head;
     int segment = virtio->gso_type == VIRTIO_NET_HDR_GSO_UDP_L4 ? virtio->gso_size : payload;
@@ -136,17 +164,12 @@ static void forward(int from, unsigned char *frame, int length) {
             kept += bytes;
             continue;
         }
-        int64_t alone_at = due + (is_late ? 2000000 + link->delay * 1000 : 0);
-        if (link->rate) {
-            if (link->free_at < now) link->free_at = now;
-            if ((link->free_at - now) * link->rate / 8000000 > QUEUE_BYTES) {
-                dropped++;
-                continue;
-            }
-            int64_t takes = (head + bytes) * 8000000ll / link->rate;
-            link->free_at += takes;
-            alone_at += link->free_at - now;
+        int64_t queued = enqueue(link, now, head + bytes);
+        if (queued < 0) {
+            dropped++;
+            continue;
         }
+        int64_t alone_at = due + queued + (is_late ? 2000000 + link->delay * 1000 : 0);
         static unsigned char alone[FRAME_MAX];
         memcpy(alone, frame, head);
         memcpy(alone + head, frame + head + at, bytes);
@@ -160,6 +183,8 @@ static void set(Link *link, const char *key, int64_t value) {
     else if (!strcmp(key, "loss")) link->loss = value;
     else if (!strcmp(key, "late")) link->late = value;
     else if (!strcmp(key, "rate")) link->rate = value;
+    else if (!strcmp(key, "jitter")) link->jitter = value;
+    else if (!strcmp(key, "queue")) link->queue = value;
     else if (!strcmp(key, "cut")) link->cut = value;
     else fprintf(stderr, "unknown key %s\n", key), exit(1);
 }
@@ -187,8 +212,8 @@ static int open_device(const char *namespace) {
     if (entered < 0 || setns(entered, CLONE_NEWNET)) perror(path), exit(1);
     int device = open("/dev/net/tun", O_RDWR | O_NONBLOCK);
     struct ifreq request = {.ifr_name = "wan", .ifr_flags = IFF_TUN | IFF_NO_PI | IFF_VNET_HDR};
-    // The kernel hands over large bursts unsegmented, as to a network card.
-    int offloads = TUN_F_CSUM | TUN_F_TSO4 | TUN_F_TSO6 | TUN_F_USO4 | TUN_F_USO6;
+    // The kernel hands over large bursts of UDP unsegmented, as to a network card. It segments TCP itself.
+    int offloads = TUN_F_CSUM | TUN_F_USO4 | TUN_F_USO6;
     if (device < 0 || ioctl(device, TUNSETIFF, &request) || ioctl(device, TUNSETOFFLOAD, offloads))
         perror("/dev/net/tun"), exit(1);
     close(entered);

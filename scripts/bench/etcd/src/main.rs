@@ -1,5 +1,5 @@
 //! Measures etcd with the load of `inkfast bench metastore`, in the same output format, and prints
-//! the figures of both in one table. Used by `scripts/compare-etcd`.
+//! the figures of both in one table. Used by `scripts/bench/compare-etcd`.
 
 use std::net::TcpListener;
 use std::path::PathBuf;

@@ -1,0 +1,96 @@
+"""Apache BookKeeper: ZooKeeper and three bookies, with a synced journal and without TLS. A log is a ledger."""
+
+import os
+import time
+
+from loads import Appends, System
+from processes import Process, Processes, build_client, free_ports
+
+JVM_OPTIONS = [
+    *(f"--add-opens=java.base/{name}=ALL-UNNAMED" for name in ["java.io", "java.util.zip", "java.nio"]),
+    "--add-opens=java.base/jdk.internal.misc=ALL-UNNAMED",
+    "-Dio.netty.tryReflectionSetAccessible=true",
+    "-Dio.netty.leakDetectionLevel=disabled",
+    "-Djava.net.preferIPv4Stack=true",
+    *["-Xms1g", "-Xmx1g", "-XX:MaxDirectMemorySize=2g"],
+    *["-XX:+UseG1GC", "-XX:MaxGCPauseMillis=10", "-XX:+ParallelRefProcEnabled", "-XX:+DisableExplicitGC"],
+]
+# The journal, the threads and the storage are tuned for production, mostly as in Apache Pulsar. The journal waits up
+# to 1 ms for a group of entries, which also delays a single one.
+BOOKIE_SETTINGS = {
+    "allowLoopback": "true",
+    "listeningInterface": "lo",
+    "advertisedAddress": "127.0.0.1",
+    "allowMultipleDirsUnderSameDiskPartition": "true",
+    "ledgerStorageClass": "org.apache.bookkeeper.bookie.storage.ldb.DbLedgerStorage",
+    "journalSyncData": "true",
+    "journalFormatVersionToWrite": 5,
+    "fileInfoFormatVersionToWrite": 0,
+    "journalAlignmentSize": 4096,
+    "journalMaxGroupWaitMSec": 1,
+    "journalMaxSizeMB": 512,
+    "journalMaxBackups": 0,
+    "numAddWorkerThreads": 0,
+    "numJournalCallbackThreads": 8,
+    "flushEntrylogBytes": 32 << 20,
+    "flushInterval": 10_000,
+    "diskUsageThreshold": 0.99,
+    "diskUsageWarnThreshold": 0.98,
+    "enableStatistics": "false",
+}
+
+
+class BookKeeper(System):
+    name = "BookKeeper"
+
+    def __init__(self, client: Process) -> None:
+        self.client = client
+
+    def append(self, load: Appends, seconds: int) -> tuple[float, float]:
+        rate, p99_us = self.client.ask(load.record_bytes, load.window, load.logs, seconds)
+        return rate, p99_us
+
+    def settle(self) -> None:
+        # Within the flush interval, the bookies write their caches to their entry logs.
+        time.sleep(12)
+        os.sync()
+
+
+def build() -> str:
+    return build_client("bookkeeper")
+
+
+def start(processes: Processes) -> list[System]:
+    java = ["java", *JVM_OPTIONS, "-cp", build()]
+    port, *bookie_ports = free_ports(4)
+    zookeeper = {
+        "dataDir": processes.home / "zookeeper",
+        "clientPort": port,
+        "clientPortAddress": "127.0.0.1",
+        "admin.enableServer": "false",
+        "tickTime": 2000,
+    }
+    file = processes.write_properties("zoo.cfg", zookeeper)
+    processes.start("zookeeper", *java, "org.apache.zookeeper.server.ZooKeeperServerMain", file).wait_for_port(port)
+    metadata = f"zk+hierarchical://127.0.0.1:{port}/ledgers"
+    bookies = []
+    for number, bookie_port in enumerate(bookie_ports):
+        settings = {
+            "metadataServiceUri": metadata,
+            "bookiePort": bookie_port,
+            "journalDirectories": processes.home / f"journal-{number}",
+            "ledgerDirectories": processes.home / f"ledgers-{number}",
+        }
+        file = processes.write_properties(f"bookie-{number}.conf", {**BOOKIE_SETTINGS, **settings})
+        if number == 0:
+            shell = "org.apache.bookkeeper.bookie.BookieShell"
+            processes.start("init", *java, shell, "-conf", file, "initnewcluster").wait_for_success()
+        bookies.append(processes.start(f"bookie-{number}", *java, "org.apache.bookkeeper.server.Main", "--conf", file))
+    for bookie, bookie_port in zip(bookies, bookie_ports, strict=True):
+        bookie.wait_for_port(bookie_port)
+    system = BookKeeper(processes.start("bookkeeper-client", *java, "BookKeeperLoad", metadata, has_pipes=True))
+    # After this minute, the rate no longer grows.
+    for record_bytes, window in [(1024, 1000), (128, 1000), (128, 8)] * 4:
+        system.append(Appends("", record_bytes, window), 4)
+    system.settle()
+    return [system]

@@ -1,0 +1,111 @@
+#!/usr/bin/env -S python3 -B
+"""Compares Inkfast with Apache Kafka and Apache BookKeeper on this machine, and prints the performance page's tables.
+
+All servers are processes on loopback, with three replicas. One peer at a time is started and warmed up, and then
+alternates with Inkfast. A ratio divides the medians of those rounds. The whole run takes about 25 minutes, and needs a
+quiet machine with 8 GiB of memory, 20 GB of disk space, Java 17, Maven and OpenSSL. The peers come from Maven Central.
+
+INKFAST is the path of the command; without it, the command is built with the packages' profile.
+"""
+
+import argparse
+import json
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable
+from dataclasses import asdict
+from pathlib import Path
+
+import bookkeeper_cluster
+import kafka_cluster
+import report
+from inkfast_cluster import InkfastCluster
+from loads import APPENDS, INKFAST, READS, Sample, System
+from processes import TARGET, Processes, note
+
+# Each of these starts a cluster, and returns the configurations that it can measure.
+PEERS: dict[str, Callable[[Processes], list[System]]] = {
+    "kafka": lambda processes: kafka_cluster.start(processes, has_tls=False),
+    "kafka-tls": lambda processes: kafka_cluster.start(processes, has_tls=True),
+    "bookkeeper": bookkeeper_cluster.start,
+}
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--peers", nargs="+", choices=PEERS, default=list(PEERS), help="default: all")
+    parser.add_argument("--rounds", type=int, default=3, help="default: 3")
+    parser.add_argument("--seconds", type=int, default=3, help="the duration of each load of appends; default: 3")
+    parser.add_argument("--chart", type=Path, default=TARGET / "comparison.svg", help="where to write the chart")
+    parser.add_argument("--results", type=Path, help="only reports the results that an earlier run has saved")
+    parser.add_argument("--build", action="store_true", help="only downloads the peers, and compiles their clients")
+    arguments = parser.parse_args()
+    if arguments.rounds < 1 or arguments.seconds < 1:
+        parser.error("--rounds and --seconds must be at least 1")
+    return arguments
+
+
+def find_inkfast() -> Path:
+    if path := os.environ.get("INKFAST"):
+        return Path(path).resolve(strict=True)
+    subprocess.run(["cargo", "build", "--profile", "dist", "--locked", "-p", "inkfast-cli"], cwd=TARGET, check=True)
+    return TARGET.parent / "dist/inkfast"
+
+
+def measure(peer: str, inkfast: Path, rounds: int, seconds: int, save: Callable[[Sample], None]) -> None:
+    """Measures a peer and Inkfast in turn. Each is idle while the other one is measured."""
+    with tempfile.TemporaryDirectory(dir=TARGET) as home, Processes(Path(home)) as processes:
+        note(f"starting {peer}, and warming it up")
+        systems: list[System] = [*PEERS[peer](processes), InkfastCluster(processes, inkfast)]
+        for number in range(rounds):
+            for system in systems[:: -1 if number % 2 else 1]:
+                for load in APPENDS:
+                    if measured := system.append(load, seconds):
+                        save(Sample(peer, system.name, load.title, *measured))
+                system.settle()
+        readers = [system for system in systems if system.can_read]
+        for read in READS if len(readers) > 1 else []:
+            for system in readers:
+                system.fill(read)
+            os.sync()
+            for _ in range(rounds):
+                for system in readers:
+                    save(Sample(peer, system.name, read.title, read.records / system.read(read), None))
+
+
+def main() -> None:
+    arguments = parse_arguments()
+    TARGET.mkdir(parents=True, exist_ok=True)
+    if arguments.build:
+        kafka_cluster.build()
+        bookkeeper_cluster.build()
+        return
+    results = arguments.results or TARGET / f"results-{os.getpid()}.json"
+    if not arguments.results:
+        inkfast = find_inkfast()
+        with results.open("w") as file:
+
+            def save(sample: Sample) -> None:
+                note(f"{sample.system:26} {sample.load:36} {sample.rate:12,.0f}/s")
+                print(json.dumps(asdict(sample)), file=file, flush=True)
+
+            for peer in arguments.peers:
+                measure(peer, inkfast, arguments.rounds, arguments.seconds, save)
+    samples = [Sample(**json.loads(line)) for line in results.read_text().splitlines()]
+    if not any(sample.system == INKFAST for sample in samples):
+        sys.exit(f"error: {results} has no measurement of Inkfast")
+    print(report.tables(samples))
+    arguments.chart.write_text(report.chart(samples))
+    note(f"the results are in {results}, and the chart is in {arguments.chart}")
+
+
+if __name__ == "__main__":
+    # The exception ends the servers, and removes their data.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    try:
+        main()
+    except (OSError, RuntimeError, subprocess.SubprocessError) as error:
+        sys.exit(f"error: {error}")
