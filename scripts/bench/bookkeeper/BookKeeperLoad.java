@@ -47,6 +47,9 @@ public final class BookKeeperLoad {
             error.printStackTrace();
             System.exit(1);
         });
+        // BookKeeper logs to standard output, which carries the responses.
+        var responses = System.out;
+        System.setOut(System.err);
         var configuration = new ClientConfiguration();
         configuration.setMetadataServiceUri(arguments[0]);
         configuration.setUseV2WireProtocol(true).setThrottleValue(0).setAddEntryTimeout(30);
@@ -66,7 +69,7 @@ public final class BookKeeperLoad {
                 ledger.close();
                 client.deleteLedger(ledger.getId());
             }
-            System.out.println(result);
+            responses.println(result);
         }
         System.exit(0);
     }
