@@ -43,7 +43,7 @@ impl Schedule {
     /// `None` when the measurement is over.
     pub(super) async fn next(&self) -> Option<Instant> {
         let due = self.next_in_time().await;
-        // The load keeps the cores from competing for the flag.
+        // Reading the flag first keeps the cores from competing for it.
         let owes = &self.owes_operation;
         let is_first = owes.load(Ordering::Relaxed) && owes.swap(false, Ordering::Relaxed);
         due.or_else(|| is_first.then(Instant::now))
