@@ -20,9 +20,15 @@ struct SegmentDelta {
 }
 
 impl LiveBytesDelta {
-    /// Adds an entry that the index locates from now on.
-    pub(super) fn add(&mut self, entry: EntryId, location: EntryLocation) {
-        self.of(location.record.segment).live_bytes += i64::from(location.live_bytes(entry));
+    /// Adds distinct entries of one record, which the index locates from now on.
+    pub(super) fn add(&mut self, entries: &[(EntryId, EntryLocation)]) {
+        let Some((_, location)) = entries.first() else { return };
+        let bytes = if entries.len() == usize::from(location.entries) {
+            location.record.stored_bytes()
+        } else {
+            entries.iter().map(|(entry, _)| location.live_bytes(*entry)).sum()
+        };
+        self.of(location.record.segment).live_bytes += i64::from(bytes);
     }
 
     /// Subtracts an entry that was moved or deleted.

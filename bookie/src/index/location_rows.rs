@@ -23,6 +23,8 @@ pub(super) const ROW_ENTRIES_MAX: usize = 256;
 /// The last row of a ledger takes new entries until it has this many. A ledger that grows slowly
 /// gets fewer rows that way, and no checkpoint rewrites a long row for a few entries.
 const SHORT_ROW_ENTRIES: usize = 128;
+/// The most entries that are appended in one step, so that their copy stays in the processor's cache.
+const APPENDED_ENTRIES_MAX: usize = 16 * ROW_ENTRIES_MAX;
 
 /// A decoded row.
 pub(super) struct LocationRow {
@@ -64,16 +66,19 @@ pub(super) fn insert(
     mut new: &[(EntryId, EntryLocation)],
     delta: &mut LiveBytesDelta,
 ) -> Result<(), IndexError> {
-    new.iter().for_each(|(entry, location)| delta.add(*entry, *location));
+    new.chunk_by(|one, next| one.1 == next.1).for_each(|entries| delta.add(entries));
     while let Some(&(first, _)) = new.first() {
         // Join the new entries up to the end of the row that `first` falls into. After the last
-        // row, all of them join it or form new rows.
+        // row, they join it or form new rows.
         let (row, count) = match first_ending_from(rows, ledger, first)? {
             Some(row) => {
                 let count = new.partition_point(|(entry, _)| *entry <= row.last());
                 (Some(row), count)
             }
-            None => (last(rows, ledger)?.filter(LocationRow::is_short), new.len()),
+            None => {
+                let count = new.len().min(APPENDED_ENTRIES_MAX);
+                (last(rows, ledger)?.filter(LocationRow::is_short), count)
+            }
         };
         let (joining, rest) = new.split_at(count);
         let mut entries = Vec::new();
@@ -126,7 +131,11 @@ fn merge(
     new: &[(EntryId, EntryLocation)],
     mut replaced: impl FnMut(EntryId, EntryLocation),
 ) {
+    let is_appended = entries.last().map(|it| it.0) < new.first().map(|it| it.0);
     entries.extend_from_slice(new);
+    if is_appended {
+        return;
+    }
     // The sort is stable, so the new location comes second. It is fast on two ascending halves.
     entries.sort_by_key(|(entry, _)| *entry);
     entries.dedup_by(|later, earlier| {

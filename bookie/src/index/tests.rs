@@ -294,6 +294,19 @@ fn a_ledger_that_grows_slowly_has_few_rows() {
 }
 
 #[test]
+fn a_long_checkpoint_joins_a_short_row_and_fills_its_rows() {
+    let index = open(&MemoryDisk::new()).unwrap();
+    let all = locations(0..10_000, 1, 100);
+    for (batch, part) in [(1, &all[..7]), (2, &all[7..])] {
+        let entries = [(ledger(3), part.to_vec())].into();
+        index.commit(&Checkpoint { entries, ..checkpoint(batch) }).unwrap();
+    }
+    assert_eq!(index.locations(ledger(3), None, usize::MAX).unwrap(), all);
+    let rows = row_lengths(&index, 3);
+    assert!(rows.iter().all(|entries| (128..=ROW_ENTRIES_MAX).contains(entries)), "{rows:?}");
+}
+
+#[test]
 fn a_row_that_is_full_is_split() {
     let index = open(&MemoryDisk::new()).unwrap();
     let full = locations((0..ROW_ENTRIES_MAX as u64).map(|id| id * 2), 1, 100);

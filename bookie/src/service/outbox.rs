@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use futures::StreamExt;
 use inkfast_protocol::messages::{RUN_COUNT_BYTES, kind};
 use inkfast_protocol::{LedgerId, Refusal};
-use inkfast_wire::{FRAME_HEADER_BYTES, FrameBatch, FrameSender, expect_burst};
+use inkfast_wire::{FRAME_HEADER_BYTES, FrameBatch, FrameSender};
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::{Duration, sleep};
 
@@ -81,8 +81,6 @@ pub(super) async fn serve<'a, F: Future<Output = Ended>>(
     let sending = async {
         while let Some(mut unsent) = queued.recv().await {
             send(&mut sender, &mut unsent.frames).await?;
-            // One batch of the journal wakes the tails of many ledgers.
-            expect_burst();
         }
         Ok(())
     };

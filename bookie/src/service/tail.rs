@@ -6,7 +6,7 @@ use std::mem;
 use inkfast_catalog::access::Right;
 use inkfast_protocol::messages::{Missing, OpenTail, decode_number, encode_number, kind};
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
-use inkfast_wire::{Frame, FrameBatch, FrameReceiver, Stream};
+use inkfast_wire::{Frame, FrameBatch, FrameReceiver, Stream, expect_burst};
 use prost::Message;
 use tokio::sync::watch;
 use tokio::time::Duration;
@@ -73,6 +73,10 @@ impl BookieService {
             };
             if pushed.is_err() || tail.has_ended() {
                 return Ok(pushed);
+            }
+            // One batch of the journal wakes the tails of many ledgers. This task sends the frames before it yields.
+            if progress.is_some() {
+                expect_burst();
             }
             let continued = tokio::select! {
                 changed = changed(&mut progress) => changed,

@@ -38,7 +38,7 @@ impl Locations {
 
     /// Sets the location of an entry, also if it has one already.
     pub(super) fn insert(&mut self, entry: EntryId, location: EntryLocation) {
-        if self.ascending.last().is_none_or(|(last, _)| *last < entry) {
+        if self.is_after_all(entry) {
             return self.ascending.push((entry, location));
         }
         match index_of(&self.ascending, entry) {
@@ -49,7 +49,13 @@ impl Locations {
 
     /// Sets the location of the entries of a run.
     pub(super) fn insert_run(&mut self, run: &Run, record: RecordLocation) {
-        run.ids().for_each(|entry| self.insert(entry, EntryLocation::of(run, record)));
+        let location = EntryLocation::of(run, record);
+        let entries = run.ids().map(|entry| (entry, location));
+        if self.is_after_all(run.first()) {
+            self.ascending.extend(entries);
+        } else {
+            entries.for_each(|(entry, location)| self.insert(entry, location));
+        }
     }
 
     pub(super) fn prefetch_end(&self) {
@@ -72,6 +78,10 @@ impl Locations {
 
     pub(super) fn len(&self) -> usize {
         self.ascending.len() + self.out_of_order.len()
+    }
+
+    fn is_after_all(&self, entry: EntryId) -> bool {
+        self.ascending.last().is_none_or(|(last, _)| *last < entry)
     }
 }
 

@@ -19,7 +19,7 @@ thread_local! {
     static IS_BURST_EXPECTED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Tells the connection that this task has just written to that other tasks are probably about to write too.
+/// Tells the connection that this task writes to before it yields that other tasks are probably about to write too.
 pub fn expect_burst() {
     IS_BURST_EXPECTED.set(true);
 }
