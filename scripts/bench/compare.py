@@ -51,8 +51,8 @@ def parse_arguments() -> argparse.Namespace:
 def find_inkfast() -> Path:
     if path := os.environ.get("INKFAST"):
         return Path(path).resolve(strict=True)
-    subprocess.run(["cargo", "build", "--profile", "dist", "--locked", "-p", "inkfast-cli"], cwd=TARGET, check=True)
-    return TARGET.parent / "dist/inkfast"
+    subprocess.run(["cargo", "build", "--release", "--locked", "-p", "inkfast-cli"], cwd=TARGET, check=True)
+    return TARGET.parent / "release/inkfast"
 
 
 def measure(peer: str, inkfast: Path, rounds: int, seconds: int, save: Callable[[Sample], None]) -> None:

@@ -65,7 +65,7 @@ impl BookieService {
         };
         loop {
             let now = progress.as_mut().map(|it| *it.borrow_and_update()).unwrap_or_default();
-            let interval = tail.notice_interval;
+            let (interval, sent_before) = (tail.notice_interval, (tail.next, tail.reported));
             let pushed = tokio::select! {
                 biased;
                 pushed = tail.push(&store, now, &outbox) => pushed,
@@ -75,7 +75,7 @@ impl BookieService {
                 return Ok(pushed);
             }
             // One batch of the journal wakes the tails of many ledgers. This task sends the frames before it yields.
-            if progress.is_some() {
+            if progress.is_some() && (tail.next, tail.reported) != sent_before {
                 expect_burst();
             }
             let continued = tokio::select! {
