@@ -40,7 +40,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")
     parser.add_argument("--seconds", type=int, default=3, help="the duration of each load of appends; default: 3")
     parser.add_argument("--chart", type=Path, default=TARGET / "comparison.svg", help="where to write the chart")
-    parser.add_argument("--results", type=Path, help="only reports the results that an earlier run has saved")
+    parser.add_argument("--results", type=Path, help="only reports what an earlier run has saved in target/bench")
     parser.add_argument("--build", action="store_true", help="only downloads the peers, and compiles their clients")
     arguments = parser.parse_args()
     if arguments.rounds < 1 or arguments.seconds < 1:
@@ -76,6 +76,16 @@ def measure(peer: str, inkfast: Path, rounds: int, seconds: int, save: Callable[
                     save(Sample(peer, system.name, read.title, read.records / system.read(read), None))
 
 
+def read_samples(results: Path) -> list[Sample]:
+    samples = []
+    for number, line in enumerate(results.read_text().splitlines(), start=1):
+        try:
+            samples.append(Sample(**json.loads(line)))
+        except (TypeError, ValueError):
+            sys.exit(f"error: line {number} of {results} is not a measurement: if a run was cut off there, delete it")
+    return samples
+
+
 def main() -> None:
     arguments = parse_arguments()
     TARGET.mkdir(parents=True, exist_ok=True)
@@ -94,7 +104,7 @@ def main() -> None:
 
             for peer in arguments.peers:
                 measure(peer, inkfast, arguments.rounds, arguments.seconds, save)
-    samples = [Sample(**json.loads(line)) for line in results.read_text().splitlines()]
+    samples = read_samples(results)
     if not any(sample.system == INKFAST for sample in samples):
         sys.exit(f"error: {results} has no measurement of Inkfast")
     print(report.tables(samples))

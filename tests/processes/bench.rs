@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{Cluster, Outcome, Process};
+use crate::harness::{Cluster, Outcome, Process, Signal, wait_until};
 
 /// A short measurement that leaves the processors to the other tests.
 const LIGHT: [&str; 7] = ["--seconds", "1", "--rate", "500", "--no-baseline", "-o", "json"];
@@ -21,9 +21,23 @@ fn appends_reads_and_tails_are_measured() {
     assert_measured(&json(cluster.cli.run(&[&tasks[..], &["-o", "json"]].concat())));
     let error =
         cluster.cli.run(&["bench", "append", "--tasks", "1", "--logs", "2"]).expect_failure(2);
-    assert!(error.contains("--tasks 1 is out of range: use 2 to"), "{error}");
+    assert!(error.contains("pass --tasks 2 or more"), "{error}");
     let rate = ["bench", "append", "--seconds", "1", "--rate", "200", "--ledgers", "3"];
     assert_measured(&json(cluster.cli.run(&[&rate[..], &["-o", "json"]].concat())));
+}
+
+#[test]
+fn an_interrupted_benchmark_deletes_its_logs_and_ledgers() {
+    let cluster = Cluster::start(3);
+    let ledgers =
+        || json(cluster.cli.run(&["ledger", "list", "-o", "json"])).as_array().unwrap().len();
+    for load in ["append --logs 2 --rate 10", "tail --ledgers 2 --rate 10", "idle --logs 2"] {
+        let line = format!("bench {load} --seconds 600");
+        let bench = cluster.cli.start(&line.split(' ').collect::<Vec<_>>());
+        wait_until("the benchmark has created its ledgers", || ledgers() == 2);
+        bench.signal(Signal::Interrupt);
+        assert_eq!((bench.wait().status, ledgers()), (Some(130), 0), "{load}");
+    }
 }
 
 #[test]

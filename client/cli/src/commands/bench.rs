@@ -20,6 +20,7 @@ use crate::config::{self, User};
 use crate::error::CommandError;
 use crate::output::{Output, Progress};
 use baseline::Baseline;
+use cleanup::{handle_interrupts, interruptible};
 use replay::ReplayCost;
 use trace::{BookieAdds, Trace};
 
@@ -27,6 +28,7 @@ pub(crate) use trace::stage_layer;
 
 mod append;
 mod baseline;
+mod cleanup;
 mod idle;
 mod metastore;
 mod read;
@@ -64,7 +66,8 @@ pub(crate) enum EntriesCommand {
         /// Appends to this many new logs instead of bare ledgers, and deletes them at the end
         #[arg(long, value_name = "N", conflicts_with = "ledgers")]
         logs: Option<usize>,
-        /// Appends from this many tasks, each of which awaits its own entry, like the request handlers of a database
+        /// Appends from this many tasks, each of which awaits its own entry, like the request handlers of a database.
+        /// It replaces --window, and must be at least the number of logs or ledgers
         #[arg(long, value_name = "N", conflicts_with = "window")]
         tasks: Option<usize>,
         /// Also prints the latency of each stage. Tracing slows appends down: use it with `--window
@@ -87,7 +90,8 @@ pub(crate) struct LoadArgs {
     /// The maximum number of operations in flight, across all ledgers
     #[arg(long, value_name = "N", default_value_t = 1000)]
     window: usize,
-    /// Operations per second [default: as many as the window allows; 1000 for `tail`]
+    /// Operations per second. Latency then counts from the time when each is due [default: as many as the window
+    /// allows; 1000 for `tail`]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
     /// The number of new ledgers, which are deleted at the end
@@ -117,11 +121,15 @@ impl BenchCommand {
 
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         let _progress = Progress::spinner("running the benchmark");
+        // The logs of a campaign belong to its standby too.
+        if !matches!(&self, Self::Idle(idle) if idle.campaign.is_some()) {
+            handle_interrupts()?;
+        }
         match self {
             Self::Entries(entries) => entries.run(config).await,
             Self::Idle(idle) => Box::pin(idle.run(config)).await,
             Self::Metastore(metastore) => metastore.run(config).await,
-            Self::Baseline(baseline) => baseline.run().await,
+            Self::Baseline(baseline) => interruptible(baseline.run()).await,
         }
     }
 }
@@ -134,12 +142,17 @@ impl EntriesCommand {
             check_range("logs", logs, 1..=LEDGERS_MAX)?;
         }
         if let Self::Append { tasks: Some(tasks), logs, .. } = self {
-            // Each task appends to one log, and none may stay idle.
-            check_range("tasks", tasks, logs.unwrap_or(load.ledgers)..=WINDOW_MAX)?;
+            check_range("tasks", tasks, 1..=WINDOW_MAX)?;
+            let least = logs.unwrap_or(load.ledgers);
+            if tasks < least {
+                let why = "each log or ledger needs a task";
+                return Err(CommandError::Usage(format!("{why}: pass --tasks {least} or more")));
+            }
         }
         let baseline = match &self {
             Self::Append { .. } | Self::Read(_) if !load.no_baseline => {
-                Some(Baseline::measure_briefly(load.dir.as_deref(), load.entry_bytes).await?)
+                let baseline = Baseline::measure_briefly(load.dir.as_deref(), load.entry_bytes);
+                Some(interruptible(baseline).await?)
             }
             _ => None,
         };
@@ -182,7 +195,7 @@ impl EntriesCommand {
         if let Self::Read(read) = self
             && !read.ledger.is_empty()
         {
-            return read.measure_existing(client).await;
+            return interruptible(read.measure_existing(client)).await;
         }
         if let Self::Read(read) = self
             && let Some(logs) = read.replay.logs
@@ -199,9 +212,11 @@ impl EntriesCommand {
         let writers: Vec<_> = created.try_collect().await?;
         let ledgers: Vec<_> = writers.iter().map(LedgerWriter::id).collect();
         let measurement = match self {
-            Self::Append { load, tasks, .. } => append::measure(load, *tasks, writers).await,
-            Self::Read(read) => read.measure_new(client, writers).await,
-            Self::Tail(load) => tail::measure(load, client, writers).await,
+            Self::Append { load, tasks, .. } => {
+                interruptible(append::measure(load, *tasks, writers)).await
+            }
+            Self::Read(read) => interruptible(read.measure_new(client, writers)).await,
+            Self::Tail(load) => interruptible(tail::measure(load, client, writers)).await,
         };
         let deleting = iter(ledgers).map(|ledger| client.delete_ledger(ledger));
         deleting.buffer_unordered(CONCURRENT_LEDGERS_MAX).try_for_each(async |()| Ok(())).await?;

@@ -13,6 +13,7 @@ use inkfast::{Append, Client, EntryAppend, Error, LedgerWriter, Log, LogWriter};
 use parking_lot::Mutex;
 use uuid::Uuid;
 
+use super::cleanup::with_logs;
 use super::schedule::Schedule;
 use super::tasks::{cores, run_all, share};
 use super::{CONCURRENT_LEDGERS_MAX, Latencies, LoadArgs, Measurement};
@@ -67,13 +68,9 @@ pub(super) async fn measure_logs(
     let log = |number| client.log(&format!("bench-{run}-{number}")).with_options(options);
     let logs: Vec<_> = (0..count).map(log).collect();
     let writers = iter(&logs).map(Log::take_over).buffer_unordered(CONCURRENT_LEDGERS_MAX);
-    let measured = match writers.try_collect().await {
-        Ok(writers) => measure(load, tasks, writers).await,
-        Err(error) => Err(error.into()),
-    };
-    let deleting = iter(&logs).map(Log::delete).buffer_unordered(CONCURRENT_LEDGERS_MAX);
-    let deleted = deleting.try_for_each(async |()| Ok(())).await;
-    measured.and_then(|measured| Ok(deleted.map(|()| measured)?))
+    // A takeover that Ctrl-C has dropped could create its log after the deletion.
+    let writers: Result<Vec<_>, _> = writers.try_collect().await;
+    with_logs(&logs, async { measure(load, tasks, writers?).await }).await
 }
 
 /// Appends with the writers, and closes them. Without `tasks`, each core has a part of the writers and of the window.

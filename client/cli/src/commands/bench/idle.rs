@@ -12,13 +12,14 @@ use serde::Serialize;
 use tokio::time::sleep;
 use uuid::Uuid;
 
+use super::cleanup::with_logs;
 use super::{check_range, with_client};
 use crate::error::CommandError;
 use crate::output::{Output, note};
 
 /// The maximum number of logs.
 const LOGS_MAX: usize = 1_000_000;
-/// How many logs are opened, closed or deleted at once.
+/// How many logs are opened or closed at once.
 const CONCURRENT_LOGS: usize = 512;
 const ANNOUNCEMENT: &str = "10.0.0.1:8080";
 
@@ -37,7 +38,7 @@ pub(crate) struct IdleArgs {
     /// Campaigns for the logs bench-NAME-0 and so on. Once they are idle, start a second process
     /// with the same NAME as the standby, and end the first with kill -9
     #[arg(long, value_name = "NAME", conflicts_with = "announce")]
-    campaign: Option<String>,
+    pub(super) campaign: Option<String>,
     #[command(flatten)]
     output: Output,
 }
@@ -58,11 +59,7 @@ impl IdleArgs {
             let run = self.campaign.clone().unwrap_or_else(|| Uuid::new_v4().to_string());
             let names = (0..self.logs).map(|number| format!("bench-{run}-{number}"));
             let logs: Vec<_> = names.map(|name| client.log(&name)).collect();
-            let report = self.measure(&logs).await;
-            // After a failure, some of the logs do not exist.
-            let deleting = iter(&logs).map(Log::delete).buffer_unordered(CONCURRENT_LOGS);
-            let deleted = deleting.try_for_each(async |_| Ok(())).await;
-            Ok(report.and_then(|report| deleted.map(|()| report))?)
+            with_logs(&logs, self.measure(&logs)).await
         };
         Ok(self.output.print(&with_client(config, BOOKIES_DEFAULT, measure).await?)?)
     }

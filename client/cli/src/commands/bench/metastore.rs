@@ -15,6 +15,7 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 use uuid::Uuid;
 
+use super::cleanup::check_interrupt;
 use super::schedule::Schedule;
 use super::{Latencies, Quantiles, check_range};
 use crate::config::{self, User};
@@ -110,6 +111,7 @@ impl MetastoreArgs {
         let mut report = BTreeMap::new();
         for &operation in self.operation.operations() {
             let figures = measure(operation, &store, self.clients, &value, duration).await?;
+            check_interrupt()?;
             report.insert(operation.name(), figures);
         }
         Ok(MetastoreReport(report))

@@ -12,6 +12,7 @@ use serde::Serialize;
 use tokio::time::{MissedTickBehavior, interval};
 use uuid::Uuid;
 
+use super::cleanup::with_logs;
 use super::read::{ReadArgs, ReplayArgs};
 use super::{CONCURRENT_LEDGERS_MAX, LEDGERS_MAX, Latencies, Measurement, Quantiles, check_range};
 use crate::error::CommandError;
@@ -53,10 +54,7 @@ impl ReplayArgs {
             self.replay(read, client, &logs[..self.replayed.unwrap_or(count)], logs.get(count))
                 .await
         };
-        let measured = measured.await;
-        let deleting = iter(&logs).map(Log::delete).buffer_unordered(CONCURRENT_LEDGERS_MAX);
-        let deleted = deleting.try_for_each(async |()| Ok(())).await;
-        measured.and_then(|measured| Ok(deleted.map(|()| measured)?))
+        with_logs(&logs, measured).await
     }
 
     /// Appends to the logs in turn. Several logs wait for each round, so that their records are interleaved on disk.

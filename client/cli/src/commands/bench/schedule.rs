@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{Mutex, mpsc};
 
+use super::cleanup::check_interrupt;
 use crate::output::Progress;
 
 /// The most operations that are due and not started. Beyond it the clock waits, and later
@@ -55,7 +56,7 @@ impl Schedule {
             None => None,
         };
         let now = Instant::now();
-        (now < self.end).then(|| due.unwrap_or(now))
+        (now < self.end && check_interrupt().is_ok()).then(|| due.unwrap_or(now))
     }
 }
 

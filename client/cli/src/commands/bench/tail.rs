@@ -42,7 +42,7 @@ pub(super) async fn measure(
         Arc::new(Schedule::start(load.duration(), Some(load.rate.unwrap_or(RATE_DEFAULT))));
     let (total, parts) = (ledgers.len(), cores().min(ledgers.len()));
     let mut ledgers = ledgers.into_iter();
-    let drive = |part| {
+    let mut drive = |part| {
         let (mut writers, mut followers) = (Vec::new(), Vec::new());
         for (writer, tail) in ledgers.by_ref().take(share(total, parts, part)) {
             let (writer, (appended, appends)) = (Arc::new(writer), mpsc::channel(load.window));
@@ -58,7 +58,11 @@ pub(super) async fn measure(
             append_in_turn(writers, payload.clone(), Arc::clone(&window), Arc::clone(&schedule));
         try_join(appending, try_join_all(followers)).map_ok(|((), latencies)| latencies)
     };
-    let latencies = run_all((0..parts).map(drive)).await?;
+    let latencies = match parts {
+        // In a task, a single ledger's load would yield to the network after every few entries, and reach half the rate.
+        1 => vec![drive(0).await?],
+        _ => run_all((0..parts).map(drive)).await?,
+    };
     let elapsed = start.elapsed();
     let latencies = Latencies::merged(latencies.into_iter().flatten());
     Ok(Measurement::of_entries(latencies, elapsed, load.entry_bytes))

@@ -104,8 +104,8 @@ pub(crate) struct BookieSettings {
     /// one of them cannot use up --max-clients [default: unlimited]
     #[arg(long, value_name = "N")]
     max_clients_per_name: Option<NonZeroU32>,
-    /// The share of lost packets that reads from this bookie tolerate before they slow down, such as 8%. A higher
-    /// limit takes bandwidth from TCP on a full link [default: 1.65%]
+    /// The share of lost packets that reads from this bookie tolerate before they slow down, from 0% to 25%. A
+    /// higher limit takes bandwidth from TCP on a full link [default: 1.65%]
     #[arg(long, value_name = "N%")]
     #[serde(deserialize_with = "loss_limit")]
     loss_limit: Option<LossLimit>,
