@@ -8,6 +8,7 @@ use futures::future::try_join_all;
 use inkfast::{Error, Log, LogWriter, Records};
 use inkfast_testing::Cluster;
 use tokio::sync::Mutex;
+use tokio::time::{Duration, sleep};
 
 #[cfg(test)]
 #[path = "replicated_service/tests.rs"]
@@ -19,6 +20,7 @@ type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
 /// How many keys a snapshot writes before it releases the lock.
 const SNAPSHOT_CHUNK: usize = 100;
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Identifies a request. A client numbers its requests, and repeats each until it has a response.
 #[derive(Clone, Copy)]
@@ -39,11 +41,12 @@ struct Replica {
 impl Replica {
     async fn tail(&mut self, log: &Log) -> Result<(), Error> {
         log.created().await?;
-        self.follow(|position| log.tail(position)).await
+        self.follow(log, |position| log.tail(position)).await
     }
 
     /// Applies the records from `position` on.
-    async fn follow(&mut self, read: impl Fn(u64) -> Records) -> Result<(), Error> {
+    async fn follow(&mut self, log: &Log, read: impl Fn(u64) -> Records) -> Result<(), Error> {
+        self.skip_trimmed(log).await?;
         let mut records = read(self.position);
         while let Some(record) = records.next().await {
             match record {
@@ -51,19 +54,36 @@ impl Replica {
                     apply(&mut self.state, &String::from_utf8_lossy(&record.bytes));
                     self.position = record.position + 1;
                 }
-                // The trimmed records may have deleted keys. The remaining ones hold the whole state.
-                Err(Error::Trimmed { first, .. }) => {
-                    self.state.clear();
-                    (self.position, records) = (first, read(first));
+                Err(error) if error.is_retryable() => {}
+                // With an archive, trimmed records are lost only if it lacks them.
+                Err(Error::Trimmed { .. } | Error::Lost { .. })
+                    if self.skip_trimmed(log).await? =>
+                {
+                    records = read(self.position);
                 }
                 Err(Error::Lost { to, .. }) if to <= self.accepted_gap => {
                     (self.position, records) = (to, read(to));
                 }
-                Err(error) if error.is_retryable() => {}
                 Err(error) => return Err(error),
             }
         }
         Ok(())
+    }
+
+    /// Starts again at the log's first position if the next record was trimmed. Returns whether it was.
+    async fn skip_trimmed(&mut self, log: &Log) -> Result<bool, Error> {
+        let first = loop {
+            match log.first().await {
+                Err(error) if error.is_retryable() => sleep(RETRY_DELAY).await,
+                first => break first?,
+            }
+        };
+        let is_trimmed = self.position < first;
+        if is_trimmed {
+            // The trimmed records may have deleted keys. The remaining ones hold the whole state.
+            (self.state, self.position) = (State::new(), first);
+        }
+        Ok(is_trimmed)
     }
 }
 
@@ -85,10 +105,10 @@ impl Leader {
             // The log was deleted, and the campaign has created another one.
             replica = Replica::default();
         }
-        replica.follow(|position| writer.read(position..)).await?;
+        replica.follow(log, |position| writer.read(position..)).await?;
         let leader = Self { writer, state: Mutex::new(replica.state) };
         if replica.accepted_gap > 0 {
-            // This trims the gap, so that no other instance stops at it.
+            // Its trim deletes the gap, unless a cursor has not passed that yet.
             leader.snapshot().await?;
         }
         Ok(leader)
@@ -154,7 +174,7 @@ impl Leader {
             drop(self.writer.append(record).await?);
         }
         self.writer.ensure_linearizable().await?;
-        self.writer.log().trim(begin).await.map(drop)
+        self.writer.log().trim_consumed(begin).await.map(drop)
     }
 }
 

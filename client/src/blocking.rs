@@ -149,6 +149,17 @@ impl Log {
         RecordIter { records: self.log.tail(from), runtime: Arc::clone(&self.runtime) }
     }
 
+    /// Returns the [first position](crate::Log::first) that has not been trimmed.
+    pub fn first(&self) -> Result<u64, Error> {
+        self.runtime.block_on(self.log.first())
+    }
+
+    /// [Trims](crate::Log::trim_consumed) the whole segments before a position that all cursors have passed. Returns
+    /// the first remaining position.
+    pub fn trim_consumed(&self, before: u64) -> Result<u64, Error> {
+        self.runtime.block_on(self.log.trim_consumed(before))
+    }
+
     /// [Trims](crate::Log::trim) the whole segments before a position. Returns the first remaining position.
     pub fn trim(&self, before: u64) -> Result<u64, Error> {
         self.runtime.block_on(self.log.trim(before))

@@ -414,6 +414,12 @@ impl Client {
         &self.takeovers
     }
 
+    /// Returns the id of the cluster, once the client has connected to it.
+    #[doc(hidden)]
+    pub fn cluster_id(&self) -> Option<Uuid> {
+        self.bookies.connections().endpoint().cluster()
+    }
+
     #[doc(hidden)]
     pub const fn bookies(&self) -> &Bookies {
         &self.bookies

@@ -33,7 +33,10 @@ pub enum Error {
         position: u64,
     },
     /// The records before position `first` were trimmed. Resume reading at `first`.
-    #[error("the records of log {log} before position {first} were trimmed; resume at {first}")]
+    #[error(
+        "the records of log {log} before position {first} were trimmed; resume at {first}, or read them from an \
+         archive that has them"
+    )]
     Trimmed {
         /// The name of the log.
         log: String,

@@ -14,7 +14,7 @@ use futures::TryFutureExt;
 use inkfast_catalog::access::{Right, Subject};
 use inkfast_protocol::LedgerId;
 use inkfast_protocol::log::{
-    Deletion, Found, LogError, Lookup, Outcome, Seal, Trim, VersionedLog, check_name,
+    Deletion, Found, LogError, Lookup, Outcome, Seal, VersionedLog, check_name,
 };
 use inkfast_wire::Role;
 
@@ -37,6 +37,7 @@ pub use records::Records;
 pub use reserved::Reserved;
 pub use retention::{Retention, RetentionStatus, Segments};
 pub use take_over::TakeOver;
+pub use trim::Holders;
 pub use writer::{Append, LogWriter};
 
 mod announcer;
@@ -61,6 +62,7 @@ mod roll;
 mod take_over;
 mod task;
 mod times;
+mod trim;
 mod writer;
 
 /// The maximum number of attempts of a read that races with trimming.
@@ -180,7 +182,8 @@ impl Log {
     /// [`Error::LogDeleted`] instead. It [resumes](Items) after a retryable error. A range that starts after its
     /// end is [invalid](Error::Invalid).
     ///
-    /// A client [with an archive](Client::with_archive) also reads trimmed records, if the range has a start.
+    /// A client [with an archive](Client::with_archive) also reads trimmed records, if the range has a start. It
+    /// takes records whose replicas were given up from the archive too.
     ///
     /// The last records of a crashed writer may not be visible until the next takeover. Each call asks the
     /// metastore: for many short reads, keep a [`reader`](Self::reader).
@@ -213,10 +216,23 @@ impl Log {
         self.client.runtime().run(records::created(self)).await
     }
 
+    /// Returns the first position that has not been trimmed. It asks only the metastore.
+    ///
+    /// Begin a replay there: with an [archive](Client::with_archive), a read from 0 returns the log's whole history.
+    pub async fn first(&self) -> Result<u64, Error> {
+        Ok(self.client.runtime().run(self.metadata()).await?.value.first())
+    }
+
     /// Returns the position of the next record: every confirmed record is before it.
     ///
     /// The last records of a crashed writer may not be counted until the next takeover.
     pub async fn end(&self) -> Result<u64, Error> {
+        Ok(self.end_and_unconfirmed().await?.0)
+    }
+
+    /// Returns the [end](Self::end), and whether the bookies have later records that only a recovery can confirm.
+    #[doc(hidden)]
+    pub async fn end_and_unconfirmed(&self) -> Result<(u64, bool), Error> {
         let end = async || records::end(self, &self.metadata().await?).await;
         self.client.runtime().run(repeat_if_trimmed(end)).await
     }
@@ -226,34 +242,6 @@ impl Log {
     pub async fn position_at(&self, time: SystemTime) -> Result<u64, Error> {
         let position = async || times::position_at(self, &self.metadata().await?, time).await;
         self.client.runtime().run(repeat_if_trimmed(position)).await
-    }
-
-    /// Deletes the records before a position, in whole segments. Returns the first remaining position, which
-    /// may be lower than `before`. Cursors do not hold a trim back. To delete the current segment too,
-    /// [roll](Self::roll) the log first.
-    pub async fn trim(&self, before: u64) -> Result<u64, Error> {
-        self.needing(&[Right::Delete], run(self, Trim::new(before)))
-            .await?
-            .map_err(|error| self.error(error))
-    }
-
-    /// Deletes the segments whose records all have a [time](Record::time) before `time`, like [`trim`](Self::trim).
-    ///
-    /// A client that may not read the log keeps a segment unless the next one was created before `time`.
-    pub async fn trim_older(&self, time: SystemTime) -> Result<u64, Error> {
-        let trim = async || {
-            let known = self.metadata().await?;
-            let before = match times::position_at(self, &known, time).await {
-                Err(Error::PermissionDenied(_)) => {
-                    known.value.segments[times::segment_at(&known, time)].first
-                }
-                position => position?,
-            };
-            Ok(Trim::of(known.value.id, before))
-        };
-        let trim =
-            async { run(self, self.client.runtime().run(repeat_if_trimmed(trim)).await?).await };
-        self.needing(&[Right::Delete], trim).await?.map_err(|error| self.error(error))
     }
 
     /// Deletes the log with all its records and cursors, and fences its writer. A log created later with the

@@ -102,9 +102,11 @@ public final class Driver {
                 yield List.of(
                         it.first(), it.end(), it.segments(), it.bytes(), it.isOpen(), it.isSealed(), it.announcement());
             }
+            case "first" -> List.of(log().first());
             case "end" -> List.of(log().end());
             case "seal" -> List.of(log().seal());
             case "position_at" -> List.of(log().positionAt(Instant.ofEpochMilli(number(2))));
+            case "trim_consumed" -> List.of(log().trimConsumed(number(2)));
             case "trim" -> List.of(log().trim(number(2)));
             case "position_near" -> {
                 Instant time = collect(log().read(number(2)), 1).get(0).time();

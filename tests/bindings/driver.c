@@ -284,9 +284,11 @@ static int execute(inkfast_handle options) {
         if (!show(inkfast_info(LOG(1)), "first end segments bytes is_open is_sealed")) return 0;
         return print_bytes("announcement", 0) || fprintf(results, " -");
     }
+    if (is("first")) return show(inkfast_first(LOG(1)), "first");
     if (is("end")) return show(inkfast_end(LOG(1)), "end");
     if (is("seal")) return show(inkfast_seal(LOG(1)), "end");
     if (is("position_at")) return show(inkfast_position_at(LOG(1), (uint64_t)argument(2)), "position");
+    if (is("trim_consumed")) return show(inkfast_trim_consumed(LOG(1), (uint64_t)argument(2)), "first");
     if (is("trim")) return show(inkfast_trim(LOG(1), (uint64_t)argument(2)), "first");
     if (is("trim_older")) return show(inkfast_trim_older_us(LOG(1), (uint64_t)argument(2) * 1000), "first");
     if (is("roll")) return show(inkfast_roll(LOG(1)), "position");

@@ -168,6 +168,9 @@ class Driver:
         info = await resolve(self.log(log).info())
         return [info.first, info.end, info.segments, info.bytes, info.is_open, info.is_sealed, info.announcement]
 
+    async def do_first(self, log):
+        return [await resolve(self.log(log).first())]
+
     async def do_end(self, log):
         return [await resolve(self.log(log).end())]
 
@@ -176,6 +179,9 @@ class Driver:
 
     async def do_position_at(self, log, time):
         return [await resolve(self.log(log).position_at(int(time) / 1000))]
+
+    async def do_trim_consumed(self, log, position):
+        return [await resolve(self.log(log).trim_consumed(int(position)))]
 
     async def do_trim(self, log, position):
         return [await resolve(self.log(log).trim(int(position)))]

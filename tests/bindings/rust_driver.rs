@@ -216,6 +216,7 @@ async fn on_log(log: &Log, command: &str, rest: &[&str]) -> Results {
                 info.first, info.end, info.segments, info.bytes
             ))
         }
+        ("first", []) => one(log.first().await?),
         ("end", []) => one(log.end().await?),
         ("seal", []) => one(log.seal().await?),
         ("position_at", [time]) => {
@@ -229,6 +230,7 @@ async fn on_log(log: &Log, command: &str, rest: &[&str]) -> Results {
             one(log.trim_older(UNIX_EPOCH + Duration::from_millis(number(time))).await?)
         }
         ("roll", []) => one(log.roll().await?),
+        ("trim_consumed", [position]) => one(log.trim_consumed(number(position)).await?),
         ("trim", [position]) => one(log.trim(number(position)).await?),
         ("created", []) => log.created().await.map(none),
         ("delete", []) => log.delete().await.map(none),

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use inkfast::Client;
+use inkfast::{Client, LogOptions, Replication};
 use inkfast_archive::Archive;
 use inkfast_archive::internal::{Archiver, Copied, Restore, Target};
 use inkfast_protocol::log::GAP;
@@ -73,4 +73,22 @@ async fn an_archiver_returns_to_a_cursor_that_was_moved_back_during_its_pass() {
     let archiver = Archiver::new(client, archive, vec!["*".parse().unwrap()], 0).unwrap();
     assert!(archiver.pass(None, &report).await.unwrap().failed.is_empty());
     assert_eq!(copied.into_inner(), 3 + 6);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_archiver_reports_records_that_stay_unconfirmed() {
+    let ((mut cluster, client), home) = (start(3).await, TempDir::new().unwrap());
+    let options = LogOptions::default().with_replication(Replication::new(3, 3, 3).unwrap());
+    let writer = client.log("orders").with_options(options).take_over().await.unwrap();
+    append(&writer, 1).await;
+    let archive = Archive::open(home.path().to_str().unwrap()).unwrap();
+    archive.init().await.unwrap();
+    let archiver = Archiver::new(client, archive, vec!["*".parse().unwrap()], 0).unwrap();
+    let unconfirmed = async || archiver.pass(None, &|_| {}).await.unwrap().unconfirmed;
+    assert!(unconfirmed().await.is_empty());
+
+    cluster.pause_bookie(0).await;
+    drop(writer.append("on two bookies").await.unwrap());
+    timeout(TIMEOUT, async { while !unconfirmed().await.contains("orders") {} }).await.unwrap();
+    cluster.resume_bookie(0);
 }

@@ -3,6 +3,8 @@
 use std::time::SystemTime;
 
 use inkfast::{LedgerId, Log, LogOptions, LogWriter, Replication, Retention};
+use inkfast_catalog::Key;
+use inkfast_metastore::{Metastore, Transaction};
 
 use super::*;
 
@@ -60,6 +62,19 @@ async fn a_size_limit_keeps_its_bytes_and_what_cursors_need() {
     log.delete().await.unwrap();
     log.take_over().await.unwrap();
     assert_eq!(log.retention().await.unwrap(), Retention::default());
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_trim_of_consumed_records_waits_while_retention_is_paused() {
+    let (cluster, client) = start(3).await;
+    let (log, store) = (client.log("orders"), metastore(&cluster));
+    append(&log.take_over().await.unwrap(), 3, 10).await;
+    let _writer = log.take_over().await.unwrap();
+    store.commit(Transaction::new().put(Key::RetentionPaused, "")).await.unwrap();
+    assert_eq!(log.trim_consumed(3).await.unwrap(), 0);
+    store.commit(Transaction::new().delete(Key::RetentionPaused)).await.unwrap();
+    assert_eq!(log.trim_consumed(3).await.unwrap(), 3);
     cluster.stop().await;
 }
 

@@ -169,6 +169,9 @@ fn a_corrupt_or_missing_object_is_an_error_and_never_a_silent_hole() {
     assert_fails(&cluster, "archive check ./bucket", "1 problem");
     run(&cluster, "archive check ./bucket --allow-holes").expect_success();
     assert_eq!(json(&cluster, "archive restore ./bucket orders --as part")["next"], 100);
+    let warning = "only positions 0 to 99; for the newest records, press Ctrl-C, delete log old, and \
+        repeat the command with --from 110";
+    assert_fails(&cluster, "archive restore ./bucket orders --as old", warning);
     run(&cluster, "log trim orders --before 200").expect_success();
     assert_fails(
         &cluster,
@@ -200,6 +203,71 @@ fn a_manual_trim_leaves_a_hole_and_a_later_log_has_its_own_folder() {
     assert_fails(&cluster, "archive read ./bucket orders", "--id");
     let id = json(&cluster, "archive list ./bucket orders")[1]["id"].as_str().unwrap().to_owned();
     assert_prints(&cluster, &format!("archive read ./bucket orders --id {id}"), 50..260);
+}
+
+#[test]
+fn a_trim_of_consumed_records_waits_for_the_archiver_and_for_cursors() {
+    let cluster = Cluster::start(3);
+    (0..3).for_each(|n| write(&cluster, n * 100..n * 100 + 100));
+    let first = || json(&cluster, "log show orders")["first"].clone();
+    let trim = "log trim orders --before 200";
+    let policy = json(&cluster, "log retain orders --archived-by client");
+    assert_eq!(policy["retention"]["archived_by"], "client");
+    assert_notes(&cluster, &format!("{trim} --dry-run"), "200 of these positions are not archived");
+    assert_notes(&cluster, &format!("{trim} --consumed"), "has not begun to copy the log");
+    assert_eq!(first(), 0);
+
+    run(&cluster, "archive init ./bucket").expect_success();
+    run(&cluster, "archive copy ./bucket orders").expect_success();
+    run(&cluster, "log cursors orders --set billing 150").expect_success();
+    let planned = run(&cluster, &format!("{trim} --consumed --dry-run")).expect_success();
+    assert_eq!(
+        (&planned[..], first()),
+        (&b"log orders would begin at position 100\n"[..], json!(0))
+    );
+    assert_notes(&cluster, "log trim orders --before 0s --consumed", "cursor \"billing\" at 150");
+    assert_eq!(first(), 100);
+}
+
+#[test]
+fn records_that_were_given_up_are_read_from_the_archive() {
+    let mut cluster = Cluster::start_with_short_leases(1);
+    run(&cluster, "log write orders --ensemble 1 --write-quorum 1 --ack-quorum 1").expect_success();
+    write(&cluster, 0..100);
+    run(&cluster, "archive init ./bucket").expect_success();
+    run(&cluster, "archive copy ./bucket orders").expect_success();
+    write(&cluster, 100..200);
+    let ledgers = json(&cluster, "ledger list");
+    let id = cluster.bookies[0].id.clone().unwrap();
+    cluster.add_bookie();
+    cluster.bookies[0].kill();
+    let give_up = format!("bookie decommission {id} --accept-loss --yes");
+    wait_until("the bookie is given up", || run(&cluster, &give_up).status == Some(0));
+    let status = run(&cluster, "status").expect_failure(1);
+    assert_eq!(status.matches("readers with the archive").count(), 1, "{status}");
+    for ledger in ledgers.as_array().unwrap().iter().map(|ledger| &ledger["ledger"]) {
+        run(&cluster, &format!("ledger recover {ledger} --accept-loss --yes")).expect_success();
+    }
+    write(&cluster, 200..300);
+    assert_fails(&cluster, "log read orders", "lost records starting at position 0");
+    let read = run(&cluster, "log read orders --archive ./bucket");
+    assert!(read.stdout == lines(0..100), "{read}");
+    assert!(read.expect_failure(1).contains("position 100; it continues at 200"));
+    assert_prints(&cluster, "log read orders --from 10 --to 19 --archive ./bucket", 10..20);
+}
+
+#[test]
+fn the_archiver_of_a_cluster_that_was_replaced_exits() {
+    let (mut cluster, _) = archived();
+    let impatient = cluster.cli.with_deadlines(&[("metastore", "2s")]);
+    let mut archiver = impatient.start(&["archive", "copy", "./bucket", "*", "--every", "200ms"]);
+    archiver.wait_for_line("ready");
+    cluster.bookies.iter_mut().for_each(|bookie| bookie.kill());
+    cluster.metastore.kill();
+    archiver.wait_for_log("retrying later");
+    fs::remove_dir_all(cluster.home().join("metastore")).unwrap();
+    cluster.metastore.restart();
+    assert!(archiver.wait().expect_failure(1).contains("was replaced by the cluster"));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //! A pass finds the logs, and [`copy`] copies one of them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::ops::Range;
 use std::str::FromStr;
 use std::time::Duration;
@@ -56,6 +57,8 @@ pub struct Pass {
     pub unmatched: Vec<String>,
     /// The logs that have failed.
     pub failed: BTreeMap<String, Error>,
+    /// The logs whose bookies have further records that are not known to be confirmed, as after a writer's crash.
+    pub unconfirmed: BTreeSet<String>,
     /// Whether the time was over before a log was copied to its end.
     pub is_unfinished: bool,
 }
@@ -111,9 +114,11 @@ impl Archiver {
             self.patterns.iter().filter(|it| !names.iter().any(|name| it.matches(name)));
         let unmatched = unmatched.map(|pattern| pattern.0.clone()).collect();
         let mut pass = Pass { logs: names.len(), unmatched, ..Pass::default() };
+        let unconfirmed = &Mutex::default();
         let copy = |name: String| async move {
-            let copied =
-                LogCopy { archiver: self, archive, name: &name, deadline, report }.run().await;
+            let log =
+                LogCopy { archiver: self, archive, name: &name, deadline, report, unconfirmed };
+            let copied = log.run().await;
             (name, copied)
         };
         let mut outcomes = stream::iter(names).map(copy).buffer_unordered(CHECKS_MAX).enumerate();
@@ -125,6 +130,7 @@ impl Archiver {
             }
             report(Copied::Logs { done: index + 1, total: pass.logs });
         }
+        pass.unconfirmed = mem::take(&mut unconfirmed.lock());
         Ok(pass)
     }
 

@@ -67,6 +67,12 @@ impl Restore {
         Ok(Self { index, ranges, hole_end, used_end: all.end })
     }
 
+    /// Returns the position after the last hole that ends before a position, if there is one.
+    pub fn after_last_hole(&self, before: Option<u64>) -> Option<u64> {
+        let ends = self.index.holes().into_iter().map(|hole| hole.end);
+        ends.filter(|end| before.is_none_or(|before| *end < before)).max()
+    }
+
     /// Extends the [gap](Self::leave_gap) beyond the archived positions of all logs that have had a name.
     pub async fn avoid_positions_of(&mut self, archive: &Archive, name: &str) -> Result<(), Error> {
         for log in archive.logs(Some(name)).await? {

@@ -241,6 +241,8 @@ inkfast_call inkfast_seek(inkfast_handle consumer, uint64_t position);
 /* Result: `first`, `end`, `epoch`, `writer` (bytes), `announcement` (bytes; may be absent), `segment_created_at`,
  * `segments`, `deleted_segments`, `bytes`, and the flags `is_open` and `is_sealed`. */
 inkfast_call inkfast_info(inkfast_handle client, const void *log, uint64_t log_length);
+/* Result: `first`, the first position that has not been trimmed. */
+inkfast_call inkfast_first(inkfast_handle client, const void *log, uint64_t log_length);
 /* Result: `end`, the position of the next record. */
 inkfast_call inkfast_end(inkfast_handle client, const void *log, uint64_t log_length);
 /* Waits until the log exists. */
@@ -252,7 +254,10 @@ inkfast_call inkfast_position_at_us(inkfast_handle client, const void *log, uint
 /* Looks up the record that the writer with an epoch has appended at a position. Result: `outcome`. */
 inkfast_call inkfast_outcome(inkfast_handle client, const void *log, uint64_t log_length, uint64_t epoch,
                              uint64_t position);
-/* Deletes the whole segments before a position. Result: `first`, the first remaining position. */
+/* Deletes the whole segments before a position that all cursors have passed, and that the archiver of the log's policy
+ * has copied. Result: `first`, the first remaining position. */
+inkfast_call inkfast_trim_consumed(inkfast_handle client, const void *log, uint64_t log_length, uint64_t before);
+/* Deletes the whole segments before a position, whatever cursors need. Result: `first`. */
 inkfast_call inkfast_trim(inkfast_handle client, const void *log, uint64_t log_length, uint64_t before);
 /* Deletes the segments whose records are all older than a time. Result: `first`. */
 inkfast_call inkfast_trim_older_us(inkfast_handle client, const void *log, uint64_t log_length, uint64_t time_us);

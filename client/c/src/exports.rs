@@ -261,6 +261,7 @@ calls! {
     fn inkfast_seek(consumer: u64, position: u64) { reader::seek(consumer, position) }
 
     fn inkfast_info(client: u64, log: Input, length: u64) { on_log(client, log.text(length)?, log::info) }
+    fn inkfast_first(client: u64, log: Input, length: u64) { on_log(client, log.text(length)?, log::first) }
     fn inkfast_end(client: u64, log: Input, length: u64) { on_log(client, log.text(length)?, log::end) }
     fn inkfast_created(client: u64, log: Input, length: u64) { on_log(client, log.text(length)?, log::created) }
     fn inkfast_seal(client: u64, log: Input, length: u64) { on_log(client, log.text(length)?, log::seal) }
@@ -287,6 +288,9 @@ calls! {
     }
     fn inkfast_outcome(client: u64, log: Input, length: u64, epoch: u64, position: u64) {
         on_log(client, log.text(length)?, |log| log::outcome(log, epoch, position))
+    }
+    fn inkfast_trim_consumed(client: u64, log: Input, length: u64, before: u64) {
+        on_log(client, log.text(length)?, |log| log::trim_consumed(log, before))
     }
     fn inkfast_trim(client: u64, log: Input, length: u64, before: u64) {
         on_log(client, log.text(length)?, |log| log::trim(log, before))

@@ -40,6 +40,10 @@ pub(crate) async fn info(log: Log) -> CallResult {
     ])
 }
 
+pub(crate) async fn first(log: Log) -> CallResult {
+    Ok(vec![("first", log.first().await?.into())])
+}
+
 pub(crate) async fn end(log: Log) -> CallResult {
     Ok(vec![("end", log.end().await?.into())])
 }
@@ -65,6 +69,10 @@ pub(crate) async fn outcome(log: Log, epoch: u64, position: u64) -> CallResult {
         _ => 3,
     };
     Ok(vec![("outcome", outcome.into())])
+}
+
+pub(crate) async fn trim_consumed(log: Log, before: u64) -> CallResult {
+    Ok(vec![("first", log.trim_consumed(before).await?.into())])
 }
 
 pub(crate) async fn trim(log: Log, before: u64) -> CallResult {

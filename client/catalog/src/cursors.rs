@@ -62,6 +62,15 @@ impl Cursors {
         self.slowest_of(|name| is_archive_cursor(name) && is_owned(name))
     }
 
+    /// Returns the cursor that needs the oldest records. An archiver that has none needs all of them.
+    pub fn first_needed(&self, archiver: Option<&str>) -> Option<(&str, u64)> {
+        let is_absent = archiver.is_some_and(|archiver| self.archived_by(archiver).is_none());
+        let needed = if is_absent { Some((ANY_ARCHIVE, 0)) } else { self.slowest() };
+        let is_kept = |position: &u64| needed.is_some_and(|(_, first)| first <= *position);
+        assert!(self.positions.values().all(is_kept), "a cursor needs earlier records");
+        needed
+    }
+
     fn slowest_of(&self, counts: impl Fn(&str) -> bool) -> Option<(&str, u64)> {
         let cursors = self.positions.iter().map(|(name, position)| (name.as_str(), *position));
         cursors.filter(|(name, _)| counts(name)).min_by_key(|(_, position)| *position)
@@ -123,6 +132,20 @@ impl Catalog {
     /// Returns the positions of all cursors of a log, by their names.
     pub async fn cursors(&self, log: LedgerId) -> Result<BTreeMap<String, u64>, CatalogError> {
         self.entries(Kind::Cursor.within(&log)).map(|found| of_cursor(&found?)).try_collect().await
+    }
+
+    /// Returns the cursors of a log. Their owners are read only if a policy waits for an archiver.
+    pub async fn cursors_for(
+        &self,
+        log: LedgerId,
+        archiver: Option<&str>,
+    ) -> Result<Cursors, CatalogError> {
+        let mut cursors = Cursors { positions: self.cursors(log).await?, ..Cursors::default() };
+        if archiver.is_some() {
+            // If the archiver replaces another client's cursor in between, the policy gets a new version.
+            cursors.owners = self.cursor_owners(log).await?;
+        }
+        Ok(cursors)
     }
 
     /// Returns the slowest cursors of each log that has one, by the id of the log.

@@ -50,8 +50,21 @@ impl Catalog {
         Ok(found.map(|(version, policy)| StoredPolicy { policy, unchanged: unchanged(version) }))
     }
 
-    /// Sets the retention policy of a log, or removes it if it has no limit. Fails with a conflict if the log has
-    /// changed since it was read.
+    /// Like [`retention`](Self::retention), but a log without a policy has one without limits. The condition holds
+    /// until that changes.
+    pub async fn retention_or_default(
+        &self,
+        name: &str,
+        log: LedgerId,
+    ) -> Result<(LogRetention, Condition), CatalogError> {
+        let found = self.get_versioned::<LogRetention>(Key::Retention(log)).await?;
+        let (version, policy) = found.unzip();
+        let policy = policy.filter(|policy| policy.log == name).unwrap_or_default();
+        Ok((policy, at(Key::Retention(log), version)))
+    }
+
+    /// Sets the retention policy of a log, or removes it if it has no limit and no archiver. Fails with a conflict if
+    /// the log has changed since it was read.
     pub async fn set_retention(
         &self,
         log: &VersionedLog,
@@ -59,10 +72,10 @@ impl Catalog {
     ) -> Result<(), CatalogError> {
         let (key, transaction) =
             (Key::Retention(log.value.id), provided([unchanged(&policy.log, log)]));
-        let Limits { age_ms, bytes, .. } = policy.limits();
-        let transaction = match age_ms.or(bytes) {
-            Some(_) => transaction.put(key, policy.encode_to_vec()),
-            None => transaction.delete(key),
+        let Limits { age_ms, bytes, archiver, .. } = policy.limits();
+        let transaction = match age_ms.or(bytes).is_some() || archiver.is_some() {
+            true => transaction.put(key, policy.encode_to_vec()),
+            false => transaction.delete(key),
         };
         self.commit(transaction).await.map(drop)
     }

@@ -78,6 +78,7 @@ fn next_step(error: &inkfast::Error) -> &'static str {
              crashed"
         }
         Error::Unreadable { .. } => "; `inkfast status` says what to do",
+        Error::Trimmed { .. } => ", with --archive",
         Error::LogNotFound(_) => "; `inkfast log list` shows the existing logs",
         // A write that a block has interrupted times out.
         Error::Metastore(_) if error.to_string().contains(&denied("")) => "",

@@ -36,7 +36,7 @@ async fn a_snapshot_keeps_request_ids_and_a_lagging_standby_forgets_deleted_coun
     let first = Leader::elect(&log, "first", Replica::default()).await.unwrap();
     let mut lagging = Replica::default();
     first.add(id(0, 1), "deleted", 1).await.unwrap();
-    lagging.follow(|position| first.writer.read(position..)).await.unwrap();
+    lagging.follow(&log, |position| first.writer.read(position..)).await.unwrap();
     first.delete(id(0, 2), "deleted").await.unwrap();
     first.add(id(1, 1), "kept=\n", 5).await.unwrap();
     first.add(id(0, 3), "kept=\n", 1).await.unwrap();

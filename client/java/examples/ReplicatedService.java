@@ -13,6 +13,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.locks.LockSupport;
 import java.util.function.BooleanSupplier;
 import java.util.function.LongFunction;
 import java.util.stream.IntStream;
@@ -61,21 +62,41 @@ public final class ReplicatedService implements AutoCloseable {
         }
 
         /** Applies the records from the position on, until they end or the condition holds. */
-        void follow(LongFunction<LogIterator<LogRecord>> read, BooleanSupplier isDone) {
+        void follow(Log log, LongFunction<LogIterator<LogRecord>> read, BooleanSupplier isDone) {
+            skipTrimmed(log);
             while (true) {
                 try (LogIterator<LogRecord> records = read.apply(position)) {
                     while (!records.hasEnded() && !isDone.getAsBoolean()) {
                         applyNext(records);
                     }
                     return;
-                } catch (InkfastException.Trimmed trimmed) {
-                    // The trimmed records may have deleted keys. The remaining ones hold the whole state.
-                    restartAt(trimmed.first());
-                } catch (InkfastException.Lost lost) {
-                    if (lost.to() > acceptedGap) {
-                        throw lost;
+                } catch (InkfastException.Trimmed | InkfastException.Lost error) {
+                    // With an archive, trimmed records are lost only if it lacks them.
+                    if (skipTrimmed(log)) {
+                        continue;
+                    }
+                    if (!(error instanceof InkfastException.Lost lost) || lost.to() > acceptedGap) {
+                        throw error;
                     }
                     position = lost.to();
+                }
+            }
+        }
+
+        /** Starts again at the log's first position if the next record was trimmed. Returns whether it was. */
+        private boolean skipTrimmed(Log log) {
+            while (true) {
+                try {
+                    long first = log.first();
+                    boolean isTrimmed = position < first;
+                    if (isTrimmed) {
+                        // The trimmed records may have deleted keys. The remaining ones hold the whole state.
+                        restartAt(first);
+                    }
+                    return isTrimmed;
+                } catch (InkfastException.Unavailable error) {
+                    System.err.println("retrying a read: " + error.getMessage());
+                    LockSupport.parkNanos(POLL.toNanos());
                 }
             }
         }
@@ -111,16 +132,16 @@ public final class ReplicatedService implements AutoCloseable {
         CompletableFuture<LogWriter> campaign = log.campaign(address.getBytes(UTF_8)).runAsync();
         try {
             log.awaitCreated();
-            replica.follow(log::tail, campaign::isDone);
+            replica.follow(log, log::tail, campaign::isDone);
             LogWriter writer = campaign.join();
             if (replica.position > writer.start()) {
                 // The log was deleted, and the campaign has created another one.
                 replica.restartAt(0);
             }
-            replica.follow(writer::read, () -> false);
+            replica.follow(log, writer::read, () -> false);
             ReplicatedService leader = new ReplicatedService(writer, replica.state);
             if (replica.acceptedGap > 0) {
-                // This trims the gap, so that no other instance stops at it.
+                // Its trim deletes the gap, unless a cursor has not passed that yet.
                 leader.snapshot();
             }
             return leader;
@@ -193,7 +214,7 @@ public final class ReplicatedService implements AutoCloseable {
             }
         }
         writer.ensureLinearizable();
-        writer.log().trim(begin);
+        writer.log().trimConsumed(begin);
     }
 
     /** Steps down. */

@@ -22,7 +22,7 @@ public final class ReplicatedServiceTest {
         var lagging = new ReplicatedService.Replica();
         var first = ReplicatedService.elect(log, "first", new ReplicatedService.Replica());
         first.add("a", 1, "deleted", 1).join();
-        lagging.follow(first.writer::read, () -> false);
+        lagging.follow(log, first.writer::read, () -> false);
         first.delete("a", 2, "deleted").join();
         first.add("b", 1, "kept", 5).join();
         first.add("a", 3, "kept", 1).join();

@@ -11,6 +11,7 @@ from inkfast.testing import Cluster
 
 # How many keys a snapshot writes before it releases the lock.
 SNAPSHOT_CHUNK = 100
+RETRY_SECONDS = 0.1
 
 # The state has the counters, and the number and the response of each client's last request.
 State = dict[str, int]
@@ -29,10 +30,11 @@ class Replica:
 
     async def tail(self, log: aio.Log) -> None:
         await log.created()
-        await self.follow(log.tail)
+        await self.follow(log, log.tail)
 
-    async def follow(self, read: Callable[[int], aio.Reader[inkfast.Record]]) -> None:
+    async def follow(self, log: aio.Log, read: Callable[[int], aio.Reader[inkfast.Record]]) -> None:
         """Applies the records from `position` on."""
+        await self.skip_trimmed(log)
         records = read(self.position)
         while True:
             try:
@@ -40,18 +42,30 @@ class Replica:
                     apply(self.state, dict(map(decode, record.commands())))
                     self.position = record.position + 1
                 return
-            except inkfast.Trimmed as trimmed:
-                # The trimmed records may have deleted keys. The remaining ones hold the whole state.
-                self.state, self.position = {}, trimmed.first
-                records = read(self.position)
-            except inkfast.Lost as lost:
-                if lost.end > self.accepted_gap:
-                    raise
-                self.position = lost.end
+            except (inkfast.Trimmed, inkfast.Lost) as error:
+                # With an archive, trimmed records are lost only if it lacks them.
+                if not await self.skip_trimmed(log):
+                    if not isinstance(error, inkfast.Lost) or error.end > self.accepted_gap:
+                        raise
+                    self.position = error.end
                 records = read(self.position)
             except inkfast.Error as error:
                 if not error.retryable:
                     raise
+
+    async def skip_trimmed(self, log: aio.Log) -> bool:
+        """Starts again at the log's first position if the next record was trimmed. Returns whether it was."""
+        first = None
+        while first is None:
+            try:
+                first = await log.first()
+            except inkfast.Unavailable:
+                await asyncio.sleep(RETRY_SECONDS)
+        is_trimmed = self.position < first
+        if is_trimmed:
+            # The trimmed records may have deleted keys. The remaining ones hold the whole state.
+            self.state, self.position = {}, first
+        return is_trimmed
 
 
 class Leader:
@@ -81,10 +95,10 @@ class Leader:
             if replica.position > writer.start:
                 # The log was deleted, and the campaign has created another one.
                 replica = Replica()
-            await replica.follow(writer.read)
+            await replica.follow(log, writer.read)
             leader = cls(log, writer, dict(replica.state))
             if replica.accepted_gap > 0:
-                # This trims the gap, so that no other instance stops at it.
+                # Its trim deletes the gap, unless a cursor has not passed that yet.
                 await leader.snapshot()
             return leader
         except BaseException:
@@ -133,7 +147,7 @@ class Leader:
                 chunk = [(key, self.state.get(key)) for key in keys[index : index + SNAPSHOT_CHUNK]]
                 await self.writer.submit_commands(map(encode, chunk))
         await self.writer.ensure_linearizable()
-        await self.log.trim(begin)
+        await self.log.trim_consumed(begin)
 
 
 def apply(state: State, changes: Changes) -> None:

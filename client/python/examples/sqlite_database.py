@@ -195,45 +195,68 @@ class Replica:
         self.file = file
         self.position = 0
         self.bytes_since_snapshot = 0
+        # The file is outdated until the next snapshot.
         self.needs_snapshot = False
-        self.parts: list[bytes] = []
+        # The file lacks these records, unless a snapshot follows.
+        self.gap: inkfast.Lost | None = None
+        # These are the records of an incomplete transaction, or None while they are skipped.
+        self.parts: list[bytes] | None = None
 
-    def follow(self, read: Callable[[int], inkfast.Reader[inkfast.Record]]) -> None:
-        """Applies the records from `position` on."""
+    def follow(self, log: inkfast.Log, read: Callable[[int], inkfast.Reader[inkfast.Record]]) -> None:
+        """Applies the records from `position` on. It skips trimmed ones, also if an archive has them."""
         while True:
+            if self.position < (first := log.first()):
+                self.position, self.needs_snapshot, self.parts = first, True, None
             try:
                 with read(self.position) as records:
                     for record in records:
                         self.apply(record)
                 return
             except inkfast.Trimmed as trimmed:
-                self.position, self.needs_snapshot = trimmed.first, True
+                self.position, self.needs_snapshot, self.parts = trimmed.first, True, None
+            except inkfast.Lost as lost:
+                self.position, self.gap, self.parts = lost.end, lost, None
 
     def apply(self, record: inkfast.Record) -> None:
         _, flags, page_count = RECORD.unpack_from(record.data)
+        # A transaction after a gap may build on the lost ones.
+        self.needs_snapshot |= self.gap is not None and not flags & SNAPSHOT
         if flags & FIRST:
             # A primary that crashed may have left the beginning of a transaction.
-            self.parts = []
-            self.needs_snapshot &= not flags & SNAPSHOT
-        if self.needs_snapshot:
-            raise RuntimeError("the log does not begin with a snapshot: only its primary may trim it")
-        self.parts.append(record.data)
+            self.parts = [] if flags & SNAPSHOT or not self.needs_snapshot else None
         self.bytes_since_snapshot += len(record.data)
-        if flags & LAST:
-            for part in self.parts:
-                for number, page in PAGE.iter_unpack(part[RECORD.size :]):
-                    self.file.seek((number - 1) * PAGE_BYTES)
-                    self.file.write(page)
-            self.file.truncate(page_count * PAGE_BYTES)
-            self.bytes_since_snapshot *= not flags & SNAPSHOT
+        if self.parts is not None:
+            self.parts.append(record.data)
+            if flags & LAST:
+                self.write(self.parts, page_count)
+            if flags & LAST and flags & SNAPSHOT:
+                self.bytes_since_snapshot, self.needs_snapshot, self.gap = 0, False, None
         self.position = record.position + 1
+
+    def write(self, parts: list[bytes], page_count: int) -> None:
+        for part in parts:
+            for number, page in PAGE.iter_unpack(part[RECORD.size :]):
+                self.file.seek((number - 1) * PAGE_BYTES)
+                self.file.write(page)
+        self.file.truncate(page_count * PAGE_BYTES)
 
 
 class Database:
     """The primary. Threads can share it. It closes when it is fenced, or cannot tell whether a commit is in the log."""
 
-    def __init__(self, config: str | Path, log: str, name: str, directory: str | None = None, lease: float = 5) -> None:
-        """Follows a log as a standby, and returns when this instance has become the primary."""
+    def __init__(
+        self,
+        config: str | Path,
+        log: str,
+        name: str,
+        directory: str | None = None,
+        lease: float = 5,
+        accepted_gap: int = 0,
+    ) -> None:
+        """Follows a log as a standby, and returns when this instance has become the primary.
+
+        Raises `Lost` if the log ends with a gap, as after a restore, unless `accepted_gap` is the end of that gap.
+        """
         self.key = (Path(config).resolve(), log)
         if previous := databases_with_a_failed_call.pop(self.key, None):
             previous.close()
@@ -246,13 +269,15 @@ class Database:
             # It stays open: closing any descriptor of the file would release SQLite's locks.
             self.file = resources.enter_context(path.open("w+b"))
             self.log = resources.enter_context(inkfast.connect(config)).log(log)
-            with contextlib.suppress(inkfast.NotFound, inkfast.Trimmed), self.log.read() as records:
+            with contextlib.suppress(inkfast.NotFound, inkfast.Trimmed, inkfast.Lost), self.log.read() as records:
                 if (first := records.next()) and not first.data.startswith(MAGIC):
                     raise ValueError(f"the log {log} holds something other than a database")
             replica = Replica(self.file)
             with following(config, log, replica):
                 self.writer = self.log.campaign(name.encode(), lease=lease)
-            replica.follow(lambda position: self.log.read(position, self.writer.start))
+            replica.follow(self.log, lambda position: self.log.read(position, self.writer.start))
+            if replica.gap and (replica.needs_snapshot or replica.gap.end > accepted_gap):
+                raise replica.gap
             if replica.needs_snapshot:
                 raise RuntimeError("the log has no snapshot: only its primary may trim it")
             self.file.flush()
@@ -265,6 +290,9 @@ class Database:
             self._sql.end_block()
             self.wal = resources.enter_context(open(f"{path}-wal", "rb", buffering=0))
             self.shipped = WAL_HEADER_BYTES
+            if replica.gap:
+                # This records the decision: the next primary begins at the snapshot.
+                self.snapshot()
             self.resources = resources.pop_all()
 
     @contextlib.contextmanager
@@ -404,11 +432,11 @@ class Database:
         self.pending_trim, self.bytes_since_snapshot = begin, 0
 
     def trim(self) -> None:
-        """Deletes the records before the last snapshot."""
+        """Deletes the records before the last snapshot. Those that a cursor needs stay until the next one."""
         if self.pending_trim is not None:
             # The log may have been deleted since the snapshot, and another one may have its name.
             self.writer.ensure_linearizable(timeout=HOUSEKEEPING_TIMEOUT)
-            self.log.trim(self.pending_trim, timeout=HOUSEKEEPING_TIMEOUT)
+            self.log.trim_consumed(self.pending_trim, timeout=HOUSEKEEPING_TIMEOUT)
             self.pending_trim = None
 
 
@@ -420,7 +448,7 @@ def following(config: str | Path, name: str, replica: Replica) -> Iterator[None]
         while True:
             try:
                 log.created()
-                replica.follow(log.tail)
+                replica.follow(log, log.tail)
                 return
             except inkfast.Error as error:
                 if not error.retryable:

@@ -33,6 +33,13 @@ def cluster():
     return Cluster()
 
 
+def command(*arguments):
+    """Runs the command `inkfast` against the cluster."""
+    line = [os.environ["INKFAST_COMMAND"], "--config", cluster().config, *arguments]
+    done = subprocess.run(line, check=False, capture_output=True, text=True, timeout=TIMEOUT)
+    assert done.returncode == 0, f"{arguments}: {done.stdout}{done.stderr}"
+
+
 @contextlib.contextmanager
 def paused():
     """Suspends all servers, so that no request gets a response."""

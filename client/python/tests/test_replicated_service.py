@@ -2,14 +2,14 @@
 
 import asyncio
 import os
-import subprocess
 import sys
 import tempfile
+from unittest import mock
 
 import inkfast
 from inkfast import aio
 
-from support import PATIENT, ROOT, TIMEOUT, TestCase, cluster
+from support import PATIENT, ROOT, TestCase, cluster, command
 
 sys.path.insert(0, str(ROOT / "examples"))
 from replicated_service import Leader, Replica
@@ -32,7 +32,7 @@ class ReplicatedServiceTest(TestCase):
         async def scenario(log, elect):
             first, lagging = await elect(Replica()), Replica()
             await first.add("a", 1, "deleted", 1)
-            await lagging.follow(first.writer.read)
+            await lagging.follow(log, first.writer.read)
             await first.delete("a", 2, "deleted")
             self.assertEqual(await first.add("b", 1, "kept", 5), 5)
             await first.add("a", 3, "kept", 1)
@@ -64,13 +64,27 @@ class ReplicatedServiceTest(TestCase):
 
         self.play(scenario)
 
+    def test_a_hole_in_the_archive_does_not_stop_a_replay(self):
+        async def scenario(log, elect):
+            first = await elect(Replica())
+            for number in (1, 2, 3):
+                await first.add("a", number, "visits", 1)
+                if number == 1:
+                    command("archive", "copy", archive, log.name)
+                await first.snapshot()
+            # Only the first segment is archived, and the archive's cursor keeps the others.
+            self.assertEqual(await log.first(), 1)
+            await log.trim(await log.end())
+            await first.writer.close()
+            self.assertEqual(await (await elect(Replica())).get("visits"), 3)
+
+        with tempfile.TemporaryDirectory() as archive, mock.patch.dict(os.environ, INKFAST_ARCHIVE=archive):
+            command("archive", "init", archive)
+            self.play(scenario)
+
     def restore_from_an_archive(self):
         with tempfile.TemporaryDirectory() as archive:
-            for arguments in (
-                ["archive", "init", archive],
-                ["archive", "copy", archive, self.log.name],
-                ["log", "delete", self.log.name, "--yes"],
-                ["archive", "restore", archive, self.log.name],
-            ):
-                command = [os.environ["INKFAST_COMMAND"], "--config", cluster().config, *arguments]
-                subprocess.run(command, check=True, capture_output=True, timeout=TIMEOUT)
+            command("archive", "init", archive)
+            command("archive", "copy", archive, self.log.name)
+            command("log", "delete", self.log.name, "--yes")
+            command("archive", "restore", archive, self.log.name)

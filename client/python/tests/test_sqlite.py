@@ -2,23 +2,25 @@
 
 import asyncio
 import contextlib
+import os
 import sqlite3
 import sys
+import tempfile
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
 import inkfast
 
-from support import ROOT, SEED, TIMEOUT, TestCase, cluster, paused, times
+from support import ROOT, SEED, TIMEOUT, TestCase, cluster, command, paused, times
 
 sys.path.insert(0, str(ROOT / "examples"))
-from sqlite_database import RETRY_SECONDS, Database
+from sqlite_database import FIRST, LAST, MAGIC, PAGE, PAGE_BYTES, RECORD, RETRY_SECONDS, SNAPSHOT, Database, Replica
 
 
 class SqliteTest(TestCase):
-    def open(self):
-        database = Database(cluster().config, self.log.name, "test", lease=TIMEOUT)
+    def open(self, **options):
+        database = Database(cluster().config, self.log.name, "test", lease=TIMEOUT, **options)
         self.addCleanup(database.close)
         return database
 
@@ -182,7 +184,7 @@ class SqliteTest(TestCase):
     def test_housekeeping_that_fails_is_tried_again(self):
         database = self.open()
         database.query("create table state as select 0 as data")
-        for step in ("roll", "trim"):
+        for step in ("roll", "trim_consumed"):
             first = self.log.info().first
             failing = mock.patch.object(database.log, step, side_effect=TimeoutError)
             with failing as call, self.assertLogs("sqlite_database", "WARNING"):
@@ -194,6 +196,41 @@ class SqliteTest(TestCase):
             self.assertGreater(self.log.info().first, first)
         database.close()
         self.assertEqual(self.open().query("select data from state"), state)
+
+    def test_snapshots_leave_no_hole_in_the_archive_and_a_restored_log_opens_once_its_gap_is_accepted(self):
+        database, name = self.open(), self.log.name
+        database.query("create table state as select 0 as number, 0 as data")
+        with tempfile.TemporaryDirectory() as archive, mock.patch.dict(os.environ, INKFAST_ARCHIVE=archive):
+            command("archive", "init", archive)
+            command("log", "retain", name, "--archived-by", "client")
+            # The first snapshots precede the archiver, and the last one precedes its next pass.
+            for number in range(1, 31):
+                database.query("update state set number = ?, data = randomblob(1000000)", [number])
+                if number in (12, 24):
+                    command("archive", "copy", archive, name)
+            database.close()
+            self.assertGreater(self.log.first(), 0)
+            successor = self.open()
+            self.assertEqual(successor.query("select number from state"), [(30,)])
+            successor.close()
+            command("archive", "copy", archive, name)
+            command("archive", "check", archive)
+            command("log", "delete", name, "--yes")
+            command("archive", "restore", archive, name, "--from", "3")
+            with self.assertRaises(inkfast.Lost) as refusal:
+                self.open()
+            restored = self.open(accepted_gap=refusal.exception.end)
+            restored.query("update state set number = number + 1")
+            restored.close()
+            self.assertEqual(self.open().query("select number from state"), [(31,)])
+
+    def test_transactions_after_lost_ones_are_not_applied(self):
+        with tempfile.TemporaryFile() as file:
+            replica = Replica(file)
+            replica.gap = inkfast.Lost.__new__(inkfast.Lost)
+            for flags, size in ((FIRST | LAST, 0), (SNAPSHOT | LAST, 0), (SNAPSHOT | FIRST | LAST, PAGE_BYTES)):
+                replica.apply(mock.Mock(position=0, data=RECORD.pack(MAGIC, flags, 1) + PAGE.pack(1, b"page")))
+                self.assertEqual((file.seek(0, os.SEEK_END), replica.needs_snapshot), (size, size == 0))
 
     def test_an_unfinished_query_postpones_the_checkpoint(self):
         database = self.open()

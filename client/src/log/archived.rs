@@ -1,4 +1,4 @@
-//! The seam to the crate `inkfast-archive`, which has the records that were trimmed.
+//! The seam to the crate `inkfast-archive`, which has the records that were trimmed or given up.
 
 use std::ops::Range;
 
@@ -38,32 +38,46 @@ pub(super) struct ArchivedRecords {
     batches: Batches,
     /// The first position that the bookies have.
     first: u64,
+    /// None if the records were trimmed.
+    given_up: Option<GivenUp>,
+}
+
+/// Records within a segment that no bookie has any more.
+pub(super) struct GivenUp {
+    pub(super) log: String,
+    /// The position of the next one.
+    pub(super) next: u64,
+    /// The epoch of the segment. After a restore of the metastore, an archive may have others at these positions.
+    pub(super) epoch: u64,
 }
 
 impl Log {
     /// Returns the identity of the log with this id, which the client has read from the metastore.
     #[doc(hidden)]
     pub fn identity(&self, id: LedgerId) -> Result<LogIdentity, Error> {
-        let cluster = self.client.bookies().connections().endpoint().cluster();
         let unknown = || Error::Invalid("the client has not connected to a cluster".to_owned());
         Ok(LogIdentity {
             name: self.name.to_string(),
-            cluster: cluster.ok_or_else(unknown)?,
+            cluster: self.client.cluster_id().ok_or_else(unknown)?,
             id: id.get(),
         })
     }
 }
 
 impl ArchivedRecords {
-    pub(super) fn new(batches: Batches, first: u64) -> Self {
-        Self { batches, first }
+    pub(super) fn new(batches: Batches, first: u64, given_up: Option<GivenUp>) -> Self {
+        Self { batches, first, given_up }
     }
 
     pub(super) async fn next(
         &mut self,
         runtime: &ClientRuntime,
     ) -> Result<Option<Vec<Record>>, Error> {
-        runtime.run(self.batches.try_next()).await.map_err(|error| self.limited(error))
+        let batch = runtime.run(self.batches.try_next()).await.map_err(|error| self.limited(error));
+        match &mut self.given_up {
+            Some(given_up) => given_up.check(batch, self.first),
+            None => batch,
+        }
     }
 
     /// Lets a reader resume on the bookies if the archive continues only later, or not at all.
@@ -75,5 +89,45 @@ impl ArchivedRecords {
             *to = self.first.min(*to);
         }
         error
+    }
+}
+
+impl GivenUp {
+    /// Passes the segment's own records on. What the archive lacks of them, up to `end`, is lost.
+    fn check(
+        &mut self,
+        batch: Result<Option<Vec<Record>>, Error>,
+        end: u64,
+    ) -> Result<Option<Vec<Record>>, Error> {
+        let to = match batch {
+            Ok(Some(records)) if records.iter().all(|record| record.epoch == self.epoch) => {
+                self.next += records.len() as u64;
+                return Ok(Some(records));
+            }
+            Ok(Some(_)) => end,
+            Err(
+                Error::Trimmed { first: to, .. }
+                | Error::Lost { to, .. }
+                | Error::Diverged { to, .. },
+            ) => to,
+            other => return other,
+        };
+        Err(Error::Lost { log: self.log.clone(), from: self.next, to })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_records_of_the_same_epoch_replace_those_that_were_given_up() {
+        let mut given_up = GivenUp { log: "orders".to_owned(), next: 5, epoch: 2 };
+        let batch = |position, epoch| Ok(Some(vec![Record::new(position, epoch, 0, "".into())]));
+        assert_eq!(given_up.check(batch(5, 2), 9).unwrap().unwrap().len(), 1);
+        let other = given_up.check(batch(6, 3), 9);
+        assert!(matches!(other, Err(Error::Lost { from: 6, to: 9, .. })), "{other:?}");
+        let absent = given_up.check(Err(Error::Trimmed { log: String::new(), first: 8 }), 9);
+        assert!(matches!(absent, Err(Error::Lost { from: 6, to: 8, .. })), "{absent:?}");
     }
 }

@@ -122,7 +122,7 @@ impl LogInfo {
 
 pub(super) async fn read(log: &Log) -> Result<LogInfo, Error> {
     let (known, ledgers) = with_ledgers(log).await?;
-    let end = records::end(log, &known).await?;
+    let (end, _) = records::end(log, &known).await?;
     let last = known.value.last();
     let open_size = match ledgers.last() {
         Some(Some(ledger)) if ledger.value.entry_count().is_none() => {

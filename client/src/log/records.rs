@@ -1,16 +1,16 @@
 //! Reading a log across its segments.
 
-use std::ops::RangeBounds;
+use std::ops::{Range, RangeBounds};
 use std::sync::Arc;
 
 use futures::TryFutureExt;
 use inkfast_catalog::METASTORE_BACKOFF;
-use inkfast_protocol::log::{GAP, Segment, VersionedLog, check_name};
+use inkfast_protocol::log::{GAP, LogMetadata, Segment, VersionedLog, check_name};
 use inkfast_protocol::{EntryId, LedgerId, MetadataVersion, RunSlice};
 use tokio::time::sleep;
 
 use super::Log;
-use super::archived::ArchivedRecords;
+use super::archived::{ArchivedRecords, GivenUp};
 use super::chain::Chain;
 use super::read_ahead::ReadAhead;
 use super::record::Record;
@@ -66,7 +66,7 @@ struct Scan {
     deleted: Option<LedgerId>,
     segment: Option<OpenedSegment>,
     ahead: ReadAhead,
-    /// The trimmed records that are read in place of a segment.
+    /// The records that are read from the archive in place of a segment, or of a part of one.
     archived: Option<ArchivedRecords>,
 }
 
@@ -151,9 +151,10 @@ impl Scan {
                 }
                 Some(Err(Error::EntriesLost { from, to, .. })) => {
                     let [from, to] = [from, to].map(|entry| segment.first + entry.get());
-                    // The next call reports the loss again.
+                    let segment = *segment;
+                    // The next call finds the loss again.
                     self.segment = None;
-                    return Err(Error::Lost { log: self.chain.log.name.to_string(), from, to });
+                    self.open_given_up(&segment, from..to)?;
                 }
                 // The entries resume after a retryable error.
                 Some(Err(error)) => return Err(error),
@@ -206,17 +207,16 @@ impl Scan {
             return Ok(Opened::End);
         }
         let Some(index) = log.segment_of(position) else {
-            // The archive is listed after the log was read, so it has all that retention has deleted.
-            let archive = self.chain.log.client.archive().ok_or_else(trimmed)?;
-            let positions = position..log.first().min(end.unwrap_or(u64::MAX));
-            let batches = archive.read(self.chain.log.identity(log.id)?, positions);
-            self.archived = Some(ArchivedRecords::new(batches, log.first()));
-            return Ok(Opened::Segment);
+            return self.open_trimmed(log, position);
         };
         let segment = log.segments[index];
         let readable = match log.end_of_deleted(index) {
             _ if self.deleted != Some(segment.ledger) => {
                 self.entries(end, &log.segments[index..], position).await
+            }
+            // The positions of a gap have no records, so a ledger before one has no known end.
+            to if position < to && log.segments.get(index + 1).is_some_and(|next| !next.gap) => {
+                return self.open_given_up(&segment, position..to).map(|()| Opened::Segment);
             }
             to if position < to => Err(Error::Lost { log: name.to_string(), from: position, to }),
             to => Ok(Readable::Ended(to)),
@@ -259,6 +259,35 @@ impl Scan {
             (Err(error), _) => return Err(error),
         }
         Ok(Opened::Nothing)
+    }
+
+    /// Continues in the archive with the records before a log's first one.
+    fn open_trimmed(&mut self, known: &LogMetadata, position: u64) -> Result<Opened, Error> {
+        let (log, first) = (&self.chain.log, known.first());
+        let trimmed = || Error::Trimmed { log: log.name.to_string(), first };
+        // The archive is listed after the log was read, so it has all that retention has deleted.
+        let archive = log.client.archive().ok_or_else(trimmed)?;
+        let batches = archive.read(log.identity(known.id)?, position..self.end_before(first));
+        self.archived = Some(ArchivedRecords::new(batches, first, None));
+        Ok(Opened::Segment)
+    }
+
+    /// Continues in the archive with records of a segment that no bookie has. Without an archive, they are lost.
+    fn open_given_up(&mut self, segment: &Segment, positions: Range<u64>) -> Result<(), Error> {
+        let (log, Range { start: from, end: to }) = (&self.chain.log, positions);
+        let (Some(archive), Some(known)) = (log.client.archive(), self.chain.cached()) else {
+            return Err(Error::Lost { log: log.name.to_string(), from, to });
+        };
+        let batches = archive.read(log.identity(known.value.id)?, from..self.end_before(to));
+        let given_up =
+            GivenUp { log: log.name.to_string(), next: from, epoch: segment.epoch.get() };
+        self.archived = Some(ArchivedRecords::new(batches, to, Some(given_up)));
+        Ok(())
+    }
+
+    /// Returns the end of the read, or this position if that is lower.
+    fn end_before(&self, position: u64) -> u64 {
+        position.min(self.end.unwrap_or(u64::MAX)).min(self.limit)
     }
 
     /// Makes the next attempt read the log and this ledger again.
@@ -349,13 +378,14 @@ async fn entries(
     })
 }
 
-/// Returns the position after the last record of the log's last segment.
-pub(super) async fn end(log: &Log, known: &VersionedLog) -> Result<u64, Error> {
+/// Returns the position after the last record of the log's last segment, and whether unconfirmed ones follow.
+pub(super) async fn end(log: &Log, known: &VersionedLog) -> Result<(u64, bool), Error> {
     let last = known.value.last();
     let Some(reader) = open_segment(log, known, last).await? else {
-        return Ok(known.value.end_of_deleted(known.value.segments.len() - 1));
+        return Ok((known.value.end_of_deleted(known.value.segments.len() - 1), false));
     };
-    Ok(last.first + EntryId::after(reader.last_add_confirmed().await?).get())
+    let (confirmed, has_more) = reader.confirmed_and_stored().await?;
+    Ok((last.first + EntryId::after(confirmed).get(), has_more))
 }
 
 /// Opens the ledger of a segment. Returns none if the ledger was deleted without the segment. Fails if both

@@ -103,7 +103,8 @@ impl Retention {
     }
 
     /// Deletes only the records that the client with this name has copied with `inkfast archive copy`. Until it
-    /// has begun, nothing is deleted. Without an age or a size, nothing is deleted either.
+    /// has begun, nothing is deleted. Without an age or a size, the policy deletes nothing itself, and only holds
+    /// [`Log::trim_consumed`] back.
     #[must_use]
     pub const fn with_archiver(self, archiver: ClientName) -> Self {
         Self { archived_by: Some(archiver), ..self }
@@ -248,12 +249,6 @@ impl Segments {
         if expiry.expired_before == self.log.value.first() {
             return Ok(expiry);
         }
-        let (catalog, id) = (log.client.catalog(), self.log.value.id);
-        let mut cursors = Cursors { positions: catalog.cursors(id).await?, ..Cursors::default() };
-        if policy.archiver.is_some() {
-            // If the archiver replaces another client's cursor in between, the policy gets a new version.
-            cursors.owners = catalog.cursor_owners(id).await?;
-        }
-        Ok(decide(cursors))
+        Ok(decide(log.client.catalog().cursors_for(self.log.value.id, policy.archiver).await?))
     }
 }

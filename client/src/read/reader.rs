@@ -104,6 +104,11 @@ impl LedgerReader {
     /// covers every entry confirmed before the call. If the writer has crashed, its last entries may not be
     /// covered until the ledger is recovered.
     pub async fn last_add_confirmed(&self) -> Result<Option<EntryId>, Error> {
+        Ok(self.confirmed_and_stored().await?.0)
+    }
+
+    /// Also returns whether a bookie has a later entry that stays unconfirmed for a second, as after a crash.
+    pub(crate) async fn confirmed_and_stored(&self) -> Result<(Option<EntryId>, bool), Error> {
         self.connections.runtime().run(self.find_last_add_confirmed()).await
     }
 
@@ -130,7 +135,7 @@ impl LedgerReader {
         }
     }
 
-    async fn find_last_add_confirmed(&self) -> Result<Option<EntryId>, Error> {
+    async fn find_last_add_confirmed(&self) -> Result<(Option<EntryId>, bool), Error> {
         let mut end = self.find_end().await?;
         // An entry that is on a bookie may be confirmed. The bookies learn that from the next one, or a
         // moment later.
@@ -141,7 +146,7 @@ impl LedgerReader {
             interval *= 2;
             end = self.find_end().await?;
         }
-        Ok(end.last)
+        Ok((end.last, !end.is_closed && end.last < written))
     }
 
     /// Returns the bookies in the client's rack, without those that lack the latest entries known to be confirmed.

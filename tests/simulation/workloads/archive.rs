@@ -220,6 +220,8 @@ impl User {
                 log.trim(before).await?;
             }
             (_, RECREATED) if !self.world.has_restores => log.delete().await?,
+            // A restore can lose the policy, without which nothing holds this trim back.
+            _ if !self.world.has_restores => log.trim_consumed(u64::MAX).await.map(drop)?,
             _ => {}
         }
         Ok(())

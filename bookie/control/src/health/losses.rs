@@ -42,20 +42,30 @@ pub(crate) fn findings(losses: &Losses, logs: &Logs) -> Vec<Finding> {
         &(Option<String>, RangeInclusive<u64>),
     )| {
         let (first, last) = (entries.start(), entries.end());
-        let what =
-            match log.as_ref().and_then(|log| Some((log, logs.first_position(log, *ledger)?))) {
-                Some((log, offset)) => {
-                    format!(
-                        "positions {} to {} of log {log} (ledger {ledger})",
-                        offset + first,
-                        offset + last
-                    )
-                }
-                None => format!("entries {first} to {last} of ledger {ledger}"),
-            };
+        let place = log.as_ref().and_then(|log| Some((log, logs.first_position(log, *ledger)?)));
+        let what = match place {
+            Some((log, offset)) => {
+                format!(
+                    "positions {} to {} of log {log} (ledger {ledger})",
+                    offset + first,
+                    offset + last
+                )
+            }
+            None => format!("entries {first} to {last} of ledger {ledger}"),
+        };
+        let is_archived = place.is_some_and(|(log, offset)| {
+            logs.cursors(log).and_then(|cursors| cursors.archive) > Some(offset + last)
+        });
+        let archive = match is_archived {
+            true => {
+                "; if `inkfast archive read` returns them, readers with the archive then get them from there"
+            }
+            false => "",
+        };
         let text = format!(
             "{what} have no complete replica: if this persists and no lost disk can return, run `inkfast ledger \
-             recover {ledger} --accept-loss`, which shows the entries that no bookie has, and gives them up with --yes"
+             recover {ledger} --accept-loss`, which shows the entries that no bookie has, and gives them up with \
+             --yes{archive}"
         );
         Finding { logs: log.iter().cloned().collect(), ..Finding::unhealthy(text) }
     };

@@ -6,6 +6,7 @@
 //!    changes the cursor's version.
 //! 4. Store an object, and read it back. Only then move the cursor, on the condition of its version.
 
+use std::collections::BTreeSet;
 use std::pin::Pin;
 
 use bytes::Bytes;
@@ -16,6 +17,7 @@ use inkfast::{Error, LogReader, Records};
 use inkfast_catalog::cursors::archive_cursor;
 use inkfast_metastore::Version;
 use inkfast_protocol::log::{LogMetadata, VersionedLog};
+use inkfast_wire::sync::Mutex;
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -35,6 +37,8 @@ pub(super) struct LogCopy<'a> {
     pub(super) name: &'a str,
     pub(super) deadline: Option<Instant>,
     pub(super) report: &'a (dyn Fn(Copied<'_>) + Sync),
+    /// Gets the name if the log has records beyond its known end.
+    pub(super) unconfirmed: &'a Mutex<BTreeSet<String>>,
 }
 
 /// A cursor as it was last read or written.
@@ -78,7 +82,8 @@ impl LogCopy<'_> {
         let log = self.archiver.client.log(self.name);
         let reader = log.reader();
         let mut progress = self.read_cursor(&reader).await?;
-        let end = log.end().await?;
+        let (end, has_unconfirmed) = log.end_and_unconfirmed().await?;
+        self.unconfirmed.lock().extend(has_unconfirmed.then(|| self.name.to_owned()));
         if end <= progress.position {
             return Ok(true);
         }

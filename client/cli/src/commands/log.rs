@@ -16,7 +16,6 @@ use crate::output::{Format, Output, note, print_line, records, say_if_long};
 use cursors::archived_before;
 use print::{FormatArgs, Printer};
 use takeovers::TakeoversView;
-use trim::Before;
 use view::{LogOrder, LogView, all_logs, log_table};
 
 pub(crate) mod cursors;
@@ -50,13 +49,7 @@ pub(crate) enum LogCommand {
     ///
     /// Never deletes the current segment: end that with `roll` first. Warns if it deletes all other
     /// segments and is meant to keep no record, and about the cursors that it passes.
-    Trim {
-        /// The name of the log
-        name: String,
-        /// The first position to keep, or an age such as 7d to delete older records
-        #[arg(long, value_name = "POSITION|AGE", value_parser = trim::parse_before)]
-        before: Before,
-    },
+    Trim(trim::TrimArgs),
     /// Sets or prints a log's retention policy, by age or size
     ///
     /// The options replace the whole policy. Prints the resulting policy and what it deletes now. If that is
@@ -185,7 +178,7 @@ impl LogCommand {
             Self::Read(read) => read.run(client).await,
             Self::Tail(tail) => tail.run(client).await,
             Self::Retain(args) => args.run(client).await,
-            Self::Trim { name, before } => before.trim(client, &client.log(&name)).await,
+            Self::Trim(args) => args.run(client).await,
             Self::List { sort, output } => list(client, sort, &output).await,
             Self::Cursors(args) => args.run(client).await,
             Self::Options(args) => args.run(client).await,
@@ -298,9 +291,17 @@ async fn delete(client: &Client, name: &str, yes: bool) -> Result<(), CommandErr
     {
         let first = known.first();
         // The log can be deleted although its end cannot be determined.
-        let (end, segments) =
-            tokio::join!(timeout(END_TIMEOUT, log.end()), timeout(END_TIMEOUT, log.segments()));
-        let end = end.ok().and_then(Result::ok);
+        let (end, segments) = tokio::join!(
+            timeout(END_TIMEOUT, log.end_and_unconfirmed()),
+            timeout(END_TIMEOUT, log.segments())
+        );
+        let (end, has_unconfirmed) = end.ok().and_then(Result::ok).unzip();
+        if has_unconfirmed == Some(true) {
+            note(format_args!(
+                "warning: the bookies have further records, probably of a writer that has crashed; they are neither \
+                 counted nor archived until `inkfast log roll {name}` recovers them"
+            ));
+        }
         let mut size = match end {
             Some(next) if first < next => format!("positions {first} to {}", next - 1),
             _ => format!("positions from {first}"),

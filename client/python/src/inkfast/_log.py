@@ -115,6 +115,10 @@ class BaseLog(Generic[W, C]):
         """Returns the state of the log."""
         return self._call(_decode_info, lib.inkfast_info, timeout=timeout)
 
+    def _first(self, *, timeout: Timeout = None) -> Operation[int]:
+        """Returns the first position that has not been trimmed."""
+        return self._call(field("first"), lib.inkfast_first, timeout=timeout)
+
     def _end(self, *, timeout: Timeout = None) -> Operation[int]:
         """Returns the position of the next record."""
         return self._call(field("end"), lib.inkfast_end, timeout=timeout)
@@ -134,6 +138,10 @@ class BaseLog(Generic[W, C]):
         return self._call(
             lambda result: Outcome(result.number("outcome")), lib.inkfast_outcome, *arguments, timeout=timeout
         )
+
+    def _trim_consumed(self, before: int, *, timeout: Timeout = None) -> Operation[int]:
+        """Like `trim`, but keeps what a cursor or the archiver of the log's policy has not passed."""
+        return self._call(field("first"), lib.inkfast_trim_consumed, _convert.number("before", before), timeout=timeout)
 
     def _trim(self, before: int, *, timeout: Timeout = None) -> Operation[int]:
         """Deletes the whole segments before a position. Returns the first remaining position."""

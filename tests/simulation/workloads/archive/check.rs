@@ -17,8 +17,8 @@ use crate::workloads::Session;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Checks that the bucket has every confirmed record that retention has deleted or the archiver has passed. Never
-/// returns.
+/// Checks that the bucket has every confirmed record that retention or `trim_consumed` has deleted, or the archiver
+/// has passed. Never returns.
 pub(crate) async fn watch(store: RemoteMetastore, world: World, oracle: Oracle) -> bool {
     let catalog = Catalog::new(Arc::new(store));
     let check = async |name| -> Result<(), CatalogError> {

@@ -1,18 +1,19 @@
 //! `inkfast archive copy`: the archiver.
 
-use std::convert::Infallible;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
-use inkfast::Client;
 use inkfast::config::parse_duration;
+use inkfast::{Client, Config};
 use inkfast_archive::internal::{Archiver, Copied, Pass, Pattern};
 use inkfast_disk::parse_bytes;
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::time::{Instant, sleep, sleep_until};
+use uuid::Uuid;
 
 use super::UrlArg;
 use crate::commands::checkup::fail_with;
@@ -88,7 +89,8 @@ impl CopyArgs {
         };
         let http = futures::future::OptionFuture::from(self.http.map(serve)).await.transpose()?;
         archive.id().await?;
-        let (identity, client) = (config.identity.clone(), Client::connect(config).await?);
+        let (identity, client) = (config.identity.clone(), Client::connect(config.clone()).await?);
+        let cluster = client.cluster_id();
         let archiver = Archiver::new(client, archive.clone(), self.patterns, self.rate)?;
         let Some(interval) = self.every else { return run_once(&archiver, &self.output).await };
 
@@ -101,9 +103,22 @@ impl CopyArgs {
             identity.name().name
         ))?;
         tokio::select! {
-            never = run_forever(&archiver, interval) => match never {},
+            failed = run_passes(&archiver, interval, async || check_cluster(&config, cluster).await) => Err(failed),
             () = signals.received() => Ok(()),
         }
+    }
+}
+
+/// Fails if the configured members now belong to another cluster. A client stays with the one that it has met first.
+async fn check_cluster(config: &Config, known: Option<Uuid>) -> Result<(), CommandError> {
+    let Ok(client) = Client::connect(config.clone()).await else { return Ok(()) };
+    let found = client.cluster_id();
+    client.close().await;
+    match known.zip(found).filter(|(known, found)| known != found) {
+        Some((known, found)) => Err(CommandError::Failed(format!(
+            "the cluster {known} was replaced by the cluster {found}: restart the archiver to archive the new one"
+        ))),
+        None => Ok(()),
     }
 }
 
@@ -124,8 +139,14 @@ async fn run_once(archiver: &Archiver, output: &Output) -> Result<(), CommandErr
             view.skipped.push(Skipped { log: log.to_owned(), from, to });
         }
     };
-    let Pass { logs, unmatched, failed, .. } = archiver.pass(None, &report).await?;
+    let Pass { logs, unmatched, failed, unconfirmed, .. } = archiver.pass(None, &report).await?;
     drop(progress);
+    for log in unconfirmed {
+        note(format_args!(
+            "warning: the bookies have further records of log {log}, probably of a writer that has crashed; they are \
+             copied after `inkfast log roll {log}` or the next takeover"
+        ));
+    }
     let mut problems: Vec<_> =
         failed.iter().map(|(log, error)| format!("cannot archive log {log}: {error}")).collect();
     for pattern in unmatched {
@@ -141,8 +162,12 @@ async fn run_once(archiver: &Archiver, output: &Output) -> Result<(), CommandErr
     fail_with(problems)
 }
 
-/// Runs passes, and exports their metrics.
-pub(crate) async fn run_forever(archiver: &Archiver, interval: Duration) -> Infallible {
+/// Runs passes, and exports their metrics. Ends only if a pass fails as a whole, and `may_retry` fails too.
+pub(crate) async fn run_passes(
+    archiver: &Archiver,
+    interval: Duration,
+    may_retry: impl AsyncFn() -> Result<(), CommandError>,
+) -> CommandError {
     describe();
     // The start of the last complete pass, and the numbers of logs and failed logs in the last one.
     let state = Mutex::new((Instant::now(), 0, 0));
@@ -157,7 +182,7 @@ pub(crate) async fn run_forever(archiver: &Archiver, interval: Duration) -> Infa
         }
     };
     let copy = async {
-        let mut unmatched = Vec::new();
+        let (mut unmatched, mut unconfirmed) = (Vec::new(), BTreeSet::new());
         loop {
             let began = Instant::now();
             let pause = match archiver.pass(Some(began + interval), &count).await {
@@ -168,12 +193,21 @@ pub(crate) async fn run_forever(archiver: &Archiver, interval: Duration) -> Infa
                     for pattern in pass.unmatched.iter().filter(|it| !unmatched.contains(*it)) {
                         tracing::warn!(pattern, "no log matches a pattern");
                     }
+                    for log in pass.unconfirmed.difference(&unconfirmed) {
+                        tracing::warn!(
+                            log,
+                            "last records not archived until `log roll` or a takeover confirms them"
+                        );
+                    }
                     let completed_at = if pass.is_unfinished { state.lock().0 } else { began };
                     *state.lock() = (completed_at, pass.logs, pass.failed.len());
-                    unmatched = pass.unmatched;
+                    (unmatched, unconfirmed) = (pass.unmatched, pass.unconfirmed);
                     if pass.failed.is_empty() { interval } else { interval.min(RETRY_INTERVAL) }
                 }
                 Err(error) => {
+                    if let Err(permanent) = may_retry().await {
+                        return permanent;
+                    }
                     tracing::warn!(%error, "cannot archive any log, retrying later");
                     state.lock().1 = 0;
                     interval.min(RETRY_INTERVAL)
@@ -184,7 +218,7 @@ pub(crate) async fn run_forever(archiver: &Archiver, interval: Duration) -> Infa
     };
     tokio::select! {
         never = publish => never,
-        never = copy => never,
+        failed = copy => failed,
     }
 }
 

@@ -83,6 +83,7 @@ impl RestoreArgs {
             Err(Error::Fenced(_)) => return Err(exists()),
             writer => writer?,
         };
+        let newest = warn_of_hole(&restore, &name, self.before);
         let progress = Progress::bar("restoring records");
         let mut done = 0;
         let report = |count| {
@@ -126,8 +127,20 @@ impl RestoreArgs {
             gap: !self.no_gap,
             hole_end,
         })?;
-        check_end(next, hole_end, self.before)
+        check_end(next, hole_end.zip(newest), self.before)
     }
+}
+
+/// Warns if the restore will end at a hole. Returns the position after the last hole then.
+fn warn_of_hole(restore: &Restore, name: &str, before: Option<u64>) -> Option<u64> {
+    let (first, next) = (restore.ranges.first()?.start, restore.ranges.last()?.end);
+    let newest = restore.after_last_hole(before).filter(|newest| next < *newest)?;
+    note(format_args!(
+        "warning: the archive has a hole at position {next}, so this restores only positions {first} to {}; for the \
+         newest records, press Ctrl-C, delete log {name}, and repeat the command with --from {newest}",
+        next - 1
+    ));
+    Some(newest)
 }
 
 /// Runs a restore. After a signal, that has a short time to finish a change of the log. Returns whether it is complete.
@@ -150,12 +163,17 @@ async fn fill(
     }
 }
 
-/// Fails if the restore has ended at a hole, and warns if the archive ends before `--before`.
-fn check_end(next: u64, hole_end: Option<u64>, before: Option<u64>) -> Result<(), CommandError> {
-    if let Some(end) = hole_end.filter(|end| before.is_none_or(|before| *end < before)) {
+/// Fails if the restore has ended at a hole, and warns if the archive ends before `--before`. `holes` has the ends of
+/// that hole and of the last one.
+fn check_end(
+    next: u64,
+    holes: Option<(u64, u64)>,
+    before: Option<u64>,
+) -> Result<(), CommandError> {
+    if let Some((end, newest)) = holes {
         return Err(CommandError::Failed(format!(
-            "the restore has ended at a hole, and the archive continues at position {end}; to restore the rest \
-                 as another log, pass --from {end} and --as"
+            "the restore has ended at a hole, and the archive continues at position {end}; for the newest records, \
+             delete the log and repeat the command with --from {newest}, or pass --as too, to get them as another log"
         )));
     }
     if before.is_some_and(|before| next < before) {

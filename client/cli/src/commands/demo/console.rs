@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::workload::{WORKLOADS, Workload};
-use crate::commands::archive::copy::run_forever;
+use crate::commands::archive::copy::run_passes;
 use crate::commands::start::StopSignals;
 use crate::error::CommandError;
 use crate::http::{Hosts, HttpConfig, HttpServer, RecordAccess, Sampling};
@@ -84,7 +84,7 @@ async fn show(cluster: &mut Cluster, http: &mut HttpServer) -> Result<Infallible
     let running = running.map(|(workload, crash)| workload.run(&config, &client, crash));
     tokio::select! {
         failed = cause_failures(cluster, admin.catalog(), (&WORKLOADS[0], &crashes[0])) => failed,
-        never = run_forever(&archiver, ARCHIVE_INTERVAL) => Ok(never),
+        failed = run_passes(&archiver, ARCHIVE_INTERVAL, async || Ok(())) => Err(failed),
         _ = join_all(running) => Err(CommandError::Failed("the demo's writers have ended".to_owned())),
     }
 }

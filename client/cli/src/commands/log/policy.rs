@@ -31,7 +31,7 @@ impl PolicyView {
         let age_ms = retention.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
         let (bytes, ignores_cursors) = (retention.bytes, retention.ignores_cursors);
         let archived_by = retention.archived_by.map(|name| name.to_string());
-        age_ms.or(bytes).map(|_| Self {
+        (age_ms.or(bytes).is_some() || archived_by.is_some()).then(|| Self {
             age_ms,
             bytes,
             ignores_cursors,
@@ -44,7 +44,8 @@ impl PolicyView {
     /// Returns the limits as one word.
     pub(super) fn limits(&self) -> String {
         let limits = [self.age().map(duration), self.bytes.map(size)];
-        limits.into_iter().flatten().collect::<Vec<_>>().join(",")
+        let limits: Vec<_> = limits.into_iter().flatten().collect();
+        if limits.is_empty() { "-".to_owned() } else { limits.join(",") }
     }
 
     /// Returns a line for each thing that keeps the policy from deleting records.
@@ -73,6 +74,10 @@ impl PolicyView {
 
 impl fmt::Display for PolicyView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let (None, None, Some(archiver)) = (self.age_ms, self.bytes, &self.archived_by) {
+            let consumed = "`log trim --consumed` deletes only what";
+            return write!(f, "until a trim; {consumed} the client {archiver} has archived");
+        }
         let age = self.age().map(|age| format!("for {}", duration(age)));
         let bytes = self.bytes.map(|bytes| format!("up to about {bytes} bytes"));
         f.write_str(&age.into_iter().chain(bytes).collect::<Vec<_>>().join(" and "))?;

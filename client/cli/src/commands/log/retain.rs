@@ -33,7 +33,8 @@ pub(crate) struct RetainArgs {
     /// Deletes records even if a cursor has not passed them
     #[arg(long, conflicts_with = "forever")]
     ignore_cursors: bool,
-    /// Deletes only the records that this client has copied with `archive copy`, even with --ignore-cursors
+    /// Deletes only the records that this client has copied with `archive copy`, even with --ignore-cursors. It also
+    /// holds `log trim --consumed` back, and needs no limit for that
     #[arg(long, value_name = "CLIENT", conflicts_with = "forever")]
     archived_by: Option<ClientName>,
     /// Removes the retention policy, so that all records are kept
@@ -95,18 +96,16 @@ impl RetainArgs {
     /// Returns the policy to set; none if the command only prints it.
     fn policy(&self) -> Result<Option<Retention>, CommandError> {
         let has_limit = self.age.is_some() || self.bytes.is_some();
-        let needing = [
-            ("--ignore-cursors", self.ignore_cursors),
-            ("--archived-by", self.archived_by.is_some()),
-        ];
-        if let Some((option, _)) = needing.iter().find(|(_, is_given)| *is_given && !has_limit) {
-            return Err(CommandError::Usage(format!("{option} requires --age or --bytes")));
+        if self.ignore_cursors && !has_limit {
+            return Err(CommandError::Usage(
+                "--ignore-cursors requires --age or --bytes".to_owned(),
+            ));
         }
         let mut retention = Retention::default().with_ignored_cursors(self.ignore_cursors);
         retention.archived_by = self.archived_by;
         retention.age = self.age.map(|age| age.value);
         retention.bytes = self.bytes.map(|bytes| bytes.value);
-        Ok((self.forever || has_limit).then_some(retention))
+        Ok((self.forever || has_limit || self.archived_by.is_some()).then_some(retention))
     }
 
     fn warnings(&self, old: Retention, new: Retention) -> impl Iterator<Item = String> {
@@ -139,8 +138,8 @@ async fn warn_of_large_segments(log: &Log, status: &RetentionStatus) {
     let kept = info.bytes.saturating_sub(status.bytes);
     if kept / 2 > limit.max(1 << 20) {
         note(format_args!(
-            "warning: {kept} bytes remain for now, because segments are not split; to free them at once, run \
-             `inkfast log roll` and `inkfast log trim`"
+            "warning: {kept} bytes remain for now, because segments are not split; to free them sooner, run \
+             `inkfast log roll` and `inkfast log trim --consumed`"
         ));
     }
 }

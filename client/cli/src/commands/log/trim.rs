@@ -1,11 +1,12 @@
 //! `inkfast log trim`.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use inkfast::config::parse_duration;
 use inkfast::{Client, Error, Log};
 use inkfast_catalog::access::Right;
-use inkfast_catalog::cursors::is_archive_cursor;
+use inkfast_catalog::cursors::{ANY_ARCHIVE, is_archive_cursor};
 use inkfast_protocol::log::LogMetadata;
 use tokio::time::timeout;
 
@@ -16,16 +17,31 @@ use crate::output::{note, print_line};
 /// How long the warning waits for the end of the log.
 const END_TIMEOUT: Duration = Duration::from_secs(2);
 
+#[derive(clap::Args)]
+pub(crate) struct TrimArgs {
+    /// The name of the log
+    name: String,
+    /// The first position to keep, or an age such as 7d to delete older records
+    #[arg(long, value_name = "POSITION|AGE", value_parser = parse_before)]
+    before: Before,
+    /// Deletes only what all cursors have passed, and what the archiver of `log retain --archived-by` has copied
+    #[arg(long)]
+    consumed: bool,
+    /// Prints what the trim would do, and deletes nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
 /// Which records to delete.
 #[derive(Clone, Copy)]
-pub(crate) enum Before {
+enum Before {
     /// Those before this position.
     Position(u64),
     /// Those that are older than this.
     Age(Duration),
 }
 
-pub(super) fn parse_before(text: &str) -> Result<Before, String> {
+fn parse_before(text: &str) -> Result<Before, String> {
     match text.parse() {
         Ok(position) => Ok(Before::Position(position)),
         Err(_) => parse_duration(text).map(Before::Age).map_err(|error| {
@@ -34,48 +50,100 @@ pub(super) fn parse_before(text: &str) -> Result<Before, String> {
     }
 }
 
-impl Before {
+impl TrimArgs {
     /// Trims the log, and says what is left.
-    pub(super) async fn trim(self, client: &Client, log: &Log) -> Result<(), CommandError> {
+    pub(super) async fn run(&self, client: &Client) -> Result<(), CommandError> {
+        let (name, log) = (&self.name, client.log(&self.name));
         let cursors = log.needing(&[Right::Delete], log.cursors()).await?;
-        let known = client.catalog().log(log.name()).await?.map(|known| known.value);
-        let archived = match &known {
-            Some(known) => {
-                archived_before(client, log.name(), known.id).await?.map(|it| it.max(known.first()))
-            }
-            None => None,
-        };
-        if let Some(known) = &known {
+        let known = client.catalog().log(name).await?.filter(|known| !known.value.deleting);
+        let known = known.ok_or_else(|| Error::LogNotFound(name.clone()))?.value;
+        let archived =
+            archived_before(client, name, known.id).await?.map(|it| it.max(known.first()));
+        if !self.consumed {
             // The trim does not need the bookies, or the permission to read.
-            drop(timeout(END_TIMEOUT, self.warn_if_total(log, known)).await);
+            drop(timeout(END_TIMEOUT, self.before.warn_if_total(&log, &known)).await);
         }
-        let first = match self {
-            Self::Position(position) => log.trim(position).await?,
-            Self::Age(age) => log.trim_older(time_before(age)).await?,
+        let (first, holder) = match self.before {
+            _ if self.consumed || self.dry_run => self.trim_to_position(&log, known).await?,
+            Before::Position(position) => (log.trim(position).await?, None),
+            Before::Age(age) => (log.trim_older(time_before(age)).await?, None),
         };
-        print_line(format_args!("log {} begins at position {first}", log.name()))?;
-        if let Self::Position(before) = self
-            && first < before
-        {
-            note(format_args!(
+        match self.dry_run {
+            true => print_line(format_args!("log {name} would begin at position {first}"))?,
+            false => print_line(format_args!("log {name} begins at position {first}"))?,
+        }
+        match (holder, self.before) {
+            (Some(holder), _) => {
+                note(format_args!("the records from position {first} are kept for {holder}"))
+            }
+            (None, Before::Position(before)) if first < before => note(format_args!(
                 "the records from position {first} are kept: their segment contains position \
                  {before}, or is the last one, which `inkfast log roll` ends"
-            ));
+            )),
+            (None, _) => {}
         }
-        if let Some(archived) = archived.filter(|archived| *archived < first) {
-            note(format_args!("warning: {} trimmed positions were not archived", first - archived));
-        }
-        let is_passed =
-            |(cursor, position): &(String, u64)| *position < first && !is_archive_cursor(cursor);
-        for (cursor, position) in cursors.into_iter().filter(is_passed) {
-            note(format_args!(
-                "warning: the log is trimmed past the cursor {cursor:?} at {position}, so its consumer \
-                 misses the records before {first}"
-            ));
+        if !self.consumed {
+            self.warn_of_losses(first, archived, cursors);
         }
         Ok(())
     }
 
+    /// Carries out `--consumed` and `--dry-run`. Returns the first position, and who needs the records from there.
+    async fn trim_to_position(
+        &self,
+        log: &Log,
+        known: LogMetadata,
+    ) -> Result<(u64, Option<String>), Error> {
+        let (known, before) = match self.before {
+            Before::Position(position) => (known, position),
+            Before::Age(age) => {
+                log.older_than(time_before(age)).await.map(|it| (it.0.value, it.1))?
+            }
+        };
+        let boundary = |position| known.segments[known.segment_of(position).unwrap_or(0)].first;
+        if !self.consumed {
+            return Ok((boundary(before), None));
+        }
+        let holders = log.holders(known.id).await?;
+        let first = match self.dry_run {
+            true => boundary(holders.limit(before)),
+            false => log.trim_consumed_of(known.id, before).await?,
+        };
+        let is_held = first < boundary(before);
+        if is_held && holders.is_paused {
+            return Ok((first, Some("now: run `inkfast metastore resume-retention`".to_owned())));
+        }
+        let holder = holders.slowest.filter(|_| is_held);
+        let describe = |(cursor, position): (String, u64)| match cursor == ANY_ARCHIVE {
+            true => "the archiver, which has not begun to copy the log".to_owned(),
+            false => format!("the cursor {cursor:?} at {position}"),
+        };
+        Ok((first, holder.map(describe)))
+    }
+
+    /// Warns of the records before `first` that an archive or a consumer has not got.
+    fn warn_of_losses(&self, first: u64, archived: Option<u64>, cursors: BTreeMap<String, u64>) {
+        let missing = archived.map_or(0, |archived| first.saturating_sub(archived));
+        match self.dry_run {
+            _ if missing == 0 => {}
+            true => note(format_args!(
+                "warning: {missing} of these positions are not archived; --consumed keeps them"
+            )),
+            false => note(format_args!("warning: {missing} trimmed positions were not archived")),
+        }
+        let is_passed =
+            |(cursor, position): &(String, u64)| *position < first && !is_archive_cursor(cursor);
+        let (is, misses) = if self.dry_run { ("would be", "would miss") } else { ("is", "misses") };
+        for (cursor, position) in cursors.into_iter().filter(is_passed) {
+            note(format_args!(
+                "warning: the log {is} trimmed past the cursor {cursor:?} at {position}, so its consumer \
+                 {misses} the records before {first}"
+            ));
+        }
+    }
+}
+
+impl Before {
     /// Warns if no record is meant to remain, as after a mistyped position or age.
     async fn warn_if_total(self, log: &Log, known: &LogMetadata) -> Result<(), Error> {
         let (first, last) = (known.first(), known.last().first);

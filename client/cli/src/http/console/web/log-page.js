@@ -78,7 +78,7 @@ function policy({log: {retention}, options, stats}) {
     stats && stats.archived_before !== null ? `before position ${whole(stats.archived_before)}, ${whole(stats.archive_lag)} behind` : 'none',
     retention?.archived_by && `retention waits for ${retention.archived_by}`];
   return card('Policy', null, facts([
-    ['Retention', retention ? `${limits}, ${retention.ignores_cursors ? 'ignores cursors' : 'waits for cursors'}` : 'forever'],
+    ['Retention', limits ? `${limits}, ${retention?.ignores_cursors ? 'ignores cursors' : 'waits for cursors'}` : 'forever'],
     ['Archive', archive.filter(Boolean).join('; ')],
     ['Replication', `ensemble ${options.ensemble}, write quorum ${options.write_quorum}, ack quorum ${options.ack_quorum}`],
     ['Placement', rules.filter(Boolean).join(', ') || 'across racks where possible'],

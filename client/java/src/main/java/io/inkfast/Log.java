@@ -115,6 +115,11 @@ public final class Log {
         return client.call(id -> Native.inkfast_info(id, log, log.length), Results::info);
     }
 
+    /** Returns the first position that has not been trimmed. */
+    public long first() {
+        return client.number(id -> Native.inkfast_first(id, log, log.length), "first");
+    }
+
     /** Returns the position of the next record. */
     public long end() {
         return client.number(id -> Native.inkfast_end(id, log, log.length), "end");
@@ -142,6 +147,12 @@ public final class Log {
             case Native.OUTCOME_TRIMMED -> Outcome.TRIMMED;
             default -> Outcome.UNDECIDED;
         };
+    }
+
+    /** Like {@link #trim}, but keeps what a cursor or the archiver of the log's policy has not passed. */
+    public long trimConsumed(long before) {
+        Arguments.natural(before, "before");
+        return client.number(id -> Native.inkfast_trim_consumed(id, log, log.length, before), "first");
     }
 
     /** Deletes the whole segments before a position. Returns the first remaining position. */

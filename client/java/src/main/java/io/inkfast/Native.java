@@ -83,10 +83,12 @@ final class Native {
     static native long inkfast_seek(long consumer, long position);
 
     static native long inkfast_info(long client, byte[] log, long logLength);
+    static native long inkfast_first(long client, byte[] log, long logLength);
     static native long inkfast_end(long client, byte[] log, long logLength);
     static native long inkfast_created(long client, byte[] log, long logLength);
     static native long inkfast_position_at_us(long client, byte[] log, long logLength, long time);
     static native long inkfast_outcome(long client, byte[] log, long logLength, long epoch, long position);
+    static native long inkfast_trim_consumed(long client, byte[] log, long logLength, long before);
     static native long inkfast_trim(long client, byte[] log, long logLength, long before);
     static native long inkfast_trim_older_us(long client, byte[] log, long logLength, long time);
     static native long inkfast_roll(long client, byte[] log, long logLength);

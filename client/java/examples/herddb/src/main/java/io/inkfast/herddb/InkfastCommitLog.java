@@ -119,7 +119,7 @@ final class InkfastCommitLog extends CommitLog {
         try {
             // A fenced process must not trim what its successor's checkpoint may still need.
             writer.ensureLinearizable();
-            log.trim(checkpoint.offset + 1);
+            log.trimConsumed(checkpoint.offset + 1);
         } catch (InkfastException error) {
             throw new LogNotAvailableException(error);
         }
