@@ -20,6 +20,8 @@ from ._queue import Queue
 _OWN_QUEUES_MAX = 8
 # The system calls refuse a much longer timeout, in seconds.
 _WAIT_MAX = 86400.0
+# Python runs the handler of a signal that arrives just before a system call only once that call has returned.
+_SIGNAL_DELAY_MAX = 1.0
 
 
 def wait(call: int, deadline: float) -> None:
@@ -100,7 +102,7 @@ def _wait_on(queue: Queue, call: int, deadline: float) -> None:
     try:
         queue.watch(call, lambda: None)
         while True:
-            _select(queue.descriptor, deadline)
+            _select(queue.descriptor, min(deadline, time.monotonic() + _SIGNAL_DELAY_MAX))
             queue.dispatch()
             if not _is_pending(call) or time.monotonic() >= deadline:
                 return
