@@ -1,6 +1,7 @@
 //! The error type, and its classification by what the caller should do.
 
 use inkfast_catalog::CatalogError;
+use inkfast_protocol::log::being_restored;
 use inkfast_protocol::reader::UnreadableEntry;
 use inkfast_protocol::recovery::RecoveryError;
 use inkfast_protocol::writer::WriteError;
@@ -211,6 +212,10 @@ pub enum Error {
         /// The lower and the higher epoch.
         epochs: [u64; 2],
     },
+    /// The log is being restored from an archive, so it accepts no writer, and its end is unknown. Retry: a stream
+    /// continues at the same record.
+    #[error("{}", being_restored(.0))]
+    Restoring(String),
 }
 
 /// The category of an [`Error`], by what the caller can do about it.
@@ -300,6 +305,7 @@ impl Error {
             | Self::TimedOut { .. }
             | Self::BudgetFull
             | Self::ArchiveUnavailable(_)
+            | Self::Restoring(_)
             | Self::Network(NetworkError(
                 WireError::Resolve { .. }
                 | WireError::TimedOut { .. }
@@ -370,6 +376,7 @@ impl Error {
             Self::EntriesLost { .. } => 30,
             Self::ArchiveUnavailable { .. } => 31,
             Self::Diverged { .. } => 32,
+            Self::Restoring { .. } => 33,
         }
     }
 
@@ -472,22 +479,4 @@ fn end(last: Option<EntryId>) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use inkfast_protocol::{BookieId, Refusal};
-
-    use super::*;
-
-    #[test]
-    fn a_failed_recovery_advises_a_loss_only_if_no_bookie_can_help() {
-        let message = |refusals: &[Refusal]| {
-            let missing = refusals.iter().map(|it| (BookieId(Uuid::nil()), it.clone())).collect();
-            let why = RecoveryError::NotFenced { needed: 2, missing };
-            Error::NotRecovered { ledger: LedgerId::new(7).unwrap(), why }.to_string()
-        };
-        let deleted = message(&[Refusal::Deleted, Refusal::Deleted]);
-        assert!(deleted.ends_with("`inkfast ledger recover 7 --accept-loss`"), "{deleted}");
-        for refusals in [&[Refusal::Deleted, Refusal::Unknown("down".to_owned())][..], &[]] {
-            assert!(message(refusals).ends_with("try again"), "{refusals:?}");
-        }
-    }
-}
+mod tests;

@@ -22,7 +22,7 @@ use crate::{Client, Error, Items};
 
 use operations::run;
 
-pub use archived::{ArchiveSource, Batches, LogIdentity};
+pub use archived::{ArchiveSource, Batches, LogIdentity, Origin};
 pub use batches::{BatchWriter, CommandAppend, CommandPosition};
 pub use campaign::Campaign;
 pub use consumer::{Consumer, Start};
@@ -57,6 +57,7 @@ mod reader;
 mod record;
 mod records;
 mod reserved;
+mod restore;
 mod retention;
 mod roll;
 mod take_over;
@@ -225,9 +226,14 @@ impl Log {
 
     /// Returns the position of the next record: every confirmed record is before it.
     ///
-    /// The last records of a crashed writer may not be counted until the next takeover.
+    /// The last records of a crashed writer may not be counted until the next takeover. Fails with
+    /// [`Error::Restoring`] while the log is being restored from an archive.
     pub async fn end(&self) -> Result<u64, Error> {
-        Ok(self.end_and_unconfirmed().await?.0)
+        let end = async || match self.metadata().await? {
+            known if known.value.is_locked() => Err(self.error(LogError::Restoring)),
+            known => Ok(records::end(self, &known).await?.0),
+        };
+        self.client.runtime().run(repeat_if_trimmed(end)).await
     }
 
     /// Returns the [end](Self::end), and whether the bookies have later records that only a recovery can confirm.
@@ -333,6 +339,7 @@ impl Log {
             LogError::Full => Error::LogFull(self.name.to_string()),
             LogError::NotFound => Error::LogNotFound(self.name.to_string()),
             LogError::Sealed => Error::Sealed(self.name.to_string()),
+            LogError::Restoring => Error::Restoring(self.name.to_string()),
             LogError::UncertainEnd => {
                 Error::Invalid(format!("cannot seal log {}: {error}", self.name))
             }

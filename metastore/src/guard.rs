@@ -21,8 +21,8 @@ pub type ReadKey<'a> = dyn Fn(&str) -> Result<Option<KeyValue>, StateError> + 'a
 /// the one that the transaction replaces: if it changes before the transaction is applied, nothing
 /// is written.
 ///
-/// The role `admin` has every permission. Its transactions are only [described](Self::describe) and
-/// [completed](Self::complete).
+/// The role `admin` has every permission. Its transactions are only [described](Self::describe),
+/// [deferred](Self::defer) and [completed](Self::complete).
 pub trait Guard: Debug + Send + Sync {
     /// Authorizes a transaction with writes. `caller` is the name in the process's certificate.
     fn judge(
@@ -68,6 +68,27 @@ pub trait Guard: Debug + Send + Sync {
         _read: &ReadKey<'_>,
     ) -> Result<Verdict, StateError> {
         Ok(Verdict::Allowed)
+    }
+
+    /// Returns the reason if a permitted transaction has to wait, even that of an admin. The caller then gets
+    /// [`Error::Unavailable`](crate::Error::Unavailable), which all releases retry.
+    fn defer(
+        &self,
+        _caller: &PeerName,
+        _transaction: &Transaction,
+        _read: &ReadKey<'_>,
+    ) -> Result<Option<String>, StateError> {
+        Ok(None)
+    }
+
+    /// Like [`defer`](Self::defer), for a permitted read of a single key.
+    fn defer_read(
+        &self,
+        _caller: &PeerName,
+        _found: &KeyValue,
+        _read: &ReadKey<'_>,
+    ) -> Result<Option<String>, StateError> {
+        Ok(None)
     }
 
     /// Returns the reason if a process is blocked from connecting. A server checks this before a

@@ -198,6 +198,12 @@ pub fn time_ms(rows: &impl Rows) -> Result<u64, StateError> {
     Ok(read::<Counters>(rows, COUNTERS)?.unwrap_or_default().time_ms)
 }
 
+/// Returns the next number of a sequence, or 0 if it was never used.
+#[doc(hidden)]
+pub fn next_number(rows: &impl Rows, sequence: &str) -> Result<u64, StateError> {
+    Ok(read::<StoredSequence>(rows, &sequence_row(sequence))?.unwrap_or_default().next)
+}
+
 /// The response to a command. The outer error is a storage error.
 ///
 /// Responses are stored in the rows, including the text of errors. Changing such a text makes the

@@ -12,6 +12,7 @@ use crate::monitoring::{get, value};
 
 mod buckets;
 mod drill;
+mod restores;
 
 /// Runs a command line without quotes.
 fn run(cluster: &Cluster, line: &str) -> Outcome {
@@ -157,7 +158,7 @@ fn a_corrupt_or_missing_object_is_an_error_and_never_a_silent_hole() {
         "archive restore ./bucket orders --as broken",
         "log broken is incomplete",
     );
-    assert_fails(&cluster, "log read broken", "may have lost records starting at position 100");
+    assert_fails(&cluster, "log read broken", "log broken is being restored");
     // The records are copied again, with other boundaries.
     let cursor = json(&cluster, "log cursors orders")[0]["cursor"].as_str().unwrap().to_owned();
     run(&cluster, &format!("log cursors orders --set {cursor} 110")).expect_success();
@@ -200,8 +201,11 @@ fn a_manual_trim_leaves_a_hole_and_a_later_log_has_its_own_folder() {
     write(&cluster, 250..260);
     assert_prints(&cluster, "log read orders", 50..260);
     run(&cluster, "archive copy ./bucket orders").expect_success();
-    assert_fails(&cluster, "archive read ./bucket orders", "--id");
     let id = json(&cluster, "archive list ./bucket orders")[1]["id"].as_str().unwrap().to_owned();
+    run(&cluster, "log delete orders --yes").expect_success();
+    write(&cluster, 0..1);
+    run(&cluster, "archive copy ./bucket orders").expect_success();
+    assert_fails(&cluster, "archive read ./bucket orders", "--id");
     assert_prints(&cluster, &format!("archive read ./bucket orders --id {id}"), 50..260);
 }
 

@@ -11,7 +11,7 @@ use crate::faults;
 use crate::process::{self, Outcome};
 use crate::run::Report;
 
-/// The tests that make the nine runs of a seed.
+/// The tests that make the ten runs of a seed.
 pub(crate) const GENERAL: &str = "random_faults_break_no_promise";
 pub(crate) const RETENTION: &str = "nothing_is_deleted_by_mistake";
 pub(crate) const RESTORE: &str = "a_restore_loses_no_record";
@@ -21,8 +21,9 @@ pub(crate) const FAILOVER: &str = "a_healthy_status_means_that_every_log_can_be_
 pub(crate) const MOVES: &str = "only_an_admin_declares_a_loss";
 pub(crate) const ARCHIVE: &str = "retention_deletes_only_what_the_archive_has";
 pub(crate) const REPLAY: &str = "every_replay_ends_with_bounded_disk_work";
-pub(crate) const ALL_RUNS: [&str; 9] =
-    [GENERAL, RETENTION, RESTORE, SERVICE, RACKS, FAILOVER, MOVES, ARCHIVE, REPLAY];
+pub(crate) const DISASTERS: &str = "archived_records_outlive_their_cluster";
+pub(crate) const ALL_RUNS: [&str; 10] =
+    [GENERAL, RETENTION, RESTORE, SERVICE, RACKS, FAILOVER, MOVES, ARCHIVE, REPLAY, DISASTERS];
 
 /// After this many seeds, everything must have happened at least once.
 const ALL_EVENTS_SEEDS: usize = 64;
@@ -130,6 +131,18 @@ const ARCHIVE_EVENTS: [&str; 7] = [
     "requests to the bucket that hang",
 ];
 
+/// The same for the runs about disasters.
+const DISASTER_EVENTS: [&str; 8] = [
+    "records of lost clusters read",
+    "restores continued after a Ctrl-C",
+    "restores ended by a takeover",
+    "restores fenced",
+    "restores killed",
+    "servers killed during a restore",
+    "takeovers refused",
+    "unfinished logs not archived",
+];
+
 /// The seeds of an exploration that are left, and what the others have shown.
 struct Exploration {
     seeds: Box<dyn Iterator<Item = u64> + Send>,
@@ -195,7 +208,9 @@ pub(crate) fn explore(tests: &[&'static str], seeds: impl Iterator<Item = u64> +
         let failover = FAILOVER_EVENTS.into_iter().filter(|_| tests.contains(&FAILOVER));
         let moves = MOVE_EVENTS.into_iter().filter(|_| tests.contains(&MOVES));
         let archive = ARCHIVE_EVENTS.into_iter().filter(|_| tests.contains(&ARCHIVE));
+        let disasters = DISASTER_EVENTS.into_iter().filter(|_| tests.contains(&DISASTERS));
         let expected = general
+            .chain(disasters)
             .chain(archive)
             .chain(retention)
             .chain(restore)
@@ -278,6 +293,7 @@ fn shorten(test: &str, seed: u64) {
         FAILOVER => " --failover",
         MOVES => " --moves",
         ARCHIVE => " --archive",
+        DISASTERS => " --disasters",
         _ => "",
     };
     println!("for its events: INKFAST_FAULTS={list} scripts/simulate {seed}{option}");

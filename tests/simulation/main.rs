@@ -36,7 +36,8 @@ mod workloads;
 mod world;
 
 use explore::{
-    ALL_RUNS, ARCHIVE, FAILOVER, GENERAL, MOVES, RACKS, REPLAY, RESTORE, RETENTION, SERVICE,
+    ALL_RUNS, ARCHIVE, DISASTERS, FAILOVER, GENERAL, MOVES, RACKS, REPLAY, RESTORE, RETENTION,
+    SERVICE,
 };
 
 #[test]
@@ -85,6 +86,11 @@ fn every_replay_ends_with_bounded_disk_work() {
 }
 
 #[test]
+fn archived_records_outlive_their_cluster() {
+    explore::test(DISASTERS, run::disasters::run, 0);
+}
+
+#[test]
 fn same_seed_gives_the_same_datagrams() {
     explore::repeat(RETENTION, 1);
 }
@@ -94,7 +100,7 @@ fn same_seed_gives_the_same_datagrams() {
 #[ignore = "slow"]
 fn more_seeds_break_no_promise() {
     explore::explore(&ALL_RUNS, 8..10);
-    explore::explore(&[RETENTION, RESTORE, SERVICE, RACKS, FAILOVER, MOVES, ARCHIVE, REPLAY], 1..6);
+    explore::explore(&ALL_RUNS[1..], 1..6);
 }
 
 #[test]

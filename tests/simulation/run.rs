@@ -18,6 +18,7 @@ use crate::workloads::{self, metastore::operate};
 use crate::world::{Machine, elapsed};
 
 pub(crate) mod archive;
+pub(crate) mod disasters;
 pub(crate) mod failover;
 mod final_check;
 pub(crate) mod moves;

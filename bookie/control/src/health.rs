@@ -131,6 +131,7 @@ impl Health {
         findings.extend(of_incomplete(catalog, &bookies, &losses).await);
         findings.extend(misplaced.findings());
         findings.extend(warnings::of_logs(&logs));
+        findings.extend(warnings::of_restores(&logs, &open_ends));
         findings.extend(warnings::of_clocks(&clocks::readings(&roster, &loads)));
         findings.extend(warnings::of_retention(catalog.is_retention_paused().await?, &loads));
         findings.extend(recovery::of_backup(&bookies, &logs));

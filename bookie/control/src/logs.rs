@@ -9,7 +9,7 @@ use inkfast::placement::Rule;
 use inkfast_catalog::Catalog;
 use inkfast_catalog::cursors::Slowest;
 use inkfast_catalog::settings::StoredOptions;
-use inkfast_protocol::log::{LogMetadata, SEGMENTS_MAX};
+use inkfast_protocol::log::{LogMetadata, Restoring, SEGMENTS_MAX};
 use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, Placement};
 use serde::Serialize;
 
@@ -130,6 +130,18 @@ impl Logs {
             Some(ArchivedLog { log: name.clone(), archived_before, lag })
         };
         self.0.iter().filter_map(archived).collect()
+    }
+
+    /// Returns the logs whose restore from an archive has not ended, each with the number of records that it has.
+    pub(crate) fn restoring<'a>(
+        &'a self,
+        open_ends: &'a BTreeMap<LedgerId, EntryId>,
+    ) -> impl Iterator<Item = (&'a str, Restoring, u64)> {
+        self.0.iter().filter_map(|(name, log)| {
+            let (mark, last) = (log.metadata.restoring?, log.metadata.last());
+            let count = log.last_count.or_else(|| open_ends.get(&last.ledger).map(|end| end.get()));
+            Some((name.as_str(), mark, log.metadata.copied(last.first + count.unwrap_or(0))))
+        })
     }
 
     /// Returns the takeover of each log that is not sealed. A log without options has the rule of its last segment.

@@ -312,7 +312,7 @@ impl Sources<'_> {
             let failures: Vec<_> =
                 self.failures.iter().map(|(at, why)| format!("{at}: {why}")).collect();
             return Err(Error::NotEnoughBookies(format!(
-                "no bookie responds ({}); if all bookies are lost, only `inkfast archive restore` can bring logs back, \
+                "no bookie responds ({}); if all bookies are lost, only `inkfast archive restore --all` can bring logs back, \
                  into a new cluster; otherwise start them",
                 failures.join("; ")
             )));

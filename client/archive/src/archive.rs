@@ -119,7 +119,7 @@ impl Archive {
         &self,
         log: LogIdentity,
         name: ObjectName,
-    ) -> Result<Result<impl Iterator<Item = inkfast::Record> + use<>, Error>, Error> {
+    ) -> Result<Result<ObjectRecords, Error>, Error> {
         let path = name.path(&log);
         let bytes = self.get(&path).await?.ok_or_else(|| self.missing(&path))?;
         let decoded =

@@ -59,6 +59,8 @@ pub struct Pass {
     pub failed: BTreeMap<String, Error>,
     /// The logs whose bookies have further records that are not known to be confirmed, as after a writer's crash.
     pub unconfirmed: BTreeSet<String>,
+    /// The logs that were left alone, because their restore has not ended.
+    pub restoring: BTreeSet<String>,
     /// Whether the time was over before a log was copied to its end.
     pub is_unfinished: bool,
 }
@@ -126,6 +128,7 @@ impl Archiver {
             match outcome {
                 Ok(is_finished) => pass.is_unfinished |= !is_finished,
                 Err(Error::LogNotFound(_) | Error::LogDeleted(_)) => {}
+                Err(Error::Restoring(_)) => drop(pass.restoring.insert(name)),
                 Err(error) => drop(pass.failed.insert(name, error)),
             }
             report(Copied::Logs { done: index + 1, total: pass.logs });
@@ -153,7 +156,12 @@ impl Archiver {
 }
 
 impl Pattern {
-    fn matches(&self, name: &str) -> bool {
+    pub(crate) fn is_any(&self) -> bool {
+        self.0 == "*"
+    }
+
+    /// Returns whether the pattern stands for a name.
+    pub fn matches(&self, name: &str) -> bool {
         self.0.strip_suffix('*').map_or(self.0 == name, |prefix| name.starts_with(prefix))
     }
 }

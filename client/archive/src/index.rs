@@ -1,8 +1,9 @@
 //! The index of an archived log, which is the listing of its folder. It decides which objects a read takes, and does
-//! no I/O.
+//! no I/O. It can also have objects of the log's [origins](crate::lineage).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 
 use inkfast::Error;
 use inkfast::internal::LogIdentity;
@@ -25,6 +26,8 @@ pub struct Index {
 /// Positions that an object has.
 #[derive(Clone, Debug)]
 pub(crate) struct Part {
+    /// The log in whose folder the object is.
+    pub(crate) log: Arc<LogIdentity>,
     pub(crate) object: ObjectName,
     pub(crate) positions: Range<u64>,
 }
@@ -51,7 +54,12 @@ pub(crate) struct Plan {
 impl Index {
     pub(crate) fn new(log: LogIdentity, mut objects: Vec<ObjectName>, bytes: u64) -> Self {
         objects.sort();
-        let whole = |object: ObjectName| Part { positions: object.first..object.end, object };
+        let shared = Arc::new(log.clone());
+        let whole = |object: ObjectName| Part {
+            log: Arc::clone(&shared),
+            positions: object.first..object.end,
+            object,
+        };
         let parts: Vec<_> = objects.into_iter().map(whole).collect();
         let (mut divergences, mut furthest) = (Vec::new(), (0, 0));
         for (epoch, positions) in epochs(&parts) {
@@ -73,7 +81,7 @@ impl Index {
             ends.insert(epoch, end);
             end = end.min(positions.start);
         }
-        self.parts.retain_mut(|Part { object, positions }| {
+        self.parts.retain_mut(|Part { object, positions, .. }| {
             positions.end = positions.end.min(ends[&object.epoch]);
             !positions.is_empty()
         });
@@ -83,6 +91,11 @@ impl Index {
     /// Returns the objects.
     pub fn objects(&self) -> impl ExactSizeIterator<Item = &ObjectName> {
         self.parts.iter().map(|part| &part.object)
+    }
+
+    /// Returns the last objects, backwards.
+    pub(crate) fn last_objects(&self, count: usize) -> impl Iterator<Item = &ObjectName> {
+        self.parts.iter().rev().take(count).map(|part| &part.object)
     }
 
     /// Returns the first position and the one after the last record.
@@ -99,6 +112,46 @@ impl Index {
             end = end.max(positions.end);
         }
         holes
+    }
+
+    /// Returns the position after the last hole that ends before a position, if there is one.
+    pub(crate) fn after_last_hole(&self, before: u64) -> Option<u64> {
+        self.holes().into_iter().map(|hole| hole.end).filter(|end| *end < before).max()
+    }
+
+    /// Returns the positions that an origin might supply: the holes, and those before and after all objects.
+    pub(crate) fn lacking(&self) -> Vec<Range<u64>> {
+        let Range { start, end } = self.positions();
+        let (before, after) = (Some(0..start), Some(end..u64::MAX));
+        before.into_iter().chain(self.holes()).chain(after).filter(|it| !it.is_empty()).collect()
+    }
+
+    /// Adds the records of an origin that are lacking, as far as they are before `end`.
+    pub(crate) fn inherit(&mut self, origin: &Self, end: u64) {
+        for lacking in self.lacking() {
+            let within = |it: &Range<u64>| {
+                Some(it.start.max(lacking.start)..it.end.min(lacking.end).min(end))
+                    .filter(|it| !it.is_empty())
+            };
+            let part = |it: &Part| Some(Part { positions: within(&it.positions)?, ..it.clone() });
+            self.parts.extend(origin.parts.iter().filter_map(part));
+            let divergence =
+                |it: &Divergence| Some(Divergence { positions: within(&it.positions)?, ..*it });
+            self.divergences.extend(origin.divergences.iter().filter_map(divergence));
+        }
+        self.parts.sort_by_key(|part| part.positions.start);
+    }
+
+    /// Forgets the objects that end before a position.
+    pub(crate) fn keep_from(&mut self, position: u64) {
+        self.parts.retain(|part| position < part.positions.end);
+        self.parts.shrink_to_fit();
+    }
+
+    /// Returns the first position at or after this one that has a record.
+    pub(crate) fn next_record(&self, position: u64) -> Option<u64> {
+        let part = self.parts.iter().find(|part| position < part.positions.end)?;
+        Some(part.positions.start.max(position))
     }
 
     /// Returns the positions with two histories.
@@ -124,7 +177,7 @@ impl Index {
             let Some(part) = longest.filter(|it| next < it.positions.end) else { break };
             let positions = next..part.positions.end.min(limit);
             next = positions.end;
-            parts.push(Part { object: part.object.clone(), positions });
+            parts.push(Part { positions, ..part.clone() });
         }
         let log = self.log.name.clone();
         let to = rest.first().map_or(u64::MAX, |part| part.positions.start);
@@ -147,7 +200,7 @@ pub(crate) const fn is_gap(positions: &Range<u64>) -> bool {
 /// Returns the first and the last position of each epoch.
 fn epochs(parts: &[Part]) -> BTreeMap<u64, Range<u64>> {
     let mut epochs = BTreeMap::new();
-    for Part { object, positions } in parts {
+    for Part { object, positions, .. } in parts {
         let known = epochs.entry(object.epoch).or_insert_with(|| positions.clone());
         known.end = positions.end.max(known.end);
     }
@@ -155,17 +208,17 @@ fn epochs(parts: &[Part]) -> BTreeMap<u64, Range<u64>> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
     /// Each object is its first position, its end and its epoch.
-    fn index(objects: &[(u64, u64, u64)]) -> Index {
+    pub(crate) fn index(objects: &[(u64, u64, u64)]) -> Index {
         let name = |&(first, end, epoch)| ObjectName { first, end, epoch, hash: String::new() };
         let log = LogIdentity { name: "log".to_owned(), cluster: uuid::Uuid::nil(), id: 1 };
         Index::new(log, objects.iter().map(name).collect(), 0)
     }
 
-    fn plan(index: &Index, positions: Range<u64>) -> String {
+    pub(crate) fn plan(index: &Index, positions: Range<u64>) -> String {
         let Plan { parts, obstacle, .. } = index.plan(positions);
         let parts = parts.iter().map(|it| format!("{:?}@{}", it.positions, it.object.epoch));
         let obstacle = obstacle.map(|error| match error {

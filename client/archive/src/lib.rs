@@ -20,7 +20,8 @@
 //! The archiver (`archiver`) is an ordinary client that may only read. It packs confirmed records into immutable objects
 //! (`object`, `names`), stores them in a `bucket`, reads them back, and only then moves its cursor. A retention
 //! policy can wait for that cursor. The listing of a log's folder is its `index`, which the `reader` follows.
-//! `restore` creates a log from it.
+//! `restore` creates a log from it, and `recovery` all logs of a lost cluster. A restored log is linked to its origin,
+//! and `lineage` follows these links.
 //!
 //! # Not here
 //! Nothing in this crate deletes a record, in the cluster or in the bucket. It needs no lease and no conditional
@@ -34,19 +35,24 @@ pub mod internal {
     pub use crate::archiver::{Archiver, Copied, Pass, Pattern};
     pub use crate::bucket::{Bucket, BucketError, Entry, open_bucket};
     pub use crate::index::{Divergence, Index};
+    pub use crate::lineage::Lineage;
     pub use crate::names::{ObjectName, folder, folder_id};
+    pub use crate::object::ObjectRecords;
     pub use crate::reader::read;
-    pub use crate::restore::{Restore, Target};
+    pub use crate::recovery::{Outcome, Recovery, Selection, Summary, has_id};
+    pub use crate::restore::{Restore, RestorePlan};
 }
 
 mod archive;
 mod archiver;
 mod bucket;
 mod index;
+mod lineage;
 mod names;
 mod object;
 #[rustfmt::skip]
 #[expect(unreachable_pub, reason = "it is generated")]
 mod proto;
 mod reader;
+mod recovery;
 mod restore;

@@ -5,12 +5,12 @@ use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use inkfast::Record;
-use inkfast::internal::LogIdentity;
+use inkfast::internal::{LogIdentity, Origin};
 use prost::Message;
 use uuid::Uuid;
 
 use crate::names::{ObjectName, hash};
-use crate::proto::{Codec, Marker, Object};
+use crate::proto::{self, Codec, Marker, Object};
 
 const FORMAT_VERSION: u32 = 1;
 /// An object ends once it has this size before compression.
@@ -31,7 +31,7 @@ pub(crate) struct ObjectBuilder {
 }
 
 /// Iterates over the records of an object.
-pub(crate) struct ObjectRecords {
+pub struct ObjectRecords {
     /// The payloads are decompressed, and begin with that of the next record.
     object: Object,
     index: usize,
@@ -86,7 +86,7 @@ impl ObjectBuilder {
     }
 
     /// Returns the name and the contents of the object.
-    pub(crate) fn finish(self, log: &LogIdentity) -> (ObjectName, Bytes) {
+    pub(crate) fn finish(self, log: &LogIdentity, origin: Option<&Origin>) -> (ObjectName, Bytes) {
         assert!(!self.is_empty(), "an object has no records");
         let (Range { start: first, end }, epoch) = (self.positions(), self.object.epoch);
         let (codec, payloads) = compress(self.payloads);
@@ -97,6 +97,13 @@ impl ObjectBuilder {
             log_id: log.id,
             codec: codec.into(),
             payloads: payloads.into(),
+            origin: origin.map(|Origin { log, end, is_newest }| proto::Origin {
+                log: log.name.clone(),
+                cluster: log.cluster.as_bytes().to_vec().into(),
+                log_id: log.id,
+                end: *end,
+                is_newest: *is_newest,
+            }),
             ..self.object
         };
         let bytes = object.encode_to_vec();
@@ -149,6 +156,19 @@ impl ObjectRecords {
             return Err(corrupt("its payloads do not have the lengths in its header"));
         }
         Ok(Self { object, index: 0, time_ms: 0 })
+    }
+
+    /// Returns the log that the object's log was restored from.
+    pub(crate) fn origin(&self) -> Option<Origin> {
+        let proto::Origin { log: name, cluster, log_id: id, end, is_newest } =
+            self.object.origin.clone()?;
+        let log = LogIdentity { name, cluster: Uuid::from_slice(&cluster).ok()?, id };
+        Some(Origin { log, end, is_newest })
+    }
+
+    /// Returns the Unix time of the last record in milliseconds.
+    pub(crate) fn last_time_ms(&self) -> u64 {
+        self.object.time_steps_ms.iter().copied().fold(0, u64::wrapping_add)
     }
 }
 

@@ -42,6 +42,28 @@ pub struct Object {
     /// All payloads, concatenated and then compressed.
     #[prost(bytes = "bytes", tag = "10")]
     pub payloads: ::prost::bytes::Bytes,
+    /// Present if the log was restored from an archive.
+    #[prost(message, optional, tag = "11")]
+    pub origin: ::core::option::Option<Origin>,
+}
+/// The archived log that a log was restored from.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Origin {
+    /// Its name.
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    /// The UUID of its cluster.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub cluster: ::prost::bytes::Bytes,
+    /// Its id in that cluster.
+    #[prost(uint64, tag = "3")]
+    pub log_id: u64,
+    /// The two logs have the same records before this position. Later ones of the origin are not in the restored log.
+    #[prost(uint64, tag = "4")]
+    pub end: u64,
+    /// Where the origin has two histories, the restore has taken the later one.
+    #[prost(bool, tag = "5")]
+    pub is_newest: bool,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

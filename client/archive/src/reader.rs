@@ -4,14 +4,15 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::vec;
 
-use futures::future::TryFutureExt;
+use futures::future::{BoxFuture, TryFutureExt};
 use futures::stream::{self, StreamExt};
-use inkfast::internal::{Batches, LogIdentity};
+use inkfast::internal::{Batches, LogIdentity, Origin};
 use inkfast::{ArchiveSource, Error, Record};
 use tokio::task::JoinSet;
 
 use crate::Archive;
 use crate::index::{Index, Part, Plan};
+use crate::lineage::Lineage;
 use crate::names::ObjectName;
 
 /// How many objects are fetched ahead of the one that is being read.
@@ -39,9 +40,21 @@ struct Reader {
 }
 
 impl ArchiveSource for Archive {
-    fn read(&self, log: LogIdentity, positions: Range<u64>) -> Batches {
+    fn read(
+        &self,
+        log: LogIdentity,
+        origin: BoxFuture<'static, Result<Option<Origin>, Error>>,
+        positions: Range<u64>,
+    ) -> Batches {
         let archive = self.clone();
-        let listed = async move { Ok(read(&archive, archive.index(log).await?, positions)) };
+        let listed = async move {
+            let mut index = archive.index(log.clone()).await?;
+            let is_needed = |it: &Range<u64>| it.start < positions.end && positions.start < it.end;
+            if index.lacking().iter().any(is_needed) {
+                index = Lineage::of(&archive, index, origin.await?).await?.index(&log, false);
+            }
+            Ok(read(&archive, index, positions))
+        };
         listed.try_flatten_stream().boxed()
     }
 }
@@ -71,7 +84,7 @@ impl Reader {
                 return Ok(Some(batch));
             }
             self.fetch_ahead();
-            let Some((Part { object, positions }, mut fetch)) = self.fetches.pop_front() else {
+            let Some((Part { object, positions, .. }, mut fetch)) = self.fetches.pop_front() else {
                 return self.obstacle.take().map_or(Ok(None), Err);
             };
             let fetched = fetch.join_next().await.and_then(Result::ok);
@@ -102,7 +115,7 @@ impl Reader {
     fn fetch_ahead(&mut self) {
         for part in self.parts.by_ref().take(FETCHES_MAX - self.fetches.len()) {
             let (archive, log, object) =
-                (self.archive.clone(), self.index.log.clone(), part.object.clone());
+                (self.archive.clone(), LogIdentity::clone(&part.log), part.object.clone());
             let mut fetch = Fetch::new();
             fetch.spawn(async move {
                 Ok(archive.fetch(log, object).await?.map(|it| Box::new(it) as Records))

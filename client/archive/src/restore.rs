@@ -1,195 +1,343 @@
 //! Creates a log from its archived records, at their positions.
+//!
+//! The restore is a [state of the log](inkfast_protocol::log::Restoring), and each step is decided from the log as it
+//! is. So the process can be killed at any point, and another one continues:
+//!
+//! 1. One transaction creates the log, with the mark, the lock and its origin.
+//! 2. For each range of the [`plan`], an empty segment is put at its start. The restore takes the log over, and appends.
+//! 3. One transaction removes the mark, fixes the end of the link to the origin, and extends the next writer's gap.
+//!
+//! Every change is conditional on the epoch that this process has last seen. Of two restores, one is therefore fenced.
 
 use std::ops::Range;
 use std::pin::pin;
+use std::time::Duration;
 
 use futures::stream::TryStreamExt;
-use inkfast::{Client, Error, Log, LogWriter, Record};
+use inkfast::internal::unix_time_ms;
+use inkfast::{Client, Error, LedgerId, Log, LogWriter, Record};
+use inkfast_catalog::backup::SavedLog;
 use inkfast_catalog::logs::ChangeDetails;
-use inkfast_protocol::log::{GAP, LogMetadata, LogTransaction};
+use inkfast_protocol::log::{
+    LogMetadata, LogTransaction, Restoring, VersionedLedger, VersionedLog,
+};
 use inkfast_protocol::writer::CasOutcome;
+use tokio::time::timeout;
 
 use crate::Archive;
-use crate::index::{Index, Plan, is_gap};
+use crate::names::folder_id;
 use crate::reader::read;
 
-/// How often a change of the metadata is tried.
-const TRIES_MAX: usize = 10;
-/// Later writers add to the positions of a log.
-const POSITION_MAX: u64 = 1 << 62;
+pub(crate) use plan::Ending;
+pub use plan::RestorePlan;
 
-/// A restore that has not begun.
+mod plan;
+
+/// How many steps in a row may fail to advance the log, because of conflicts or unknown outcomes.
+const TRIES_MAX: usize = 16;
+/// How long an interrupted restore waits for the bookies.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The restore of a log that has been created.
 pub struct Restore {
-    index: Index,
-    /// The positions that it copies, with a gap of the original log between each two ranges. There is at least one.
-    pub ranges: Vec<Range<u64>>,
-    /// The position at which the archive continues, if the restore ends at a hole.
-    pub hole_end: Option<u64>,
-    /// The end of the archived positions that the next writer must not use.
-    used_end: u64,
-}
-
-/// The new log, and its writer. The client must be an admin.
-pub struct Target {
-    /// The client.
-    pub client: Client,
-    /// The log.
-    pub log: Log,
-    /// The writer that has just created it.
-    pub writer: LogWriter,
+    /// What it copies.
+    pub plan: RestorePlan,
+    /// It must be an admin.
+    client: Client,
+    log: Log,
+    id: LedgerId,
+    /// The log's epoch, as it was found or as this restore has left it.
+    epoch: LedgerId,
+    writer: Option<LogWriter>,
 }
 
 impl Restore {
-    /// Decides what to restore: from a position or the first one, up to a position, the end or the first hole.
-    pub fn plan(index: Index, from: Option<u64>, before: Option<u64>) -> Result<Self, Error> {
-        let all = index.positions();
-        let (mut next, before) =
-            (from.unwrap_or(all.start), before.unwrap_or(all.end).min(all.end));
-        if before <= next || all.end > POSITION_MAX {
-            return Err(Error::Invalid(format!(
-                "cannot restore these positions: the archive has log {} from position {} and before {}",
-                index.log.name, all.start, all.end
-            )));
-        }
-        let mut ranges = Vec::new();
-        let hole_end = loop {
-            let Plan { end, obstacle, .. } = index.plan(next..before);
-            ranges.push(next..end);
-            match obstacle {
-                Some(Error::Lost { to, .. }) if next < end && to < before && is_gap(&(end..to)) => {
-                    next = to
-                }
-                Some(Error::Lost { to, .. }) if next < end => break Some(to),
-                Some(error) => return Err(error),
-                None => break None,
+    /// Creates the log, or finds the unfinished one that the plan continues. Returns `None` if a complete log has the
+    /// name. `client` must be an admin, and `log` its handle with the options for the new log.
+    pub async fn begin(
+        client: &Client,
+        log: Log,
+        plan: RestorePlan,
+        saved: Option<&SavedLog>,
+    ) -> Result<Option<Self>, Error> {
+        let (catalog, first, mut is_new) = (client.catalog(), plan.positions().start, false);
+        for _ in 0..TRIES_MAX {
+            let Some(known) = catalog.log(log.name()).await? else {
+                is_new = log.create_for_restore(first, plan.mark(), &plan.origin, saved).await?;
+                continue;
+            };
+            if known.value.deleting {
+                log.finish_deletion(known.value.id).await?;
+                continue;
             }
-        };
-        Ok(Self { index, ranges, hole_end, used_end: all.end })
-    }
-
-    /// Returns the position after the last hole that ends before a position, if there is one.
-    pub fn after_last_hole(&self, before: Option<u64>) -> Option<u64> {
-        let ends = self.index.holes().into_iter().map(|hole| hole.end);
-        ends.filter(|end| before.is_none_or(|before| *end < before)).max()
-    }
-
-    /// Extends the [gap](Self::leave_gap) beyond the archived positions of all logs that have had a name.
-    pub async fn avoid_positions_of(&mut self, archive: &Archive, name: &str) -> Result<(), Error> {
-        for log in archive.logs(Some(name)).await? {
-            let end = archive.index(log).await?.positions().end;
-            self.used_end = self.used_end.max(end.min(POSITION_MAX));
+            if known.value.restoring.is_none() {
+                return Ok(None);
+            }
+            plan.check_continues(&log, &known.value).await?;
+            if let Some(saved) = saved {
+                match catalog.restore_settings((log.name(), &known), saved, is_new).await {
+                    Err(error) if Error::from(error.clone()).is_conflict() => continue,
+                    restored => restored?,
+                }
+            }
+            let (client, LogMetadata { id, epoch, .. }) = (client.clone(), known.value);
+            return Ok(Some(Self { plan, client, log, id, epoch, writer: None }));
         }
-        Ok(())
+        Err(stalled(&log))
     }
 
-    /// Fills the log, and reports the size of each batch. Returns false if `stop` has interrupted that.
+    /// Copies the remaining records, and ends the restore. Reports how many records the log has. Returns false if `stop`
+    /// has interrupted that.
     ///
-    /// If the future is cancelled instead, the target may not know the log's epoch and end, and leaving a gap fails.
+    /// If the future is cancelled instead, the restore may not know the log's epoch, and is then fenced.
     pub async fn run(
-        &self,
+        &mut self,
         archive: &Archive,
-        target: &mut Target,
-        mut report: impl FnMut(usize),
+        mut report: impl FnMut(u64),
         stop: impl Future,
     ) -> Result<bool, Error> {
-        let (mut end, mut stop) = (0, pin!(stop));
-        for positions in self.ranges.iter().cloned() {
-            if end < positions.start {
-                target.skip(end..positions.start).await?;
-            }
-            end = positions.end;
-            let mut batches = read(archive, self.index.clone(), positions);
-            let copy = async {
-                while let Some(batch) = batches.try_next().await? {
-                    report(batch.len());
-                    for Record { position, bytes, .. } in batch {
-                        // A failure also fails the later appends, and the flush.
-                        expect(target.writer.append(bytes).await?.position(), position)?;
-                    }
-                }
-                target.writer.flush().await
+        let (mut stop, mut furthest, mut tries) = (pin!(stop), 0, 0);
+        while tries < TRIES_MAX {
+            let known = self.read_log().await?;
+            let Some(mark) = known.value.restoring else {
+                return self.check_complete().await.map(|()| true);
             };
+            let Some((last, count)) = self.close_last(&known).await? else {
+                tries += 1;
+                continue;
+            };
+            let end = known.value.copied_end(count);
+            if !self.plan.reaches(end) {
+                return Err(self.fenced());
+            }
+            (furthest, tries) = (end.max(furthest), if end > furthest { 0 } else { tries + 1 });
+            report(self.plan.records_before(end));
+            let Some(range) = self.plan.next_range(end) else {
+                if self.end(&known, &last, end, None).await? {
+                    return Ok(true);
+                }
+                continue;
+            };
+            let is_ready = known.value.last().first + count == range.start
+                && last.value.forced_end.is_none()
+                && mark == self.plan.mark();
+            if !is_ready {
+                let marked =
+                    LogMetadata { restoring: Some(self.plan.mark()), ..known.value.clone() };
+                let change = self.continue_at(&known, marked, &last, range.start).await?;
+                self.commit(&change, ChangeDetails::based_on(&last)).await?;
+                continue;
+            }
+            let writer = self.writer.insert(self.log.take_over_for_restore(self.epoch).await?);
+            self.epoch = LedgerId::new(writer.epoch()).expect("an epoch is the id of a ledger");
             tokio::select! {
                 biased;
                 _ = &mut stop => return Ok(false),
-                copied = copy => copied?,
-            };
+                // Anyone may recover the ledger. The next step finds out whether the log has another writer.
+                copied = copy(archive, &self.plan, writer, range, &mut report) => match copied {
+                    Err(Error::Fenced(_) | Error::Unknown { .. }) => {}
+                    copied => copied?,
+                },
+            }
         }
-        target.writer.close().await.map(|_| true)
+        Err(stalled(&self.log))
     }
 
-    /// Has the next writer skip the positions that the original log may have used, and readers report that.
-    pub async fn leave_gap(&self, target: &mut Target) -> Result<(), Error> {
-        // The first gap needs no bookie, so it is left even if the restore has failed for lack of them.
-        let mark = |log: &mut LogMetadata| log.restored = true;
-        target.amend(mark).await?;
-        let end = target.writer.close().await?;
-        // The original log may have continued after gaps of its own, where the next writer would begin.
-        // Half a gap or more is left for its records that are not archived.
-        let skipped = (self.used_end + GAP / 2).saturating_sub(end) / GAP * GAP;
-        if skipped == 0 {
-            return Ok(());
+    /// Lifts the lock of an unfinished log. Its next takeover then ends the restore, and leaves a gap.
+    pub async fn unlock(&mut self) -> Result<(), Error> {
+        let mut confirmed = 0;
+        if let Some(writer) = self.writer.take() {
+            // A recovery closes the ledger if this fails.
+            let _ = timeout(CLOSE_TIMEOUT / 2, writer.close()).await;
+            confirmed = writer.confirmed_end();
         }
-        // This takeover skips one gap, and removes the mark.
-        target.take_over().await?;
-        if skipped > GAP {
-            target.skip(end + GAP..end + skipped).await?;
-        }
-        target.writer.close().await?;
-        target.amend(mark).await
-    }
-}
-
-impl Target {
-    /// Continues at a later position, by moving an empty last segment there.
-    async fn skip(&mut self, positions: Range<u64>) -> Result<(), Error> {
-        // A restore of the metastore derives the length of a segment from the start of the next one.
-        assert!(positions.start == 0 || is_gap(&positions), "a log would skip {positions:?}");
-        self.take_over().await?;
-        expect(self.writer.close().await?, positions.start)?;
-        self.amend(|log| {
-            let gap = log.segments.len() > 1;
-            log.segments
-                .last_mut()
-                .into_iter()
-                .for_each(|last| (last.first, last.gap) = (positions.end, gap));
-        })
-        .await?;
-        self.take_over().await
-    }
-
-    async fn take_over(&mut self) -> Result<(), Error> {
-        self.writer.close().await?;
-        self.writer = self.log.take_over().after(self.writer.epoch()).await?;
-        Ok(())
-    }
-
-    /// Changes the log's metadata, unless another writer has taken it over. The change must be safe to repeat.
-    async fn amend(&self, change: impl Fn(&mut LogMetadata)) -> Result<(), Error> {
-        let (catalog, name) = (self.client.catalog(), self.log.name());
         for _ in 0..TRIES_MAX {
-            let known = catalog.log(name).await?;
-            let known = known
-                .filter(|it| it.value.epoch.get() == self.writer.epoch() && !it.value.deleting);
-            let mut known = known.ok_or_else(|| Error::Fenced(format!("log {name}")))?;
-            change(&mut known.value);
-            let change = LogTransaction {
-                version: Some(known.version),
-                log: Some(known.value),
-                ledgers: Vec::new(),
+            let known = self.read_log().await?;
+            let Some(mark) = known.value.restoring else { return Ok(()) };
+            let mark = Some(Restoring { is_locked: false, ..mark });
+            let is_unlocked = match timeout(CLOSE_TIMEOUT, self.close_last(&known)).await {
+                Ok(Ok(Some((last, count)))) => {
+                    let end = known.value.copied_end(count);
+                    self.plan.reaches(end) && self.end(&known, &last, end, mark).await?
+                }
+                Ok(Ok(None)) => false,
+                _ => self.unlock_without_bookies(known, confirmed, mark).await?,
             };
-            if let CasOutcome::Won(_) =
-                catalog.commit_log(name, &change, &ChangeDetails::default()).await?
-            {
+            if is_unlocked {
                 return Ok(());
             }
         }
-        Err(Error::TimedOut { what: format!("changing log {name}") })
+        Err(stalled(&self.log))
+    }
+
+    /// Returns the name of the new log.
+    pub fn name(&self) -> &str {
+        self.log.name()
+    }
+
+    /// Lifts the lock of a log whose last ledger is open, if the gap of a takeover is long enough. The link ends at the
+    /// last record that is known to be confirmed.
+    async fn unlock_without_bookies(
+        &self,
+        VersionedLog { version, value: log }: VersionedLog,
+        confirmed: u64,
+        restoring: Option<Restoring>,
+    ) -> Result<bool, Error> {
+        let end = confirmed.max(log.copied_end(0));
+        if !self.plan.reaches(end) || self.plan.last_segment_at(end, Ending::Gap) != end {
+            let why = "the bookies do not respond, and a writer might reuse archived positions";
+            return Err(Error::NotEnoughBookies(why.to_owned()));
+        }
+        let origin = Some(self.plan.link(end).to_stored(self.name()));
+        let log = Some(LogMetadata { restoring, ..log });
+        let change = LogTransaction { version: Some(version), log, ledgers: Vec::new() };
+        self.commit(&change, ChangeDetails { origin, ..ChangeDetails::default() }).await
+    }
+
+    /// Ends the restore after the records before `end`, or with a mark only interrupts it. Returns false if the log must
+    /// be read again.
+    async fn end(
+        &self,
+        known: &VersionedLog,
+        last: &VersionedLedger,
+        end: u64,
+        restoring: Option<Restoring>,
+    ) -> Result<bool, Error> {
+        let ending = if restoring.is_some() { Ending::Gap } else { self.plan.ending };
+        let position = self.plan.last_segment_at(end, ending);
+        let is_there = last.value.entry_count().map(|count| known.value.last().first + count);
+        let mut change = match is_there == Some(position) && last.value.forced_end.is_none() {
+            true => LogTransaction {
+                version: Some(known.version),
+                log: Some(known.value.clone()),
+                ledgers: Vec::new(),
+            },
+            false => self.continue_at(known, known.value.clone(), last, position).await?,
+        };
+        change.log = change.log.map(|log| match ending {
+            Ending::Gap => LogMetadata { restoring, ..log },
+            Ending::NoGap => LogMetadata { restoring, restored: false, ..log },
+            Ending::Seal { .. } => LogMetadata { restoring, restored: false, ..log }.with_seal(),
+        });
+        let origin = Some(self.plan.link(end).to_stored(self.name()));
+        self.commit(&change, ChangeDetails { origin, ..ChangeDetails::based_on(last) }).await
+    }
+
+    /// Returns the transaction that gives the log this metadata, and an empty last segment at a position.
+    async fn continue_at(
+        &self,
+        known: &VersionedLog,
+        log: LogMetadata,
+        last: &VersionedLedger,
+        position: u64,
+    ) -> Result<LogTransaction, Error> {
+        let next = self.client.catalog().next_ledger_id().await?;
+        let (log, ledgers) = log.continued_at(position, last, next, unix_time_ms());
+        Ok(LogTransaction { version: Some(known.version), log: Some(log), ledgers })
+    }
+
+    /// Returns whether a change is known to have succeeded.
+    async fn commit(&self, change: &LogTransaction, details: ChangeDetails) -> Result<bool, Error> {
+        match self
+            .client
+            .catalog()
+            .commit_log(self.name(), change, &details)
+            .await
+            .map_err(Error::from)
+        {
+            Err(error) if error.is_conflict() => Ok(false),
+            outcome => Ok(matches!(outcome?, CasOutcome::Won(_))),
+        }
+    }
+
+    /// Reads the log. Fails if another process has taken it over or deleted it.
+    async fn read_log(&self) -> Result<VersionedLog, Error> {
+        let known = self.client.catalog().log_of_writer(self.name(), self.epoch).await?;
+        known.filter(|it| !it.value.deleting).ok_or_else(|| self.fenced())
+    }
+
+    /// Recovers the last ledger unless it is closed, and returns it with the number of its records. Returns `None` if
+    /// the log has changed.
+    async fn close_last(
+        &self,
+        known: &VersionedLog,
+    ) -> Result<Option<(VersionedLedger, u64)>, Error> {
+        let (catalog, ledger) = (self.client.catalog(), known.value.last().ledger);
+        let mut last = catalog.existing_ledger(ledger).await?;
+        if last.as_ref().is_some_and(|last| last.value.entry_count().is_none()) {
+            match self.client.recover_ledger(ledger).await {
+                Ok(_) | Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_)) => {}
+                Err(error) => return Err(error),
+            }
+            last = catalog.existing_ledger(ledger).await?;
+        }
+        match last {
+            Some(last) => Ok(last.value.entry_count().map(|count| (last, count))),
+            None if self.read_log().await?.version != known.version => Ok(None),
+            None => Err(Error::LedgerDeleted(ledger)),
+        }
+    }
+
+    /// Fails unless the log has all records. A trim also removes the mark, if the log is not locked.
+    async fn check_complete(&self) -> Result<(), Error> {
+        let is_complete =
+            self.log.origin(self.id).await? == Some(self.plan.link(self.plan.positions().end));
+        is_complete.then_some(()).ok_or_else(|| self.fenced())
+    }
+
+    fn fenced(&self) -> Error {
+        Error::Fenced(format!("log {}", self.name()))
     }
 }
 
-fn expect(found: u64, position: u64) -> Result<(), Error> {
-    let why =
-        || Error::Invalid(format!("the new log is at position {found} instead of {position}"));
-    (found == position).then_some(()).ok_or_else(why)
+impl RestorePlan {
+    /// Fails unless this plan continues the restore of a marked log.
+    pub(crate) async fn check_continues(
+        &self,
+        log: &Log,
+        known: &LogMetadata,
+    ) -> Result<(), Error> {
+        let (origin, first) = (log.origin(known.id).await?, known.first());
+        let (origin, mark) =
+            origin.zip(known.restoring).ok_or_else(|| Error::LogDeleted(log.name().to_owned()))?;
+        self.continues(first, mark, &origin).then_some(()).ok_or_else(|| {
+            Error::Invalid(format!(
+                "log {} exists, as an unfinished restore of other records: continue that with `inkfast archive restore \
+                 URL {} --as {0} --id {} --from {first}{}`, or delete the log",
+                log.name(),
+                origin.log.name,
+                folder_id(&origin.log),
+                if origin.is_newest { " --newest" } else { "" }
+            ))
+        })
+    }
+}
+
+/// Appends the archived records of a range, and closes the writer.
+async fn copy(
+    archive: &Archive,
+    plan: &RestorePlan,
+    writer: &LogWriter,
+    range: Range<u64>,
+    report: &mut impl FnMut(u64),
+) -> Result<(), Error> {
+    // An admin may have forced the end of the previous segment meanwhile. The next step removes that gap.
+    if writer.flush().await? == range.start {
+        let mut batches = read(archive, plan.index.clone(), range);
+        while let Some(batch) = batches.try_next().await? {
+            let end = batch.last().map(|last| last.position + 1);
+            for Record { position, bytes, .. } in batch {
+                // A failure also fails the later appends, and the close.
+                let appended = writer.append(bytes).await?.position();
+                assert_eq!(appended, position, "a restored record has got another position");
+            }
+            end.into_iter().for_each(|end| report(plan.records_before(end)));
+        }
+    }
+    writer.flush().await?;
+    writer.close().await.map(drop)
+}
+
+fn stalled(log: &Log) -> Error {
+    Error::TimedOut { what: format!("changing log {}", log.name()) }
 }

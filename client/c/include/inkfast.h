@@ -54,6 +54,7 @@ enum {
     INKFAST_PROPERTIES_CHANGED = 29,
     INKFAST_ARCHIVE_UNAVAILABLE = 31,
     INKFAST_DIVERGED = 32,
+    INKFAST_RESTORING = 33,
     INKFAST_PENDING = 100,    /* Not an error: the call has not finished. */
     INKFAST_BAD_HANDLE = 101, /* The handle was freed, or is of another type. */
     INKFAST_FORKED = 102,     /* The handle was inherited through fork. The child can connect a new client. */

@@ -33,6 +33,7 @@ mod cursors;
 mod dependents;
 mod ledgers;
 mod logs;
+mod restoring;
 
 /// Lets clients and bookies make the transactions of the catalog, and no others.
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,6 +58,24 @@ impl Guard for CatalogGuard {
             Err(Objection::Refused(why)) => Ok(Verdict::Refused(why)),
             Err(Objection::Unreadable(error)) => Err(error),
         }
+    }
+
+    fn defer(
+        &self,
+        caller: &PeerName,
+        transaction: &Transaction,
+        read: &ReadKey<'_>,
+    ) -> Result<Option<String>, StateError> {
+        restoring::defer(caller, transaction, read)
+    }
+
+    fn defer_read(
+        &self,
+        caller: &PeerName,
+        found: &KeyValue,
+        read: &ReadKey<'_>,
+    ) -> Result<Option<String>, StateError> {
+        restoring::defer_read(caller, found, read)
     }
 
     fn describe(

@@ -12,7 +12,7 @@ use crate::moves::Intent;
 use crate::proto::{
     AnnouncedLeader, ClientAccess, CloseTimes, Cookie, CursorOwner, DirectoryState, Eras,
     LogRetention, MissingEntries, RebalanceProgress, Registration, RepairSettings, RollRequest,
-    StoredOptions, StoredProperties,
+    StoredOptions, StoredOrigin, StoredProperties,
 };
 use crate::value::Value;
 
@@ -132,6 +132,8 @@ keys! {
     Options(log: LedgerId) = "options/" => StoredOptions, All, Setting, Cleanup;
     /// the application's properties of a log.
     Properties(log: LedgerId) = "properties/" => StoredProperties, All, Setting, Cleanup;
+    /// the archived log that a log was restored from.
+    Origin(log: LedgerId) = "origins/" => StoredOrigin, All, Cleanup, Cleanup;
 
     /// a known bookie, running or not.
     Cookie(bookie: BookieId) = "bookies/" => Cookie, All, No, Cookie;
@@ -166,6 +168,10 @@ keys! {
     Eras = "restored/eras" => Eras, All, No, No;
     /// exists from when a bookie finds that the metastore was rolled back, until a restore.
     RolledBack = "restored/rolled-back" => (), All, No, Once;
+    /// exists once the ACLs of another cluster were taken from its [backup](crate::backup).
+    AccessRestored(cluster: Uuid) = "restored/access/" => (), All, No, No;
+    /// exists once all logs of an archive were restored, or were found to be deleted.
+    AllRestored = "restored/all-logs" => (), All, No, No;
 }
 
 /// Who may read and write the keys of a kind. Admins may do everything.
@@ -265,6 +271,7 @@ impl Key {
             | Self::CloseTimes(log)
             | Self::Roll(log)
             | Self::Options(log)
+            | Self::Origin(log)
             | Self::Properties(log) => Some(*log),
             _ => None,
         }
@@ -395,6 +402,7 @@ mod tests {
             (Key::Roll(id), "rolls/ID"),
             (Key::Options(id), "options/ID"),
             (Key::Properties(id), "properties/ID"),
+            (Key::Origin(id), "origins/ID"),
             (Key::Cookie(bookie), "bookies/UUID"),
             (Key::Registration(bookie), "registrations/UUID"),
             (Key::LastRegistration(bookie), "places/UUID"),
@@ -411,6 +419,8 @@ mod tests {
             (Key::BackupRevision, "restored/backup-revision"),
             (Key::Eras, "restored/eras"),
             (Key::RolledBack, "restored/rolled-back"),
+            (Key::AccessRestored(uuid), "restored/access/UUID"),
+            (Key::AllRestored, "restored/all-logs"),
         ];
         assert_eq!(keys.iter().map(|(key, _)| key.kind()).collect::<Vec<_>>(), Kind::ALL);
         for (key, text) in keys {

@@ -21,7 +21,7 @@ use crate::value::{Value, encode_number};
 use crate::{Catalog, CatalogError, Key, Kind, Listing};
 
 /// The sequence of the ledgers' ids.
-pub(crate) const LEDGER_IDS: &str = "ledgers";
+pub const LEDGER_IDS: &str = "ledgers";
 /// How often a deletion begins again because the metadata changed under it.
 const DELETE_TRIES_MAX: usize = 16;
 

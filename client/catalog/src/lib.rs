@@ -35,6 +35,7 @@ pub use bookies::{Registrations, rack_label};
 pub use error::CatalogError;
 pub use guard::CatalogGuard;
 pub use key::{Key, Kind};
+pub use ledgers::LEDGER_IDS;
 pub use proto::{AnnouncedLeader, Cookie, Registration};
 pub use store::Listing;
 
@@ -42,6 +43,7 @@ use coalescer::Coalescer;
 use group_commit::GroupCommit;
 
 pub mod access;
+pub mod backup;
 mod bookies;
 mod coalescer;
 pub mod cursors;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use futures::stream::{StreamExt, TryStreamExt};
 use inkfast_metastore::{Condition, KeyValue, Transaction, Version};
 use inkfast_protocol::log::{
@@ -14,7 +15,7 @@ use prost::Message;
 use crate::incomplete::mark_incomplete;
 use crate::leaders::Announcement;
 use crate::ledgers::{with_new_ledger, without_ledger};
-use crate::settings::StoredOptions;
+use crate::settings::{StoredOptions, StoredOrigin};
 use crate::store::{
     at, cas_outcome, provided, store_version, unless_conflict, unless_premise_failed,
 };
@@ -41,6 +42,10 @@ pub struct ChangeDetails {
     pub announcement: Option<Announcement>,
     /// The options that a new writer stores with the log.
     pub options: Option<StoredOptions>,
+    /// The origin that a restore from an archive stores with the log.
+    pub origin: Option<StoredOrigin>,
+    /// The settings that it takes from a [backup](crate::backup).
+    pub settings: Vec<(Key, Bytes)>,
     /// What else the change was decided from. It fails with [`CatalogError::Conflict`] if that has changed.
     pub premise: Option<Condition>,
 }
@@ -142,6 +147,12 @@ impl Catalog {
         if let (Some(options), Some(log)) = (&details.options, &change.log) {
             transaction = transaction.put(Key::Options(log.id), options.encode_to_vec());
         }
+        if let (Some(origin), Some(log)) = (&details.origin, &change.log) {
+            transaction = transaction.put(Key::Origin(log.id), origin.encode_to_vec());
+        }
+        for (key, value) in details.settings.iter().cloned() {
+            transaction = transaction.put(key, value);
+        }
         let transaction = unwritable::require(transaction, &details.unwritable);
         // A process may create or take over thousands of logs at once.
         let is_takeover = change.ledgers.iter().any(|ledger| match (ledger, &change.log) {
@@ -157,9 +168,16 @@ impl Catalog {
     }
 
     /// Deletes the keys that depend on a log whose deletion has begun or is complete: its cursors, retention
-    /// policy, settings, close times and roll request. Does nothing while the log with this name and id exists.
+    /// policy, origin, settings, close times and roll request. Does nothing while the log with this name and id exists.
     pub async fn delete_dependents(&self, name: &str, id: LedgerId) -> Result<(), CatalogError> {
-        let singles = [Key::Options, Key::Properties, Key::Retention, Key::CloseTimes, Key::Roll];
+        let singles = [
+            Key::Origin,
+            Key::Options,
+            Key::Properties,
+            Key::Retention,
+            Key::CloseTimes,
+            Key::Roll,
+        ];
         let singles = singles.map(|key| key(id).to_string());
         let prefixes = [Kind::Cursor.within(&id), Kind::CursorOwner.within(&id)];
         // The others are last, because they lead to the cursors that an interruption leaves behind.

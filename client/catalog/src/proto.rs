@@ -283,6 +283,28 @@ pub struct StoredOptions {
     #[prost(bool, tag = "10")]
     pub is_replication_set: bool,
 }
+/// The archived log that a log was restored from.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoredOrigin {
+    /// The name of the restored log.
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    /// The name of the origin.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The UUID of its cluster.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub cluster: ::prost::bytes::Bytes,
+    /// Its id in that cluster.
+    #[prost(uint64, tag = "4")]
+    pub id: u64,
+    /// The two logs have the same records before this position. It is final once the restore has ended.
+    #[prost(uint64, tag = "5")]
+    pub end: u64,
+    /// Where the origin has two histories, the restore has taken the later one.
+    #[prost(bool, tag = "6")]
+    pub is_newest: bool,
+}
 /// The application's properties of a log.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StoredProperties {

@@ -14,7 +14,7 @@ use inkfast_protocol::{LedgerId, LedgerMetadata};
 use prost::Message;
 
 pub use crate::proto::{CloseTime, CloseTimes, LogRetention};
-use crate::proto::{RollRequest, StoredOptions, StoredProperties};
+use crate::proto::{RollRequest, StoredOptions, StoredOrigin, StoredProperties};
 use crate::store::{at, provided, unchanged, unless_conflict};
 use crate::subscription::{Subscription, Update};
 use crate::value::{Value, encode_number};
@@ -111,6 +111,7 @@ impl Catalog {
             (Kind::Roll, Key::Roll),
             (Kind::Options, Key::Options),
             (Kind::Properties, Key::Properties),
+            (Kind::Origin, Key::Origin),
         ] {
             for (name, id) in self.logs_with(kind).await? {
                 let Some(found) = self.store.get(&key(id).to_string()).await? else { continue };
@@ -229,6 +230,7 @@ pub(crate) fn log_of(key: &Key, value: &[u8]) -> Option<String> {
         Key::Roll(_) => RollRequest::decode_value(value).ok().map(|it| it.log),
         Key::Options(_) => StoredOptions::decode_value(value).ok().map(|it| it.log),
         Key::Properties(_) => StoredProperties::decode_value(value).ok().map(|it| it.log),
+        Key::Origin(_) => StoredOrigin::decode_value(value).ok().map(|it| it.log),
         _ => None,
     }
 }

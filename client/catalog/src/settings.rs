@@ -1,30 +1,49 @@
-//! The settings of a log: the options for its writers, and the application's properties.
+//! The settings of a log: the options for its writers, the application's properties, and its origin.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use inkfast_metastore::Version;
 use inkfast_protocol::LedgerId;
-use inkfast_protocol::log::VersionedLog;
+use inkfast_protocol::log::{LogMetadata, VersionedLog};
 use prost::Message;
 
-pub use crate::proto::StoredOptions;
 use crate::proto::{Property, StoredProperties};
+pub use crate::proto::{StoredOptions, StoredOrigin};
 use crate::store::{at, provided, unchanged};
+use crate::value::Value;
 use crate::{Catalog, CatalogError, Key};
 
 impl Catalog {
-    /// Returns the options of the log with this name and id; none if none were stored.
+    /// Returns the options of a log; none if none were stored.
     pub async fn options(
         &self,
         name: &str,
-        log: LedgerId,
+        log: &LogMetadata,
     ) -> Result<Option<StoredOptions>, CatalogError> {
+        let stored: Option<StoredOptions> = match log.is_locked() {
+            // The guard defers this read, to stop the takeovers of earlier releases.
+            true => self.get_unguarded(Key::Options(log.id)).await?,
+            false => self.get(Key::Options(log.id)).await?,
+        };
         // The writer of another log can reuse the id once its ledger is forgotten.
-        Ok(self
-            .get::<StoredOptions>(Key::Options(log))
-            .await?
-            .filter(|options| options.log == name))
+        Ok(stored.filter(|options| options.log == name))
+    }
+
+    /// Returns the origin of the log with this name and id; none unless it was restored from an archive.
+    pub async fn origin(
+        &self,
+        name: &str,
+        log: LedgerId,
+    ) -> Result<Option<StoredOrigin>, CatalogError> {
+        // The guard of an earlier release refuses a key that it does not know.
+        let stored: Option<StoredOrigin> = self.get_unguarded(Key::Origin(log)).await?;
+        Ok(stored.filter(|origin| origin.log == name))
+    }
+
+    /// Reads a key with a scan, which the guard does not check.
+    async fn get_unguarded<V: Value>(&self, key: Key) -> Result<Option<V>, CatalogError> {
+        self.get_at(key).await?.0.as_ref().map(V::of).transpose()
     }
 
     /// Stores the options of a log. Fails with a conflict if the log has changed since it was read.

@@ -8,7 +8,7 @@ use prost::Message;
 use crate::proto::{
     AnnouncedLeader, ClientAccess, CloseTimes, Cookie, CursorOwner, DirectoryState, Eras,
     LogRetention, MissingEntries, RebalanceProgress, Registration, RepairSettings, RollRequest,
-    StoredOptions, StoredProperties,
+    StoredOptions, StoredOrigin, StoredProperties,
 };
 use crate::{CatalogError, rack_label};
 
@@ -49,7 +49,7 @@ macro_rules! messages {
 
 messages!(AnnouncedLeader, ClientAccess, CloseTimes, Cookie, CursorOwner, DirectoryState);
 messages!(LogRetention, MissingEntries, RebalanceProgress, RepairSettings, RollRequest);
-messages!(Eras, StoredOptions, StoredProperties);
+messages!(Eras, StoredOptions, StoredOrigin, StoredProperties);
 
 impl Value for LedgerMetadata {
     fn decode_value(bytes: &[u8]) -> Result<Self, Undecodable> {

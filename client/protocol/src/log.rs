@@ -29,6 +29,7 @@
 //! - A [`Seal`] recovers the last ledger and marks the log, which then gets no more records.
 //! - A [`Trim`] removes the oldest segments, and a [`Deletion`] removes the whole log. The last segment can be
 //!   trimmed after a roll or, without a writer, after [`end_last_segment`].
+//! - While a log is [`Restoring`] from an archive, all of these except a deletion are refused.
 //!
 //! Each operation has one request in flight at a time. Get the first from [`begin`](LogOperation::begin),
 //! and pass each response to [`on_response`](LogOperation::on_response).
@@ -44,6 +45,7 @@ pub use ending::end_last_segment;
 pub use lookup::{Found, Lookup, Outcome};
 pub use metadata::{LogMetadata, Segment};
 pub use relink::{Link, Relinked, relink};
+pub use restoring::{Restoring, being_restored};
 pub use roll::Roll;
 pub use seal::Seal;
 pub use settlement::{Fate, Fates, Settlement};
@@ -56,6 +58,7 @@ mod lookup;
 mod metadata;
 mod relink;
 mod removal;
+mod restoring;
 mod roll;
 mod seal;
 mod settlement;
@@ -194,6 +197,9 @@ pub enum LogError {
     /// The last records may be missing, which only the gap of a takeover tells the readers.
     #[error("the last records of the log may be missing: take it over first")]
     UncertainEnd,
+    /// The log is [locked](LogMetadata::is_locked).
+    #[error("the log is being restored from an archive")]
+    Restoring,
 }
 
 fn commit<T>(transaction: &LogTransaction) -> LogStep<T> {

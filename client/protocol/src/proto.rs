@@ -25,6 +25,22 @@ pub struct LogMetadata {
     /// The log gets no more records. Requires format version 2 to modify the metadata.
     #[prost(bool, tag = "8")]
     pub sealed: bool,
+    /// Present until a restore from an archive has ended. `restored` is then set too. Older programs may drop this field
+    /// unless it is locked.
+    #[prost(message, optional, tag = "9")]
+    pub restoring: ::core::option::Option<Restoring>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Restoring {
+    /// The position after the last record that the restore is to copy.
+    #[prost(uint64, tag = "1")]
+    pub end: u64,
+    /// The number of records that it is to copy.
+    #[prost(uint64, tag = "2")]
+    pub records: u64,
+    /// The metastore refuses every change of the log by a client, except its deletion.
+    #[prost(bool, tag = "3")]
+    pub is_locked: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Segment {

@@ -2,7 +2,9 @@
 
 use std::ops::Range;
 
+use futures::future::BoxFuture;
 use futures::stream::{BoxStream, TryStreamExt};
+use inkfast_catalog::settings::StoredOrigin;
 use inkfast_protocol::LedgerId;
 use uuid::Uuid;
 
@@ -17,9 +19,15 @@ pub type Batches = BoxStream<'static, Result<Vec<Record>, Error>>;
 /// A source of trimmed records for [`Client::with_archive`](crate::Client::with_archive). The crate `inkfast-archive`
 /// implements it.
 pub trait ArchiveSource: Send + Sync + 'static {
-    /// Yields every record of a range, or an error. It looks for them only when the stream is polled.
+    /// Yields every record of a range, or an error. It looks for them only when the stream is polled, and awaits the
+    /// log's origin only if it needs that.
     #[doc(hidden)]
-    fn read(&self, log: LogIdentity, positions: Range<u64>) -> Batches;
+    fn read(
+        &self,
+        log: LogIdentity,
+        origin: BoxFuture<'static, Result<Option<Origin>, Error>>,
+        positions: Range<u64>,
+    ) -> Batches;
 }
 
 /// Tells a log from all others that have had its name, in any cluster.
@@ -31,6 +39,17 @@ pub struct LogIdentity {
     pub cluster: Uuid,
     /// Its id in that cluster.
     pub id: u64,
+}
+
+/// The link from a restored log to the archived log that it was restored from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Origin {
+    /// The archived log.
+    pub log: LogIdentity,
+    /// The two logs have the same records before this position. Later ones of the origin are not in the restored log.
+    pub end: u64,
+    /// Whether the later one counts where the origin has two histories.
+    pub is_newest: bool,
 }
 
 /// A read from an archive in progress.
@@ -49,6 +68,25 @@ pub(super) struct GivenUp {
     pub(super) next: u64,
     /// The epoch of the segment. After a restore of the metastore, an archive may have others at these positions.
     pub(super) epoch: u64,
+    /// The records before this position were copied from the log's origin, which has them with other epochs.
+    pub(super) copied_end: u64,
+}
+
+impl Origin {
+    /// Returns none if the stored origin is invalid.
+    pub fn of_stored(
+        StoredOrigin { name, cluster, id, end, is_newest, .. }: StoredOrigin,
+    ) -> Option<Self> {
+        let log = LogIdentity { name, cluster: Uuid::from_slice(&cluster).ok()?, id };
+        Some(Self { log, end, is_newest })
+    }
+
+    /// Returns what is stored with the restored log of this name.
+    pub fn to_stored(&self, log: &str) -> StoredOrigin {
+        let Self { log: LogIdentity { name, cluster, id }, end, is_newest } = self.clone();
+        let cluster = cluster.as_bytes().to_vec().into();
+        StoredOrigin { log: log.to_owned(), name, cluster, id, end, is_newest }
+    }
 }
 
 impl Log {
@@ -61,6 +99,16 @@ impl Log {
             cluster: self.client.cluster_id().ok_or_else(unknown)?,
             id: id.get(),
         })
+    }
+
+    /// Reads the origin of the log with this id.
+    #[doc(hidden)]
+    pub fn origin(
+        &self,
+        id: LedgerId,
+    ) -> impl Future<Output = Result<Option<Origin>, Error>> + Send + use<> {
+        let (catalog, name) = (self.client.catalog().clone(), self.name.clone());
+        async move { Ok(catalog.origin(&name, id).await?.and_then(Origin::of_stored)) }
     }
 }
 
@@ -99,8 +147,10 @@ impl GivenUp {
         batch: Result<Option<Vec<Record>>, Error>,
         end: u64,
     ) -> Result<Option<Vec<Record>>, Error> {
+        let is_own = |it: &Record| it.epoch == self.epoch || it.position < self.copied_end;
         let to = match batch {
-            Ok(Some(records)) if records.iter().all(|record| record.epoch == self.epoch) => {
+            Ok(Some(mut records)) if records.iter().all(is_own) => {
+                records.iter_mut().for_each(|record| record.epoch = self.epoch);
                 self.next += records.len() as u64;
                 return Ok(Some(records));
             }
@@ -121,9 +171,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_records_of_the_same_epoch_replace_those_that_were_given_up() {
-        let mut given_up = GivenUp { log: "orders".to_owned(), next: 5, epoch: 2 };
+    fn only_records_of_the_same_epoch_or_the_origin_replace_those_that_were_given_up() {
+        let mut given_up = GivenUp { log: "orders".to_owned(), next: 4, epoch: 2, copied_end: 5 };
         let batch = |position, epoch| Ok(Some(vec![Record::new(position, epoch, 0, "".into())]));
+        assert_eq!(given_up.check(batch(4, 7), 9).unwrap().unwrap()[0].epoch, 2);
         assert_eq!(given_up.check(batch(5, 2), 9).unwrap().unwrap().len(), 1);
         let other = given_up.check(batch(6, 3), 9);
         assert!(matches!(other, Err(Error::Lost { from: 6, to: 9, .. })), "{other:?}");

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::future::FutureExt;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast_catalog::AnnouncedLeader;
-use inkfast_protocol::log::{LogMetadata, Segment, VersionedLedger, VersionedLog};
+use inkfast_protocol::log::{LogMetadata, Restoring, Segment, VersionedLedger, VersionedLog};
 use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, LedgerState};
 
 use super::operations::existing;
@@ -46,6 +46,9 @@ pub struct LogInfo {
     pub bytes: u64,
     /// Whether the log is [sealed](Log::seal).
     pub is_sealed: bool,
+    /// The mark of an unfinished restore from an archive, and the number of records that it has copied.
+    #[doc(hidden)]
+    pub restoring: Option<(Restoring, u64)>,
 }
 
 /// One segment of a log.
@@ -116,6 +119,7 @@ impl LogInfo {
             deleted_segments: ledgers.iter().filter(|ledger| ledger.is_none()).count(),
             bytes: ledgers.iter().flatten().map(|ledger| ledger.bytes).sum(),
             is_sealed: log.sealed,
+            restoring: log.restoring.map(|mark| (mark, log.copied(end))),
         }
     }
 }

@@ -95,7 +95,8 @@ impl LogOptions {
     }
 
     /// Returns the default options with another replication and placement.
-    fn of_rule(Rule { replication, placement }: Rule) -> Self {
+    #[doc(hidden)]
+    pub fn of_rule(Rule { replication, placement }: Rule) -> Self {
         let Placement { strict_racks, survive_rack_loss, group } = placement;
         Self { replication, strict_racks, survive_rack_loss, group, ..Self::default() }
     }
@@ -117,7 +118,8 @@ impl LogOptions {
     }
 
     /// Returns none if the stored options are invalid.
-    fn of_stored(stored: &StoredOptions) -> Option<Self> {
+    #[doc(hidden)]
+    pub fn of_stored(stored: &StoredOptions) -> Option<Self> {
         Some(Self {
             segment_bytes: stored.segment_bytes,
             segment_age: Duration::from_millis(stored.segment_age_ms),
@@ -182,11 +184,9 @@ impl Log {
 
     pub(super) async fn inherited_by(&self, log: &LogMetadata) -> Result<Inherited, Error> {
         let catalog = self.client.catalog();
-        let (stored, last) = try_join(
-            catalog.options(&self.name, log.id),
-            catalog.existing_ledger(log.last().ledger),
-        )
-        .await?;
+        let (stored, last) =
+            try_join(catalog.options(&self.name, log), catalog.existing_ledger(log.last().ledger))
+                .await?;
         let of_last = last.map(|last| LogOptions::of_rule(Rule::of(&last.value)));
         let is_replication_set = stored.as_ref().is_some_and(|it| it.is_replication_set);
         let stored = stored.as_ref().and_then(LogOptions::of_stored);

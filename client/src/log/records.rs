@@ -3,7 +3,7 @@
 use std::ops::{Range, RangeBounds};
 use std::sync::Arc;
 
-use futures::TryFutureExt;
+use futures::future::{FutureExt, TryFutureExt, ok};
 use inkfast_catalog::METASTORE_BACKOFF;
 use inkfast_protocol::log::{GAP, LogMetadata, Segment, VersionedLog, check_name};
 use inkfast_protocol::{EntryId, LedgerId, MetadataVersion, RunSlice};
@@ -154,7 +154,8 @@ impl Scan {
                     let segment = *segment;
                     // The next call finds the loss again.
                     self.segment = None;
-                    self.open_given_up(&segment, from..to)?;
+                    let runtime = self.chain.log.client.runtime().clone();
+                    runtime.run(self.open_given_up(&segment, from..to)).await?;
                 }
                 // The entries resume after a retryable error.
                 Some(Err(error)) => return Err(error),
@@ -216,13 +217,14 @@ impl Scan {
             }
             // The positions of a gap have no records, so a ledger before one has no known end.
             to if position < to && log.segments.get(index + 1).is_some_and(|next| !next.gap) => {
-                return self.open_given_up(&segment, position..to).map(|()| Opened::Segment);
+                return self.open_given_up(&segment, position..to).await.map(|()| Opened::Segment);
             }
             to if position < to => Err(Error::Lost { log: name.to_string(), from: position, to }),
             to => Ok(Readable::Ended(to)),
         };
         // A tail waits for the takeover, which leaves the gap.
-        let may_have_lost_end = log.restored && end.is_some() && position < segment.first + GAP;
+        let may_have_lost_end =
+            log.restored && end.is_some() && (log.is_locked() || position < segment.first + GAP);
         match (readable, log.segments.get(index + 1)) {
             (Ok(Readable::Entries(entries)), _) => {
                 self.segment = Some(OpenedSegment { segment, entries });
@@ -231,11 +233,7 @@ impl Scan {
             // The log may have been taken over since it was read.
             (Ok(_), None) if may_have_lost_end && !is_new => self.log = None,
             (Ok(readable), None) if may_have_lost_end => {
-                let (from, to) = match readable {
-                    Readable::Ended(from) => (from, from + GAP),
-                    _ => (position, segment.first + GAP),
-                };
-                return Err(Error::Lost { log: name.to_string(), from, to });
+                return Err(uncertain_end(&name, log, &readable, position));
             }
             (Ok(Readable::Nothing), _) => return Ok(Opened::End),
             // A metastore that was rolled back may have given the id to another ledger.
@@ -267,20 +265,26 @@ impl Scan {
         let trimmed = || Error::Trimmed { log: log.name.to_string(), first };
         // The archive is listed after the log was read, so it has all that retention has deleted.
         let archive = log.client.archive().ok_or_else(trimmed)?;
-        let batches = archive.read(log.identity(known.id)?, position..self.end_before(first));
+        let (origin, positions) = (log.origin(known.id).boxed(), position..self.end_before(first));
+        let batches = archive.read(log.identity(known.id)?, origin, positions);
         self.archived = Some(ArchivedRecords::new(batches, first, None));
         Ok(Opened::Segment)
     }
 
     /// Continues in the archive with records of a segment that no bookie has. Without an archive, they are lost.
-    fn open_given_up(&mut self, segment: &Segment, positions: Range<u64>) -> Result<(), Error> {
+    async fn open_given_up(
+        &mut self,
+        segment: &Segment,
+        positions: Range<u64>,
+    ) -> Result<(), Error> {
         let (log, Range { start: from, end: to }) = (&self.chain.log, positions);
         let (Some(archive), Some(known)) = (log.client.archive(), self.chain.cached()) else {
             return Err(Error::Lost { log: log.name.to_string(), from, to });
         };
-        let batches = archive.read(log.identity(known.value.id)?, from..self.end_before(to));
-        let given_up =
-            GivenUp { log: log.name.to_string(), next: from, epoch: segment.epoch.get() };
+        let (identity, origin) = (log.identity(known.value.id)?, log.origin(known.value.id).await?);
+        let (epoch, copied_end) = (segment.epoch.get(), origin.as_ref().map_or(0, |it| it.end));
+        let batches = archive.read(identity, ok(origin).boxed(), from..self.end_before(to));
+        let given_up = GivenUp { log: log.name.to_string(), next: from, epoch, copied_end };
         self.archived = Some(ArchivedRecords::new(batches, to, Some(given_up)));
         Ok(())
     }
@@ -344,6 +348,15 @@ impl Scan {
                 return Ok(());
             }
         }
+    }
+}
+
+/// Returns the error of a read at a position that has reached the end of a restored log.
+fn uncertain_end(name: &str, log: &LogMetadata, readable: &Readable, position: u64) -> Error {
+    match *readable {
+        _ if log.is_locked() => Error::Restoring(name.to_owned()),
+        Readable::Ended(from) => Error::Lost { log: name.to_owned(), from, to: from + GAP },
+        _ => Error::Lost { log: name.to_owned(), from: position, to: log.last().first + GAP },
     }
 }
 

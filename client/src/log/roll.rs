@@ -38,9 +38,14 @@ impl Log {
         let catalog = self.client.catalog();
         let mut log = self.metadata().await?;
         let (id, last) = (log.value.id, log.value.last().ledger);
+        if log.value.is_locked() {
+            return Err(Error::Restoring(self.name.to_string()));
+        }
         if log.value.restored {
-            let why =
-                format!("log {} must be taken over first: the metastore was restored", self.name);
+            let why = format!(
+                "log {} must be taken over first: it or the metastore was restored",
+                self.name
+            );
             return Err(Error::Invalid(why));
         }
         if log.value.segments.len() >= ROLLED_SEGMENTS_MAX {

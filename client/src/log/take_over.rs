@@ -132,6 +132,14 @@ impl Request {
             None => log::TakeOver::new(),
             Some(epoch) => log::TakeOver::after(epoch.map(parse_epoch).transpose()?),
         };
+        self.run_as(log, operation).await
+    }
+
+    pub(super) async fn run_as(
+        self,
+        log: Log,
+        operation: log::TakeOver,
+    ) -> Result<LogWriter, Error> {
         // A takeover that is not polled must not keep its turn from the others.
         let taking = log.client.runtime().run_in_task(self.take(log.clone(), operation).boxed());
         log.needing(&[Right::Write], taking).await

@@ -27,7 +27,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use inkfast_disk::{Disk, Disks};
 use inkfast_metastore::state::{Rows, StateError};
-use inkfast_metastore::{KeyValue, Version, state};
+use inkfast_metastore::{Version, state};
 use prost::Message;
 use redb::{Database, Durability};
 use uuid::Uuid;
@@ -49,6 +49,8 @@ use crate::storage::snapshot::{CHUNK_BYTES, ChunkEncoder, SnapshotView, Snapshot
 use crate::storage::state_store::{self, StateStore};
 use crate::storage::state_table::{StateWriter, state_error};
 use crate::storage::{open_state, seal, unseal};
+
+pub use check::BackupContents;
 
 mod check;
 
@@ -139,8 +141,10 @@ pub async fn backup_directory(dir: &Path, file: &Path) -> Result<BackupSummary, 
 /// Reads a whole backup, and returns its summary. Fails if the file is not a complete and intact backup.
 pub async fn check_backup(file: &Path) -> Result<BackupSummary, Error> {
     let path = file.to_owned();
-    blocking(move || check::summary(&path, &mut drop).map_err(|why| Error::Backup { path, why }))
-        .await
+    blocking(move || {
+        check::summary(&path, &mut |_| Ok(())).map_err(|why| Error::Backup { path, why })
+    })
+    .await
 }
 
 /// Restores a backup into a missing or empty directory, as the only member of its cluster.
@@ -187,19 +191,19 @@ impl NewMember {
 }
 
 /// Reads a whole backup, or the directory of a stopped member as [`backup_directory`] does. Returns the summary and
-/// the keys. Blocks.
+/// the contents. Blocks.
 #[doc(hidden)]
-pub fn read_backup(file: &Path) -> Result<(BackupSummary, Vec<KeyValue>), Error> {
-    let mut entries = Vec::new();
+pub fn read_backup(file: &Path, sequence: &str) -> Result<(BackupSummary, BackupContents), Error> {
+    let mut contents = BackupContents::default();
     if file.is_dir() {
         let summary = with_whole_log(file, |cluster, rows, meta| {
-            check::visit_keys(rows, &mut |entry| entries.push(entry))?;
+            contents.add(rows, sequence)?;
             summary(cluster, header(cluster, meta)?.1, rows, Totals::default())
         });
-        return Ok((summary?, entries));
+        return Ok((summary?, contents));
     }
-    let summary = check::summary(file, &mut |entry| entries.push(entry));
-    Ok((summary.map_err(|why| Error::Backup { path: file.into(), why })?, entries))
+    let summary = check::summary(file, &mut |chunk| contents.add(chunk, sequence));
+    Ok((summary.map_err(|why| Error::Backup { path: file.into(), why })?, contents))
 }
 
 /// Returns the lowest number that may be issued after a restore at this time.

@@ -112,9 +112,9 @@ mod storage;
 #[cfg(test)]
 mod test_support;
 
-pub use backup::{BackupSummary, RestoreSummary, backup_directory, check_backup, restore};
 #[doc(hidden)]
-pub use backup::{NewMember, first_number, prepare_member, read_backup};
+pub use backup::{BackupContents, NewMember, first_number, prepare_member, read_backup};
+pub use backup::{BackupSummary, RestoreSummary, backup_directory, check_backup, restore};
 pub use error::Error;
 pub use options::{LogLimits, Options};
 pub use storage::state_table::StateWriter;

@@ -77,6 +77,24 @@ impl Guard for SimulatedGuard {
         Ok(verdict)
     }
 
+    fn defer(
+        &self,
+        caller: &PeerName,
+        transaction: &Transaction,
+        read: &ReadKey<'_>,
+    ) -> Result<Option<String>, StateError> {
+        CatalogGuard.defer(caller, transaction, read)
+    }
+
+    fn defer_read(
+        &self,
+        caller: &PeerName,
+        found: &KeyValue,
+        read: &ReadKey<'_>,
+    ) -> Result<Option<String>, StateError> {
+        CatalogGuard.defer_read(caller, found, read)
+    }
+
     fn complete(
         &self,
         caller: &PeerName,

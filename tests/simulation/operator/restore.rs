@@ -3,6 +3,8 @@
 use std::time::{Duration, SystemTime};
 use std::{env, fs, process};
 
+use inkfast_catalog::LEDGER_IDS;
+use inkfast_catalog::backup::Backup;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_control::restore::{Prepared, Request, prepare};
@@ -58,15 +60,31 @@ pub(super) async fn run(operator: &mut Operator, told: Told) {
 }
 
 pub(crate) async fn back_up(store: &RemoteMetastore) -> Result<Snapshot, inkfast_metastore::Error> {
+    Ok(read_new_backup(store).await?.0)
+}
+
+/// Takes a backup, and reads it as `archive restore --settings` does.
+pub(crate) async fn read_settings(store: &RemoteMetastore) -> Result<Backup, inkfast::Error> {
+    let (snapshot, cluster, next_ledger) = read_new_backup(store).await?;
+    Ok(Backup::new(cluster, next_ledger, &snapshot)?)
+}
+
+async fn read_new_backup(
+    store: &RemoteMetastore,
+) -> Result<(Snapshot, Uuid, u64), inkfast_metastore::Error> {
     let (mut backup, mut bytes) = (store.backup().await?, Vec::new());
     while let Some(piece) = backup.next().await? {
         bytes.extend(piece);
     }
     let file = env::temp_dir().join(format!("inkfast-simulation-{}.backup", process::id()));
     fs::write(&file, bytes).unwrap();
-    let (summary, entries) = read_backup(&file).unwrap();
+    let (summary, contents) = read_backup(&file, LEDGER_IDS).unwrap();
     fs::remove_file(file).unwrap();
-    Ok(Snapshot::of_backup(summary.revision, entries))
+    Ok((
+        Snapshot::of_backup(summary.revision, contents.entries),
+        summary.cluster,
+        contents.next_number,
+    ))
 }
 
 /// Starts all members, or a majority, from copies of their disks, and lets the clients use them. Each bookie keeps

@@ -23,6 +23,7 @@ use bucket::{FaultyBucket, Objects};
 
 mod bucket;
 pub(crate) mod check;
+pub(crate) mod disasters;
 
 /// The log that is also trimmed by hand, and the one that is deleted again and again.
 const TRIMMED: &str = "trimmed";

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use inkfast_catalog::logs::{ROLLED_SEGMENTS_MAX, WARNING_SEGMENTS};
 use inkfast_catalog::retention::expiry::ClockReading;
-use inkfast_protocol::BookieId;
 use inkfast_protocol::messages::Load;
+use inkfast_protocol::{BookieId, EntryId, LedgerId};
 
 use super::finding::Finding;
 use crate::logs::Logs;
-use crate::text::NAMED_MAX;
+use crate::text::{NAMED_MAX, Sample};
 
 /// How far the clocks of bookies may differ. They are read up to a second apart.
 const SKEW_MS_MAX: u64 = 10_000;
@@ -26,10 +26,32 @@ pub(super) fn of_logs(logs: &Logs) -> impl Iterator<Item = Finding> {
     })
 }
 
+/// Returns a warning for the unfinished restores that refuse writers, and one for those that were interrupted.
+pub(super) fn of_restores(logs: &Logs, open_ends: &BTreeMap<LedgerId, EntryId>) -> Vec<Finding> {
+    let warning = |(is_locked, advice): (bool, &str)| {
+        let (mut sample, mut copied, mut records) = (Sample::default(), 0, 0);
+        for (name, mark, count) in
+            logs.restoring(open_ends).filter(|it| it.1.is_locked == is_locked)
+        {
+            sample.add_log(name);
+            (copied, records) = (copied + count, records + mark.records);
+        }
+        let logs = sample.describe("log")?;
+        let text =
+            format!("the restore of {logs} has copied {copied} of {records} records, and {advice}");
+        Some(Finding::warning(text).about(&sample))
+    };
+    let running =
+        "takeovers fail until it has finished: if `inkfast archive restore` has stopped, repeat it";
+    let interrupted =
+        "was interrupted: repeat `inkfast archive restore`, or a takeover ends it with a gap";
+    [(true, running), (false, interrupted)].into_iter().filter_map(warning).collect()
+}
+
 /// Returns a warning while retention is paused, or else one for each reason why policies are not enforced.
 pub(super) fn of_retention(is_paused: bool, loads: &BTreeMap<BookieId, Load>) -> Vec<Finding> {
     if is_paused {
-        let text = "retention is paused since the metastore was restored: review the policies with `inkfast log \
+        let text = "retention is paused since a restore: review the policies with `inkfast log \
                     list`, then run `inkfast metastore resume-retention`";
         return vec![Finding::warning(text.to_owned())];
     }

@@ -12,7 +12,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 use futures::future::try_join;
 use futures::stream::{Peekable, StreamExt};
-use inkfast::internal::LogIdentity;
+use inkfast::internal::{LogIdentity, Origin};
 use inkfast::{Error, LogReader, Records};
 use inkfast_catalog::cursors::archive_cursor;
 use inkfast_metastore::Version;
@@ -23,6 +23,7 @@ use uuid::Uuid;
 
 use super::{Archiver, Copied};
 use crate::archive::compute;
+use crate::index::is_gap;
 use crate::names::ObjectName;
 use crate::object::ObjectBuilder;
 
@@ -47,6 +48,13 @@ struct Progress {
     /// None before the cursor is created.
     version: Option<Version>,
     position: u64,
+}
+
+/// What each object says about its log.
+#[derive(Clone)]
+struct Header {
+    log: LogIdentity,
+    origin: Option<Origin>,
 }
 
 /// An object that is ready to be stored.
@@ -91,20 +99,26 @@ impl LogCopy<'_> {
         let known = reader.pin().await?;
         let identity = log.identity(known.value.id)?;
         self.check_archive(&identity, &mut progress).await?;
+        let header = Header { log: identity, origin: log.origin(known.value.id).await? };
         let is_provisional = known.value.restored
             && self.archiver.client.catalog().history().await?.is_provisional(&known.value);
         let certain_end = if is_provisional { end.min(known.value.last().first) } else { end };
         while progress.position < certain_end {
-            let error = match self.copy(&reader, &identity, &mut progress, certain_end).await {
+            let error = match self.copy(&reader, &header, &mut progress, certain_end).await {
                 Ok(true) => break,
                 Ok(false) => return Ok(false),
                 Err(error) => error,
             };
             match after_error(&known.value, is_provisional, progress.position, &error) {
                 AfterError::SkipTo(position) => {
-                    let skipped = progress.position..position;
+                    let inherited = header.origin.as_ref().map_or(0, |origin| origin.end);
+                    let skipped = progress.position.max(inherited)..position;
                     self.move_cursor(&mut progress, position).await?;
-                    (self.report)(Copied::Skipped(self.name, skipped));
+                    // The origin has the earlier records, and the restore has left the gap after them.
+                    let is_of_restore = header.origin.is_some() && skipped.start == inherited;
+                    if !(skipped.is_empty() || is_of_restore && is_gap(&skipped)) {
+                        (self.report)(Copied::Skipped(self.name, skipped));
+                    }
                 }
                 AfterError::Wait => break,
                 AfterError::Fail => return Err(error),
@@ -124,6 +138,10 @@ impl LogCopy<'_> {
     async fn read_cursor(&self, reader: &LogReader) -> Result<Progress, Error> {
         let (client, cursor) = (&self.archiver.client, archive_cursor(self.archive));
         let log = VersionedLog::clone(&*reader.pin().await?);
+        // The link to the log's origin has no end yet, and objects never change.
+        if log.value.restoring.is_some() {
+            return Err(Error::Restoring(self.name.to_owned()));
+        }
         let (id, found) = (log.value.id, client.catalog().cursor(log.value.id, &cursor).await?);
         let (version, position) = found.unzip();
         let mut progress = Progress { log, version, position: position.unwrap_or_default() };
@@ -166,25 +184,26 @@ impl LogCopy<'_> {
     async fn copy(
         &self,
         reader: &LogReader,
-        log: &LogIdentity,
+        header: &Header,
         progress: &mut Progress,
         end: u64,
     ) -> Result<bool, Error> {
         let mut records = reader.read(progress.position..end).peekable();
-        let (mut object, mut ended) = self.fill(log, &mut records).await?;
+        let (mut object, mut ended) = self.fill(header, &mut records).await?;
         // The next object is read and encoded while this one is stored.
         while ended.is_none() && self.deadline.is_none_or(|deadline| Instant::now() < deadline) {
-            let next = self.fill(log, &mut records);
-            (_, (object, ended)) = try_join(self.store(log, progress, object), next).await?;
+            let next = self.fill(header, &mut records);
+            (_, (object, ended)) =
+                try_join(self.store(&header.log, progress, object), next).await?;
         }
-        self.store(log, progress, object).await?;
+        self.store(&header.log, progress, object).await?;
         Ok(ended.transpose()?.is_some())
     }
 
     /// Encodes the next object, unless there is no record. Also returns how the stream has ended, if it has.
     async fn fill(
         &self,
-        log: &LogIdentity,
+        header: &Header,
         records: &mut Peekable<Records>,
     ) -> Result<(Option<Encoded>, Option<Result<(), Error>>), Error> {
         let (mut records, mut object) = (Pin::new(records), ObjectBuilder::default());
@@ -203,8 +222,9 @@ impl LogCopy<'_> {
         if object.is_empty() {
             return Ok((None, ended));
         }
-        let (log, payload_bytes) = (log.clone(), object.payload_bytes());
-        let (name, bytes) = compute(payload_bytes, move || object.finish(&log)).await?;
+        let (Header { log, origin }, payload_bytes) = (header.clone(), object.payload_bytes());
+        let (name, bytes) =
+            compute(payload_bytes, move || object.finish(&log, origin.as_ref())).await?;
         Ok((Some(Encoded { name, bytes, payload_bytes }), ended))
     }
 
@@ -269,9 +289,17 @@ mod tests {
         let id = LedgerId::new(1).unwrap();
         let segments =
             vec![Segment { ledger: id, first: 50, epoch: id, gap: false, created_at_ms: 0 }];
-        let (deleting, restored, sealed) = (false, false, false);
-        let mut log =
-            LogMetadata { id, epoch: id, deleting, restored, sealed, segments, modifiable_from: 1 };
+        let (deleting, restored, restoring, sealed) = (false, false, None, false);
+        let mut log = LogMetadata {
+            id,
+            epoch: id,
+            deleting,
+            restored,
+            restoring,
+            sealed,
+            segments,
+            modifiable_from: 1,
+        };
         let lost = |from, to| Error::Lost { log: String::new(), from, to };
         let trimmed = Error::Trimmed { log: String::new(), first: 50 };
         assert_eq!(after_error(&log, false, 10, &trimmed), AfterError::SkipTo(50));

@@ -30,7 +30,7 @@ fn golden_records() -> [Vec<Record>; 2] {
 fn encode(records: &[Record]) -> (ObjectName, Bytes) {
     let mut builder = ObjectBuilder::default();
     records.iter().for_each(|record| builder.push(record));
-    builder.finish(&log())
+    builder.finish(&log(), None)
 }
 
 #[test]
@@ -82,6 +82,6 @@ fn an_object_ends_with_its_epoch_at_a_gap_or_when_it_is_full() {
     assert!(!builder.accepts(&record(6, 2, 1)) && !builder.accepts(&record(7, 1, 1)));
     builder.push(&record(6, 1, inkfast::PAYLOAD_BYTES_MAX));
     assert!(!builder.accepts(&record(7, 1, 0)));
-    let (name, bytes) = builder.finish(&log());
+    let (name, bytes) = builder.finish(&log(), None);
     assert_eq!(ObjectRecords::decode(&log(), &name, bytes).unwrap().count(), 2);
 }

@@ -1,4 +1,4 @@
-//! The keys that depend on a log: its retention policy, cursors, close times, roll request, options and properties.
+//! The keys that depend on a log: its retention policy, cursors, close times, roll request, settings and origin.
 //!
 //! These keys contain the id of the log, and permissions are granted for its name.
 

@@ -74,7 +74,8 @@ impl Change<'_> {
             (Some(before), Some(after)) => {
                 let is_trimmed = before.segments.ends_with(&after.segments)
                     && (before.id, before.epoch, before.restored)
-                        == (after.id, after.epoch, after.restored);
+                        == (after.id, after.epoch, after.restored)
+                    && [before.restoring, None].contains(&after.restoring);
                 match (before.deleting, after.deleting) {
                     (true, true) => is_trimmed.then_some(LogChange::FinishDeletion),
                     (true, false) => None,
@@ -106,7 +107,7 @@ impl Change<'_> {
     /// that of the first ledger, and another log keeps it when that ledger is trimmed.
     fn is_new(&self, name: &str, log: &LogMetadata) -> Result<bool, StateError> {
         let mut is_taken = false;
-        for key in [Key::Retention, Key::CloseTimes, Key::Options, Key::Properties] {
+        for key in [Key::Retention, Key::CloseTimes, Key::Options, Key::Properties, Key::Origin] {
             is_taken |= self.entry(&key(log.id))?.is_some();
         }
         let first = self.created(name, log.id)?;
@@ -133,6 +134,7 @@ impl Change<'_> {
         let kept = &after.segments[..after.segments.len() - 1];
         let is_same_log = before.id == after.id
             && !after.restored
+            && after.restoring.is_none()
             && next.epoch == after.epoch
             && [before.epoch, next.ledger].contains(&after.epoch);
         let Some(created) = self.created(name, next.ledger)?.filter(|_| is_same_log) else {

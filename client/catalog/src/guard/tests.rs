@@ -18,6 +18,7 @@ mod fixture;
 mod forgeries;
 mod keys;
 mod operations;
+mod restoring;
 
 /// Names of logs, each with a name that it could be mistaken for.
 const NAMES: [(&str, &str); 7] = [

@@ -6,7 +6,7 @@ use futures::stream::TryStreamExt;
 use inkfast::internal::LogIdentity;
 use inkfast::{Client, Error};
 use inkfast_archive::Archive;
-use inkfast_archive::internal::{Index, folder_id, read};
+use inkfast_archive::internal::{Lineage, folder_id, has_id, read};
 use serde::Serialize;
 
 use super::log::print::{FormatArgs, Printer};
@@ -40,10 +40,10 @@ pub(crate) enum ArchiveCommand {
     ///
     /// Exits with 1 if an object is corrupt, if records are missing between two others, or if a log has two histories.
     Check(check::CheckArgs),
-    /// Creates a log from its archived records, at their positions. Requires an admin certificate
+    /// Creates a log, or all logs, from the archived records, at their positions. Requires an admin certificate
     ///
-    /// Ends at the first hole, and then exits with 1. The log gets a new id, new epochs and new timestamps. Start no writer before the command
-    /// has finished. If it is interrupted, delete the log and repeat it.
+    /// The log gets a new id, new epochs and new timestamps, and accepts no writer until it is complete. If the command
+    /// is killed or fails, repeat it: it continues. A single restore ends at the first hole, and then exits with 1.
     Restore(restore::RestoreArgs),
 }
 
@@ -61,13 +61,9 @@ pub(crate) struct ArchiveOption {
     archive: Option<String>,
 }
 
-/// One log of an archive.
+/// Which history of a name counts.
 #[derive(clap::Args)]
-struct LogArgs {
-    #[command(flatten)]
-    archive: UrlArg,
-    /// The name of the log
-    name: String,
+struct HistoryArgs {
     /// Chooses among several logs that have had the name, as `archive list` shows them
     #[arg(long)]
     id: Option<String>,
@@ -79,7 +75,11 @@ struct LogArgs {
 #[derive(clap::Args)]
 pub(crate) struct ReadArgs {
     #[command(flatten)]
-    source: LogArgs,
+    archive: UrlArg,
+    /// The name of the log
+    name: String,
+    #[command(flatten)]
+    history: HistoryArgs,
     /// The first position to print [default: the oldest archived record]
     #[arg(long, value_name = "N")]
     from: Option<u64>,
@@ -146,36 +146,44 @@ impl ArchiveOption {
     }
 }
 
-impl LogArgs {
-    /// Lists the objects of the one log that the arguments name.
-    async fn index(&self) -> Result<(Archive, Index), CommandError> {
-        let archive = self.archive.open()?;
-        let all = find(&archive, Some(&self.name)).await?;
+impl HistoryArgs {
+    /// Returns the logs that have had a name, and the one with the id or else the one that descends from all others.
+    async fn choose(
+        &self,
+        archive: &Archive,
+        name: &str,
+    ) -> Result<(Lineage, LogIdentity), CommandError> {
+        let all = find(archive, Some(name)).await?;
+        let lineage = Lineage::read(archive, &all).await?;
+        let is_replaced = |log: &LogIdentity| {
+            let replaces = |it| !lineage.has_objects(log) || lineage.descends_from(it, log);
+            all.iter().filter(|it| lineage.has_objects(it)).any(replaces)
+        };
         let is_chosen = |log: &&LogIdentity| {
-            self.id.as_ref().is_none_or(|id| *id == folder_id(log) || id.parse() == Ok(log.id))
+            self.id.as_ref().map_or_else(|| !is_replaced(log), |id| has_id(log, id))
         };
         let [log] = all.iter().filter(is_chosen).collect::<Vec<_>>()[..] else {
             let ids: Vec<_> = all.iter().map(folder_id).collect();
             return Err(CommandError::Failed(format!(
-                "choose one of the logs that have had the name {} with --id: {}; `inkfast archive list` shows \
+                "choose one of the logs that have had the name {name} with --id: {}; `inkfast archive list` shows \
                  their positions",
-                self.name,
                 ids.join(", ")
             )));
         };
-        let index = archive.index(log.clone()).await?;
-        Ok((archive, if self.newest { index.newest() } else { index }))
+        Ok((lineage, log.clone()))
     }
 }
 
 impl ReadArgs {
     async fn run(self) -> Result<(), CommandError> {
         super::log::check_range(self.from, self.to)?;
-        let (archive, index) = self.source.index().await?;
+        let archive = self.archive.open()?;
+        let (lineage, log) = self.history.choose(&archive, &self.name).await?;
+        let index = lineage.index(&log, self.history.newest);
         let (all, end) = (index.positions(), self.to.map_or(u64::MAX, |to| to.saturating_add(1)));
-        let from = self.from.unwrap_or(all.start);
+        let from = self.from.unwrap_or_else(|| lineage.own_index(&log).positions().start);
         if from > all.end || end <= from {
-            let (name, first, end) = (&self.source.name, all.start, all.end);
+            let (name, first, end) = (&self.name, all.start, all.end);
             note(format_args!("the archive has log {name} from position {first} and before {end}"));
         }
         let end = end.min(all.end).min(from.saturating_add(self.limit.unwrap_or(u64::MAX)));
@@ -194,7 +202,12 @@ async fn find(archive: &Archive, name: Option<&str>) -> Result<Vec<LogIdentity>,
     let logs = archive.logs(name).await?;
     match name.filter(|_| logs.is_empty()) {
         Some(name) => Err(CommandError::Failed(format!(
-            "the archive {archive} has no log {name}; `inkfast archive list` shows its logs"
+            "the archive {archive} has no log {name}; `inkfast archive list` shows its logs{}",
+            if name.ends_with('*') {
+                ", and `restore` takes a pattern only with --all"
+            } else {
+                ""
+            }
         ))),
         None => Ok(logs),
     }

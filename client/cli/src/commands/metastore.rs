@@ -17,6 +17,7 @@ pub(crate) use view::StatusView;
 
 pub(super) mod backup;
 mod restore;
+pub(super) mod sources;
 mod view;
 
 /// How often a transfer of the leadership is tried.

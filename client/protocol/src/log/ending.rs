@@ -1,7 +1,7 @@
 //! Ends the last segment of a log that has no writer, so that it can be trimmed.
 
 use super::{LedgerChange, LogTransaction, SEGMENTS_MAX, VersionedLog};
-use crate::{LedgerId, LedgerMetadata, LedgerState};
+use crate::{LedgerId, LedgerMetadata};
 
 /// Returns the transaction that appends an empty, closed segment, or `None` unless `last` is the log's last ledger,
 /// is closed and has records.
@@ -19,16 +19,7 @@ pub fn end_last_segment(
     if !may_grow || log.last().ledger != last.ledger || last.entry_count()? == 0 {
         return None;
     }
-    let ensemble = last.last_fragment().ensemble.clone();
-    let next = LedgerMetadata {
-        state: LedgerState::Closed { last: None, length: 0 },
-        namespace: last.namespace.clone(),
-        owner: last.owner.clone(),
-        log: last.log.clone(),
-        created_at_ms: time_ms,
-        custom: last.placement().to_custom(),
-        ..LedgerMetadata::new(next, last.writer, last.replication, ensemble)
-    };
+    let next = last.empty_successor(next, time_ms);
     let log = Some(log.with_next(Some(last), &next, log.epoch));
     Some(LogTransaction { version: Some(*version), log, ledgers: vec![LedgerChange::Create(next)] })
 }

@@ -1,6 +1,6 @@
 //! The metadata of a log: its segments and its writer's epoch.
 
-use super::{GAP, LOG_FORMAT_VERSION, SEGMENTS_MAX, UNSEALED_VERSION, stored};
+use super::{GAP, LOG_FORMAT_VERSION, Restoring, SEGMENTS_MAX, UNSEALED_VERSION, stored};
 use crate::metadata::METADATA_BYTES_MAX;
 use crate::{LedgerId, LedgerMetadata, MetadataError};
 
@@ -13,9 +13,11 @@ pub struct LogMetadata {
     pub epoch: LedgerId,
     /// Whether the log is being deleted. Such a log is already treated as deleted.
     pub deleting: bool,
-    /// Whether the metastore was restored from a backup since the last takeover. If so, the latest records may
-    /// be missing.
+    /// Whether the metastore or the log was restored since the last takeover. If so, the latest records may be
+    /// missing.
     pub restored: bool,
+    /// The mark of a restore from an archive that has not ended.
+    pub restoring: Option<Restoring>,
     /// Whether the log gets no more records. Its last ledger is closed.
     pub sealed: bool,
     /// The segments, oldest first. Never empty.
@@ -54,6 +56,7 @@ impl LogMetadata {
             epoch: ledger.ledger,
             deleting: false,
             restored: false,
+            restoring: None,
             sealed: false,
             segments: vec![first],
             modifiable_from: UNSEALED_VERSION,
@@ -117,7 +120,7 @@ impl LogMetadata {
     /// fill the log with segments.
     pub(super) fn replaces_last(&self, closed: Option<&LedgerMetadata>) -> bool {
         // An uncertain end is kept, because readers must be told that records may be missing.
-        closed.and_then(LedgerMetadata::entry_count) == Some(0) && !self.has_uncertain_end(closed)
+        closed.and_then(LedgerMetadata::entry_count) == Some(0) && !self.leaves_gap(closed)
     }
 
     /// Returns the log with a new segment appended. `closed` is the ledger of the previous segment, or `None`
@@ -137,7 +140,7 @@ impl LogMetadata {
             gap: false,
             created_at_ms: next.created_at_ms,
         };
-        if self.has_uncertain_end(closed) {
+        if self.leaves_gap(closed) {
             // The position of a lost record must not be given to another one.
             segment.first += GAP;
             segment.gap = true;
@@ -148,8 +151,17 @@ impl LogMetadata {
         }
         log.segments.push(segment);
         log.epoch = epoch;
-        log.restored = false;
+        log.restoring = self.restoring.filter(|mark| mark.is_locked);
+        log.restored = log.restoring.is_some();
         log
+    }
+
+    /// Returns whether the next segment follows a gap. That of a restore gets the missing records instead.
+    fn leaves_gap(&self, closed: Option<&LedgerMetadata>) -> bool {
+        match closed {
+            Some(closed) if self.is_locked() => closed.forced_end.is_some(),
+            _ => self.has_uncertain_end(closed),
+        }
     }
 
     /// Returns whether confirmed records may be missing after those of the last ledger.

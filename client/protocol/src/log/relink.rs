@@ -74,6 +74,7 @@ pub fn relink(
         epoch: id,
         deleting: false,
         restored: false,
+        restoring: None,
         sealed: false,
         segments: Vec::new(),
         modifiable_from: UNSEALED_VERSION,
@@ -85,7 +86,10 @@ pub fn relink(
     links.into_iter().for_each(|link| relinked.append(link, &is_deleted));
     let segments = &mut relinked.log.segments;
     let trimmed = segments.iter().take_while(|segment| is_deleted(segment.ledger)).count();
-    segments.drain(..trimmed.min(segments.len() - 1));
+    if segments.drain(..trimmed.min(segments.len() - 1)).count() > 0 {
+        // Only a log whose restore has ended is trimmed.
+        relinked.log.restoring = None;
+    }
     Some(relinked)
 }
 
@@ -118,7 +122,9 @@ impl Relinked {
             _ => self.has_holes |= is_hole,
         }
         segments.push(segment);
-        (self.log.epoch, self.log.restored) = (segment.epoch, false);
+        // A restore writes no record at its end or later, nor after a trim.
+        self.log.restoring.take_if(|mark| mark.end <= segment.first || previous.is_none());
+        (self.log.epoch, self.log.restored) = (segment.epoch, self.log.restoring.is_some());
     }
 }
 

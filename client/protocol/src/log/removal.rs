@@ -43,6 +43,8 @@ pub(super) fn transaction(
         removed += 1;
     }
     log.segments.drain(..removed);
+    // An interrupted restore cannot be continued without its segments.
+    log.restoring = None;
     let log = Some(log).filter(|log| !log.segments.is_empty());
     LogTransaction { version: Some(version), log, ledgers: changes }
 }

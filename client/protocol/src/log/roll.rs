@@ -3,8 +3,8 @@
 use std::mem;
 
 use super::{
-    LedgerChange, LogError, LogOperation, LogRequest, LogResponse, LogStep, LogTransaction,
-    OpenSegment, SEGMENTS_MAX, VersionedLedger, VersionedLog, commit, unexpected,
+    LedgerChange, LogError, LogMetadata, LogOperation, LogRequest, LogResponse, LogStep,
+    LogTransaction, OpenSegment, SEGMENTS_MAX, VersionedLedger, VersionedLog, commit, unexpected,
 };
 use crate::writer::CasOutcome;
 use crate::{LedgerMetadata, LedgerState, Versioned};
@@ -68,9 +68,7 @@ impl Roll {
 
     fn on_log(&mut self, found: VersionedLog) -> LogStep<<Self as LogOperation>::Output> {
         let last = found.value.last().ledger;
-        let is_ours = found.value.epoch == self.log.value.epoch
-            && !found.value.deleting
-            && !found.value.restored;
+        let is_ours = found.value.epoch == self.log.value.epoch && may_continue(&found.value);
         self.log = found;
         if last == self.next.ledger {
             self.request(Phase::Confirming, LogRequest::ReadLedgers(vec![last]))
@@ -88,6 +86,9 @@ impl LogOperation for Roll {
     fn begin(&mut self) -> LogStep<Self::Output> {
         if self.log.value.segments.len() >= SEGMENTS_MAX {
             return LogStep::Done(Err(LogError::Full));
+        }
+        if self.log.value.restoring.is_some() && !may_continue(&self.log.value) {
+            return LogStep::Done(Err(LogError::Fenced));
         }
         self.phase = Phase::Committing;
         commit(&self.transaction())
@@ -126,4 +127,9 @@ impl LogOperation for Roll {
             (_, response) => unexpected(&response),
         }
     }
+}
+
+/// Returns whether the log's writer may add a segment, which would follow its last record without a gap.
+fn may_continue(log: &LogMetadata) -> bool {
+    !log.deleting && (!log.restored || log.is_locked())
 }

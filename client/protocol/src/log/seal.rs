@@ -46,6 +46,9 @@ impl Seal {
         if log.value.deleting || *self.log.get_or_insert(log.value.id) != log.value.id {
             return LogStep::Done(Err(LogError::NotFound));
         }
+        if log.value.is_locked() {
+            return LogStep::Done(Err(LogError::Restoring));
+        }
         let last = log.value.last().ledger;
         if self.deleted == Some(last) {
             return self.on_closed(&log, None);

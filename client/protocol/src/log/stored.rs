@@ -3,7 +3,7 @@
 
 use prost::Message;
 
-use super::{LOG_FORMAT_VERSION, LogMetadata, Segment, UNSEALED_VERSION};
+use super::{LOG_FORMAT_VERSION, LogMetadata, Restoring, Segment, UNSEALED_VERSION};
 use crate::proto;
 use crate::{LedgerId, MetadataError};
 
@@ -15,16 +15,20 @@ pub(super) fn encode(log: &LogMetadata) -> Vec<u8> {
         gap: segment.gap,
         created_at_ms: segment.created_at_ms,
     });
-    let stored = proto::LogMetadata {
-        readable_from: UNSEALED_VERSION,
-        id: log.id.get(),
-        epoch: log.epoch.get(),
-        deleting: log.deleting,
-        restored: log.restored,
-        sealed: log.sealed,
-        segments: segments.collect(),
-        modifiable_from: log.modifiable_from,
-    };
+    let stored =
+        proto::LogMetadata {
+            readable_from: UNSEALED_VERSION,
+            id: log.id.get(),
+            epoch: log.epoch.get(),
+            deleting: log.deleting,
+            restored: log.restored,
+            restoring: log.restoring.map(|Restoring { end, records, is_locked }| {
+                proto::Restoring { end, records, is_locked }
+            }),
+            sealed: log.sealed,
+            segments: segments.collect(),
+            modifiable_from: log.modifiable_from,
+        };
     stored.encode_to_vec()
 }
 
@@ -48,6 +52,11 @@ pub(super) fn decode(bytes: &[u8]) -> Result<LogMetadata, MetadataError> {
         epoch: ledger_id(stored.epoch)?,
         deleting: stored.deleting,
         restored: stored.restored,
+        restoring: stored.restoring.map(|proto::Restoring { end, records, is_locked }| Restoring {
+            end,
+            records,
+            is_locked,
+        }),
         sealed: stored.sealed,
         segments: segments.collect::<Result<_, _>>()?,
         // Earlier releases do not store it.
@@ -84,6 +93,7 @@ mod tests {
             epoch: segments[9].epoch,
             deleting: true,
             restored: true,
+            restoring: Some(Restoring { end: 1 << 42, records: 1 << 41, is_locked: true }),
             sealed: true,
             segments,
             modifiable_from: LOG_FORMAT_VERSION,

@@ -15,6 +15,8 @@ use crate::{LedgerId, LedgerMetadata, LedgerState, Versioned};
 pub struct TakeOver {
     /// For a conditional takeover, the expected epoch; `Some(None)` if the log must not exist.
     after: Option<Option<LedgerId>>,
+    /// Whether the new writer continues a restore from an archive.
+    is_restore: bool,
     /// The epoch when the takeover began, or `None` if there was no log.
     epoch: Option<LedgerId>,
     /// The last ledger, if it was found deleted.
@@ -45,7 +47,7 @@ enum Phase {
 impl TakeOver {
     /// Creates an unconditional takeover.
     pub const fn new() -> Self {
-        Self { after: None, epoch: None, deleted: None, phase: Phase::Beginning }
+        Self { after: None, is_restore: false, epoch: None, deleted: None, phase: Phase::Beginning }
     }
 
     /// Creates a takeover that succeeds only if the current writer has this epoch or, with `None`, if the log
@@ -54,7 +56,21 @@ impl TakeOver {
         Self { after: Some(epoch), ..Self::new() }
     }
 
+    /// Creates the takeover of a restore. It succeeds only if the log is [locked](LogMetadata::is_locked) and has this
+    /// epoch, and leaves no gap.
+    pub fn for_restore(epoch: LedgerId) -> Self {
+        Self { is_restore: true, ..Self::after(Some(epoch)) }
+    }
+
     fn on_log(&mut self, found: Option<VersionedLog>) -> LogStep<<Self as LogOperation>::Output> {
+        let is_locked = found.as_ref().is_some_and(|it| it.value.is_locked() && !it.value.deleting);
+        if is_locked != self.is_restore {
+            return LogStep::Done(Err(if is_locked {
+                LogError::Restoring
+            } else {
+                LogError::Fenced
+            }));
+        }
         let Some(log) = found else { return self.prepare(None) };
         if log.value.deleting {
             let mut deletion = Deletion::rest_of(log.value.id);

@@ -48,6 +48,9 @@ impl Trim {
         if count == 0 {
             return LogStep::Done(Ok(log.value.first()));
         }
+        if log.value.is_locked() {
+            return LogStep::Done(Err(LogError::Restoring));
+        }
         let ledgers = removal::candidates(&log.value, count);
         self.phase = Phase::ReadingLedgers(log, ledgers.len());
         LogStep::Request(LogRequest::ReadLedgers(ledgers))

@@ -11,10 +11,10 @@ use prost::Message;
 use super::{BackupSummary, Header, Records};
 use crate::proto::{Chunk, Totals};
 
-/// Reads all chunks of a backup, and visits its keys. The error says what is wrong with the file.
+/// Reads all chunks of a backup, and visits each. The error says what is wrong with the file.
 pub(super) fn summary(
     path: &Path,
-    visit: &mut dyn FnMut(KeyValue),
+    visit: &mut dyn FnMut(&Chunk) -> Result<(), StateError>,
 ) -> Result<BackupSummary, String> {
     let (Header { cluster, last, .. }, mut records) = Records::open(path)?;
     let mut totals = Totals::default();
@@ -25,7 +25,7 @@ pub(super) fn summary(
         chunk.rows.iter().for_each(|row| totals.count(row));
         // One chunk has the row with the revision. In the others, it reads as 0.
         revision = revision.max(state::revision(&chunk).map_err(|error| error.0)?);
-        visit_keys(&chunk, visit).map_err(|error| error.0)?;
+        visit(&chunk).map_err(|error| error.0)?;
         if let Some(end) = chunk.end {
             break end;
         }
@@ -38,19 +38,29 @@ pub(super) fn summary(
     Ok(BackupSummary { cluster, term, entry, revision, rows, bytes })
 }
 
-/// Visits all keys of some rows.
-pub(super) fn visit_keys(
-    rows: &impl Rows,
-    visit: &mut dyn FnMut(KeyValue),
-) -> Result<(), StateError> {
-    let mut scan = Some(Scan::new(""));
-    while let Some(next) = scan {
-        let page = state::scan(rows, &next)?;
-        let after = page.entries.last().filter(|_| page.more).map(|last| last.key.clone());
-        scan = after.map(|after| Scan { after: Some(after), ..next });
-        page.entries.into_iter().for_each(&mut *visit);
+/// The keys of a backup, and the state of one sequence.
+#[doc(hidden)]
+#[derive(Default)]
+pub struct BackupContents {
+    /// The keys.
+    pub entries: Vec<KeyValue>,
+    /// The next number of the sequence.
+    pub next_number: u64,
+}
+
+impl BackupContents {
+    /// Adds what some rows have.
+    pub(super) fn add(&mut self, rows: &impl Rows, sequence: &str) -> Result<(), StateError> {
+        self.next_number = self.next_number.max(state::next_number(rows, sequence)?);
+        let mut scan = Some(Scan::new(""));
+        while let Some(next) = scan {
+            let page = state::scan(rows, &next)?;
+            let after = page.entries.last().filter(|_| page.more).map(|last| last.key.clone());
+            scan = after.map(|after| Scan { after: Some(after), ..next });
+            self.entries.extend(page.entries);
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 impl Rows for Chunk {

@@ -52,11 +52,18 @@ pub(super) struct AuditEvent<'a> {
 enum Judgement {
     /// Propose it with the guard's additions. Then the audit log says this of it.
     Allowed(Option<String>),
-    /// It was applied before, or would fail.
+    /// It was applied before, would fail, or has to wait.
     Responded(Outcome),
     /// A condition on this key does not hold.
     Conflict(String),
     Refused(String),
+}
+
+/// The result of a read of a key.
+enum Read {
+    Found(Option<KeyValue>),
+    Refused(String),
+    Deferred(String),
 }
 
 impl Caller {
@@ -178,8 +185,9 @@ impl MetastoreService {
         let _slot = self.reads.enter().await?;
         let read = self.store.read(move |rows| read_key(rows, guard, &name, &key));
         match read.await? {
-            (_, Verdict::Refused(why)) => Err(caller.refuse(&why)),
-            (found, _) => Ok(Answer::Value(found)),
+            Read::Refused(why) => Err(caller.refuse(&why)),
+            Read::Deferred(why) => Err(Error::unavailable(why)),
+            Read::Found(found) => Ok(Answer::Value(found)),
         }
     }
 
@@ -193,9 +201,13 @@ impl MetastoreService {
                 Page { entries: Vec::new(), more: false, revision: state::revision(rows)? };
             let mut bytes = 0;
             for key in keys {
-                let (Some(found), verdict) = read_key(rows, guard, &name, &key)? else { continue };
+                let Read::Found(found) = read_key(rows, guard, &name, &key)? else {
+                    page.more = true;
+                    break;
+                };
+                let Some(found) = found else { continue };
                 bytes += found.key.len() + found.value.len() + OPERATION_BYTES;
-                page.more = bytes > PAGE_BYTES_MAX || matches!(verdict, Verdict::Refused(_));
+                page.more = bytes > PAGE_BYTES_MAX;
                 if page.more {
                     break;
                 }
@@ -269,7 +281,11 @@ impl MetastoreService {
             if let (Judgement::Allowed(_), Some(guard), Operation::Commit(transaction)) =
                 (&judgement, guard, &mut operation)
             {
-                let added = guard.complete(&caller, transaction, &|key| state::get(rows, key))?;
+                let read = &|key: &str| state::get(rows, key);
+                if let Some(why) = guard.defer(&caller, transaction, read)? {
+                    return Ok((operation, Judgement::Responded(Err(Error::unavailable(why)))));
+                }
+                let added = guard.complete(&caller, transaction, read)?;
                 transaction.conditions.extend(added.conditions);
                 transaction.writes.extend(added.writes);
             }
@@ -279,21 +295,21 @@ impl MetastoreService {
     }
 }
 
-/// Reads a key, and returns whether a process may see it.
+/// Reads a key, if a process may see it now.
 fn read_key(
     rows: &impl Rows,
     guard: Option<&dyn Guard>,
     name: &PeerName,
     key: &str,
-) -> Result<(Option<KeyValue>, Verdict), StateError> {
-    let found = state::get(rows, key)?;
-    let verdict = match (guard, &found) {
-        (Some(guard), Some(found)) if name.role != Role::Admin => {
-            guard.judge_read(name, found, &|key| state::get(rows, key))?
-        }
-        _ => Verdict::Allowed,
-    };
-    Ok((found, verdict))
+) -> Result<Read, StateError> {
+    let (found, read) = (state::get(rows, key)?, &|key: &str| state::get(rows, key));
+    let Some((guard, entry)) = guard.zip(found.as_ref()) else { return Ok(Read::Found(found)) };
+    if name.role != Role::Admin
+        && let Verdict::Refused(why) = guard.judge_read(name, entry, read)?
+    {
+        return Ok(Read::Refused(why));
+    }
+    Ok(guard.defer_read(name, entry, read)?.map_or(Read::Found(found), Read::Deferred))
 }
 
 /// Returns why the guard blocks a process, if it does.

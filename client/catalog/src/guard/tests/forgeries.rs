@@ -1,7 +1,7 @@
 //! Transactions that differ a little from the catalog's, and would harm a log or its other clients.
 
 use inkfast_metastore::Write;
-use inkfast_protocol::log::LogMetadata;
+use inkfast_protocol::log::{LogMetadata, Restoring};
 use inkfast_protocol::{EntryId, LedgerMetadata, LedgerState, MetadataVersion};
 use uuid::Uuid;
 
@@ -65,7 +65,7 @@ fn new_log(name: &str, number: u64) -> Transaction {
 
 #[tokio::test]
 async fn a_new_segment_changes_nothing_else() {
-    let forgeries: [fn(&mut LogMetadata); 10] = [
+    let forgeries: [fn(&mut LogMetadata); 11] = [
         |log| log.segments[2].first -= 1,
         |log| log.segments[2].first = u64::MAX,
         |log| log.segments[2].gap = !log.segments[2].gap,
@@ -75,6 +75,7 @@ async fn a_new_segment_changes_nothing_else() {
         |log| (log.epoch, log.segments[2].epoch) = (id(1 << 40), id(1 << 40)),
         |log| log.id = id(9),
         |log| log.restored = true,
+        |log| log.restoring = Some(Restoring { end: 9, records: 9, is_locked: true }),
         |log| log.deleting = true,
     ];
     for (earlier, step) in [

@@ -6,7 +6,9 @@ use uuid::Uuid;
 
 use super::fixture::{Cluster, id, owner};
 use super::*;
-use crate::proto::{CloseTimes, LogRetention, RollRequest, StoredOptions, StoredProperties};
+use crate::proto::{
+    CloseTimes, LogRetention, RollRequest, StoredOptions, StoredOrigin, StoredProperties,
+};
 use crate::store::{at, provided};
 use crate::value::encode_number;
 use crate::{Cookie, Kind, Registration};
@@ -19,6 +21,10 @@ type Row = (Key, Vec<u8>, Who, [Who; 4]);
 
 fn cookie(name: &str) -> Vec<u8> {
     Cookie { name: name.into(), formatted_at_ms: 1 }.encode_to_vec()
+}
+
+fn origin(log: String) -> Vec<u8> {
+    StoredOrigin { log, ..StoredOrigin::default() }.encode_to_vec()
 }
 
 const ALL: Who = CLIENTS;
@@ -40,19 +46,15 @@ fn row(kind: Kind, name: &str, keys: &Keys) -> Row {
         Kind::Namespace => (Key::Namespace("default".into(), id(3)), empty, ALL, ADMIN),
         Kind::Request => (Key::Request(uuid), number, ALL, ADMIN),
         Kind::Replica => (Key::Replica(BOOKIE, id(3)), empty, ALL, unleased(BOOKIES)),
-        Kind::Deleted => (
-            Key::Deleted(id(1)),
-            stored(Key::Deleted(id(1))),
-            ALL,
-            [NOBODY, NOBODY, BOOKIES, NOBODY],
-        ),
+        Kind::Deleted => {
+            let who = [NOBODY, NOBODY, BOOKIES, NOBODY];
+            (Key::Deleted(id(1)), stored(Key::Deleted(id(1))), ALL, who)
+        }
         // A new log would adopt the ledgers.
-        Kind::Log => (
-            Key::Log(log.clone()),
-            stored(Key::Log(log)),
-            GRANTEES,
-            [NOBODY, WRITE, DELETE, NOBODY],
-        ),
+        Kind::Log => {
+            let key = Key::Log(log);
+            (key.clone(), stored(key), GRANTEES, [NOBODY, WRITE, DELETE, NOBODY])
+        }
         Kind::Leader => (Key::Leader(log), empty, ALL, [WRITE; 4]),
         Kind::Cursor => (Key::Cursor(id(1), "own".into()), number, ALL, unleased(GRANTEES)),
         Kind::CursorOwner => {
@@ -81,6 +83,7 @@ fn row(kind: Kind, name: &str, keys: &Keys) -> Row {
             let properties = StoredProperties { log, properties: Vec::new() };
             (Key::Properties(id(1)), properties.encode_to_vec(), ALL, unleased(WRITE))
         }
+        Kind::Origin => (Key::Origin(id(1)), origin(log), ALL, ADMIN),
         Kind::Cookie => {
             (Key::Cookie(BOOKIE), cookie("own"), ALL, [BOOKIES, BOOKIES, NOBODY, NOBODY])
         }
@@ -98,6 +101,8 @@ fn row(kind: Kind, name: &str, keys: &Keys) -> Row {
         Kind::RetentionPaused => (Key::RetentionPaused, empty, ALL, ADMIN),
         Kind::FirstLedger => (Key::FirstLedger, number, ALL, ADMIN),
         Kind::BackupRevision => (Key::BackupRevision, number, ALL, ADMIN),
+        Kind::AccessRestored => (Key::AccessRestored(uuid), empty, ALL, ADMIN),
+        Kind::AllRestored => (Key::AllRestored, empty, ALL, ADMIN),
         Kind::Eras => (Key::Eras, empty, ALL, ADMIN),
         Kind::RolledBack => (Key::RolledBack, empty, ALL, [BOOKIES, NOBODY, NOBODY, NOBODY]),
     }

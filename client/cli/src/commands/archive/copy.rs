@@ -139,8 +139,12 @@ async fn run_once(archiver: &Archiver, output: &Output) -> Result<(), CommandErr
             view.skipped.push(Skipped { log: log.to_owned(), from, to });
         }
     };
-    let Pass { logs, unmatched, failed, unconfirmed, .. } = archiver.pass(None, &report).await?;
+    let Pass { logs, unmatched, failed, unconfirmed, restoring, .. } =
+        archiver.pass(None, &report).await?;
     drop(progress);
+    for log in restoring {
+        note(format_args!("warning: log {log} is left out until its restore has ended"));
+    }
     for log in unconfirmed {
         note(format_args!(
             "warning: the bookies have further records of log {log}, probably of a writer that has crashed; they are \

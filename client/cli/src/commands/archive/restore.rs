@@ -1,30 +1,50 @@
 //! `inkfast archive restore`.
 
 use std::fmt;
-use std::path::Path;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use inkfast::Error;
+use futures::future::OptionFuture;
+use inkfast::internal::Origin;
+use inkfast::{Client, Error};
 use inkfast_archive::Archive;
-use inkfast_archive::internal::{Restore, Target};
+use inkfast_archive::internal::{Lineage, Restore, RestorePlan};
 use serde::Serialize;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use super::{LogArgs, with_advice};
+use super::{HistoryArgs, UrlArg, with_advice};
 use crate::commands::ReplicationArgs;
 use crate::commands::start::StopSignals;
 use crate::config::{self, User};
 use crate::error::CommandError;
 use crate::output::{Output, Progress, note};
 
-/// How long a failed restore tries to mark its log.
+mod all;
+
+/// How long an interrupted restore may take to finish a change of its log, and then to unlock it.
 const ABANDON_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(clap::Args)]
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
-    source: LogArgs,
+    archive: UrlArg,
+    /// The name of the log. With --all, any number of names, or of prefixes that end with *
+    #[arg(value_name = "NAME", required_unless_present = "all")]
+    names: Vec<String>,
+    /// Restores the newest log of each name, after its last hole. Skips the logs that are complete
+    #[arg(long, conflicts_with_all = ["target", "from", "no_gap"])]
+    all: bool,
+    /// Takes ACLs, first positions, options, properties, seals, cursors and policies from a backup of the metastore, or
+    /// from the newest one in a directory
+    #[arg(long, value_name = "BACKUP", requires = "all")]
+    settings: Option<PathBuf>,
+    /// Prints what --all would restore, and changes nothing
+    #[arg(long, requires = "all")]
+    dry_run: bool,
+    #[command(flatten)]
+    history: HistoryArgs,
     /// The name of the new log, which must not exist [default: that in the archive]
     #[arg(long = "as", value_name = "NAME")]
     target: Option<String>,
@@ -39,7 +59,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long)]
     no_gap: bool,
     #[command(flatten)]
-    replication: ReplicationArgs,
+    replication: Option<ReplicationArgs>,
     #[command(flatten)]
     output: Output,
 }
@@ -60,67 +80,35 @@ struct RestoreView {
 
 impl RestoreArgs {
     pub(super) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
-        let options = self.replication.log_options()?;
-        let (archive, index) = self.source.index().await?;
-        let mut restore = Restore::plan(index, self.from, self.before).map_err(with_advice)?;
-        for name in self.target.iter().chain([&self.source.name]) {
-            restore.avoid_positions_of(&archive, name).await?;
+        match &self.names[..] {
+            _ if self.all => self.restore_all(config).await,
+            [name] => self.restore_one(name, config).await,
+            _ => Err(CommandError::Usage("pass --all to restore several logs".to_owned())),
         }
-        let name = self.target.unwrap_or(self.source.name);
-        let Restore { ranges, hole_end, .. } = &restore;
-        let (first, next, hole_end) = (ranges[0].start, ranges[ranges.len() - 1].end, *hole_end);
-        let records: u64 = ranges.iter().map(|range| range.end - range.start).sum();
+    }
+
+    async fn restore_one(&self, source: &str, config: Option<&Path>) -> Result<(), CommandError> {
+        let options = self.replication.as_ref().map(ReplicationArgs::log_options).transpose()?;
+        let (archive, name) = (self.archive.open()?, self.target.as_deref().unwrap_or(source));
+        let plan = self.plan(&archive, source, name).await?;
+        let (positions, records, hole_end) = (plan.positions(), plan.records(), plan.hole_end);
 
         let client = config::connect(User::Admin, config).await?;
-        let log = client.log(&name).with_options(options);
-        let exists = || {
-            CommandError::Failed(format!(
-                "log {name} exists: delete it first, or choose another name with --as"
-            ))
-        };
+        let log = client.log(name).with_options(options.unwrap_or_default());
         let mut signals = StopSignals::new()?;
-        let writer = match log.take_over().after(None).await {
-            Err(Error::Fenced(_)) => return Err(exists()),
-            writer => writer?,
+        let Some(mut restore) = Restore::begin(&client, log, plan, None).await? else {
+            return Err(exists(&client, name).await?);
         };
-        let newest = warn_of_hole(&restore, &name, self.before);
-        let progress = Progress::bar("restoring records");
-        let mut done = 0;
-        let report = |count| {
-            done += count;
-            progress.set(done, usize::try_from(records).unwrap_or(usize::MAX));
-        };
-        let mut target = Target { client, log, writer };
-        let advice = format!("log {name} is incomplete: delete it before you repeat the restore");
-        let restored = match fill(&restore, &archive, &mut target, report, &mut signals).await {
-            Ok(true) => Ok(()),
-            Ok(false) => Err(CommandError::Interrupted(format!("interrupted; {advice}"))),
-            Err(error @ Error::Invalid(_)) if error.to_string().contains("is corrupt") => {
-                Err(CommandError::Failed(format!(
-                    "{error}; {advice}, with --before or --from to avoid that object"
-                )))
-            }
-            Err(error) => Err(CommandError::Failed(format!("{error}; {advice}"))),
-        };
-        drop(progress);
-        let reuse = format!("a writer of log {name} might reuse the positions of archived records");
-        if restored.is_err() {
-            // A writer that starts nevertheless then reuses no position.
-            if !timeout(ABANDON_TIMEOUT, restore.leave_gap(&mut target))
-                .await
-                .is_ok_and(|it| it.is_ok())
-            {
-                note(format_args!("warning: {reuse}"));
-            }
-            return restored;
+        let newest = warn_of_hole(&restore.plan, name, self.before);
+        if !fill(&mut restore, &archive, &mut signals)
+            .await
+            .map_err(|error| failure(name, &error))?
+        {
+            return Err(unlock(&mut restore).await);
         }
-        if !self.no_gap {
-            let failed =
-                |error| CommandError::Failed(format!("{error}; {advice}, because {reuse}"));
-            restore.leave_gap(&mut target).await.map_err(failed)?;
-        }
+        let (log, first, next) = (name.to_owned(), positions.start, positions.end);
         self.output.print(&RestoreView {
-            log: name,
+            log,
             first,
             next,
             records,
@@ -129,12 +117,75 @@ impl RestoreArgs {
         })?;
         check_end(next, hole_end.zip(newest), self.before)
     }
+
+    async fn plan(
+        &self,
+        archive: &Archive,
+        source: &str,
+        name: &str,
+    ) -> Result<RestorePlan, CommandError> {
+        let (lineage, log) = self.history.choose(archive, source).await?;
+        let plan = RestorePlan::new(&lineage, &log, self.history.newest, (self.from, self.before));
+        let mut plan = plan.map_err(with_advice)?;
+        if name != source {
+            plan.avoid(Lineage::read(archive, &archive.logs(Some(name)).await?).await?.used_end());
+        }
+        if self.no_gap {
+            plan.leave_no_gap();
+        }
+        Ok(plan)
+    }
+}
+
+/// Returns the error for a name that a complete log has.
+async fn exists(client: &Client, name: &str) -> Result<CommandError, Error> {
+    let id = client.catalog().log(name).await?.map(|log| log.value.id);
+    let origin = OptionFuture::from(id.map(|id| client.log(name).origin(id))).await.transpose()?;
+    Ok(CommandError::Failed(match origin.flatten() {
+        Some(Origin { end, .. }) => format!(
+            "log {name} exists: it was restored already, up to position {end}; to restore it again, delete it first, \
+             or choose another name with --as"
+        ),
+        None => format!("log {name} exists: delete it first, or choose another name with --as"),
+    }))
+}
+
+/// Says how to go on after a failure, which leaves the log locked.
+fn failure(name: &str, error: &Error) -> CommandError {
+    CommandError::Failed(match error {
+        Error::Fenced(_) => format!(
+            "fenced: another process has continued the restore of log {name}, taken the log over or deleted it; \
+             `inkfast log show {name}` has its state"
+        ),
+        Error::Invalid(why) if why.contains("is corrupt") => format!(
+            "{error}; log {name} is incomplete: repair that object and repeat the command, or delete the log and \
+             avoid the object with --before or --from"
+        ),
+        _ => format!(
+            "{error}; log {name} is incomplete, and accepts no writer: repeat the command to continue, or delete the log"
+        ),
+    })
+}
+
+/// Lets writers take an interrupted log over, and returns the command's error.
+async fn unlock(restore: &mut Restore) -> CommandError {
+    let unlocked = timeout(ABANDON_TIMEOUT, restore.unlock()).await;
+    let writers = match unlocked
+        .unwrap_or_else(|_| Err(Error::TimedOut { what: "unlocking it".to_owned() }))
+    {
+        Ok(()) => "a takeover ends the restore, and leaves a gap".to_owned(),
+        Err(error) => format!("it may accept no writer until then ({error})"),
+    };
+    CommandError::Interrupted(format!(
+        "interrupted; log {} is incomplete: repeat the command to continue, or delete the log; {writers}",
+        restore.name()
+    ))
 }
 
 /// Warns if the restore will end at a hole. Returns the position after the last hole then.
-fn warn_of_hole(restore: &Restore, name: &str, before: Option<u64>) -> Option<u64> {
-    let (first, next) = (restore.ranges.first()?.start, restore.ranges.last()?.end);
-    let newest = restore.after_last_hole(before).filter(|newest| next < *newest)?;
+fn warn_of_hole(plan: &RestorePlan, name: &str, before: Option<u64>) -> Option<u64> {
+    let Range { start: first, end: next } = plan.positions();
+    let newest = plan.after_last_hole(before).filter(|newest| next < *newest)?;
     note(format_args!(
         "warning: the archive has a hole at position {next}, so this restores only positions {first} to {}; for the \
          newest records, press Ctrl-C, delete log {name}, and repeat the command with --from {newest}",
@@ -145,12 +196,12 @@ fn warn_of_hole(restore: &Restore, name: &str, before: Option<u64>) -> Option<u6
 
 /// Runs a restore. After a signal, that has a short time to finish a change of the log. Returns whether it is complete.
 async fn fill(
-    restore: &Restore,
+    restore: &mut Restore,
     archive: &Archive,
-    target: &mut Target,
-    report: impl FnMut(usize),
     signals: &mut StopSignals,
 ) -> Result<bool, Error> {
+    let (progress, records) = (Progress::bar("restoring records"), restore.plan.records());
+    let report = |done| show(&progress, done, records);
     let (stop, stopped) = oneshot::channel::<()>();
     let abandon = async {
         signals.received().await;
@@ -158,9 +209,14 @@ async fn fill(
         sleep(ABANDON_TIMEOUT).await;
     };
     tokio::select! {
-        is_complete = restore.run(archive, target, report, stopped) => is_complete,
+        is_complete = restore.run(archive, report, stopped) => is_complete,
         () = abandon => Ok(false),
     }
+}
+
+fn show(progress: &Progress, done: u64, total: u64) {
+    let [done, total] = [done, total].map(|it| usize::try_from(it).unwrap_or(usize::MAX));
+    progress.set(done, total);
 }
 
 /// Fails if the restore has ended at a hole, and warns if the archive ends before `--before`. `holes` has the ends of

@@ -41,12 +41,24 @@ pub(crate) struct LogView {
     /// Whether the writer has neither closed the log nor lost it.
     open: bool,
     sealed: bool,
+    /// Present until a restore from an archive has ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    restore: Option<RestoreView>,
     segment_created_at_ms: u64,
     /// Null if the log keeps its records forever.
     retention: Option<PolicyView>,
     /// Why `next` and `bytes` are null.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) error: Option<String>,
+}
+
+/// An unfinished restore. The field names are part of the JSON output.
+#[derive(Serialize)]
+struct RestoreView {
+    copied: u64,
+    records: u64,
+    /// Whether takeovers fail.
+    locked: bool,
 }
 
 /// A log in a list. The field names are part of the JSON output.
@@ -170,7 +182,7 @@ impl ListedLog {
             figure(log.bytes),
             log.epoch.to_string(),
             date(log.segment_created_at_ms),
-            log.writer.clone(),
+            if log.restore.is_some() { "(restoring)".to_owned() } else { log.writer.clone() },
             log.retention.as_ref().map_or_else(|| "-".to_owned(), PolicyView::limits),
             log.held_by().unwrap_or("-").to_owned(),
             log.log.clone(),
@@ -223,6 +235,11 @@ impl LogView {
             announcement: info.announcement.as_deref().map(printable),
             open: info.is_open,
             sealed: info.is_sealed,
+            restore: info.restoring.map(|(mark, copied)| RestoreView {
+                copied,
+                records: mark.records,
+                locked: mark.is_locked,
+            }),
             segment_created_at_ms: to_unix_ms(info.segment_created_at),
             retention,
             error: None,
@@ -253,6 +270,14 @@ impl fmt::Display for LogView {
             figure(self.next),
             if self.sealed { ", sealed" } else { "" }
         )?;
+        if let Some(RestoreView { copied, records, locked }) = self.restore {
+            let takeover =
+                if locked { "fails until it has finished" } else { "ends it, and leaves a gap" };
+            writeln!(
+                f,
+                "restore   unfinished, {copied} of {records} records; a takeover {takeover}"
+            )?;
+        }
         let created = date(self.segment_created_at_ms);
         writeln!(f, "segments  {}, {} bytes", self.segments, figure(self.bytes))?;
         writeln!(f, "          the last one was created {created} UTC")?;

@@ -10,17 +10,15 @@ use inkfast_control::restore::{Prepared, Request, prepare};
 use inkfast_disk::Disks;
 use inkfast_metastore_server::{RestoreSummary, first_number, prepare_member, restore};
 use inkfast_wire::Endpoint;
-use tokio::task::spawn_blocking;
 
+use super::sources::{Backup, best_of, blocking};
 use crate::commands::{addresses, reject_config};
 use crate::config::{self, User};
 use crate::error::CommandError;
 use crate::input::confirm;
 use crate::output::{Progress, counted, note, print_line};
-use sources::{Backup, best_of};
 use view::{print_in_force, print_prepared, print_steps};
 
-mod sources;
 mod view;
 
 #[derive(clap::Args)]
@@ -92,7 +90,7 @@ impl RecoverArgs {
         };
         let progress = Progress::spinner("asking the bookies".to_owned());
         let mut source = None;
-        if let Some(Backup { path, summary, snapshot }) =
+        if let Some(Backup { path, summary, snapshot, .. }) =
             best_of(sources, &mut request.outlines).await?
         {
             // Bookies of another cluster are refused.
@@ -189,12 +187,6 @@ impl RestoreArgs {
         let created = args.recover(&endpoint, if file.is_some() { "restored" } else { "rebuilt" });
         created.await?.map_or(Ok(()), |(_, summary)| print_next_step(&summary))
     }
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, inkfast_metastore_server::Error> + Send + 'static,
-) -> Result<T, CommandError> {
-    Ok(spawn_blocking(work).await.map_err(|error| CommandError::Failed(error.to_string()))??)
 }
 
 fn print_next_step(summary: &RestoreSummary) -> Result<(), CommandError> {

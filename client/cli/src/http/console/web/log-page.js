@@ -29,6 +29,7 @@ export function logPage(name) {
       update(top,
         html('div', {class: 'title'}, html('h1', {}, name), details.log.sealed && tag('plain', 'sealed'), ...replicaTags(details.stats)),
         details.stats?.takeover_obstacle ? note(`This log cannot be taken over: ${details.stats.takeover_obstacle}`) : null,
+        restoreNote(details.log),
         details.log.error ? note(`The end and the size are unknown: ${details.log.error}`) : null,
         summary(details),
         html('div', {class: 'columns'}, cursors(details), policy(details)),
@@ -37,6 +38,13 @@ export function logPage(name) {
       await records.refresh(details.log, Boolean(details.stats?.unavailable_segments), signal);
     },
   };
+}
+
+/** @param {LogDetails['log']} log */
+function restoreNote({restore}) {
+  if (!restore) return null;
+  const takeover = restore.locked ? 'fails until it has finished' : 'ends it, and leaves a gap';
+  return note(`The restore from the archive has copied ${whole(restore.copied)} of ${whole(restore.records)} records. A takeover ${takeover}.`);
 }
 
 /** @param {LogDetails} details */

@@ -154,6 +154,7 @@ export interface Log {
   announcement: string | null;
   open: boolean;
   sealed: boolean;
+  restore?: {copied: number; records: number; locked: boolean};
   retention: {age_ms: number | null; bytes: number | null; ignores_cursors: boolean; archived_by?: string} | null;
 }
 

@@ -1,0 +1,127 @@
+//! Decides which archived log comes back under a name, from which position, and with which settings. It does no I/O.
+
+use std::collections::BTreeSet;
+
+use inkfast::Error;
+use inkfast::internal::LogIdentity;
+use inkfast_catalog::backup::{Backup, SavedLog};
+use inkfast_protocol::log::GAP;
+
+use super::Selection;
+use crate::lineage::Lineage;
+use crate::names::folder_id;
+use crate::restore::{Ending, RestorePlan};
+
+/// The logs that have had one name.
+pub(super) struct Candidates<'a> {
+    /// It has all of them.
+    pub(super) lineage: &'a Lineage,
+    /// Those with objects.
+    pub(super) archived: BTreeSet<LogIdentity>,
+    pub(super) backup: Option<&'a Backup>,
+    /// The one that the backup has.
+    pub(super) saved: Option<(LogIdentity, &'a SavedLog)>,
+}
+
+impl Candidates<'_> {
+    /// Returns the newest log, or the one with an id. Returns `None` if that was deleted before the backup.
+    pub(super) fn choose(&self, id: Option<&str>) -> Result<Option<LogIdentity>, Error> {
+        let saved = self.saved.as_ref().map(|(log, _)| log);
+        let all = self.archived.iter().chain(saved).cloned().collect();
+        let mut newest = match id {
+            Some(id) => Vec::from_iter(BTreeSet::iter(&all).filter(|log| has_id(log, id))),
+            None => self.lineage.newest(&all),
+        };
+        if id.is_none() {
+            newest.retain(|log| Some(*log) == saved || !self.precedes_backup(log));
+            if newest.is_empty() {
+                return Ok(saved.cloned());
+            }
+        }
+        let [log] = newest[..] else {
+            let ids = Vec::from_iter(all.iter().map(folder_id));
+            return Err(Error::Invalid(format!(
+                "the backup may be of the wrong cluster, or several logs have had this name: repeat the command with \
+                 the name and one of these as --id: {}",
+                ids.join(", ")
+            )));
+        };
+        if self.backup.is_some_and(|it| it.cluster != log.cluster && self.is_older(log, it))
+            && id.is_none()
+        {
+            return Err(Error::Invalid(format!(
+                "the backup is of a later cluster, which may never have had the log: pass a backup of the cluster {}, \
+                 or repeat the command with the name and --id {}",
+                log.cluster, log.id
+            )));
+        }
+        Ok(Some(log.clone()))
+    }
+
+    /// Returns whether a log that the backup lacks was deleted before it. A cluster has had the logs of earlier ones
+    /// only if all of them were restored.
+    fn precedes_backup(&self, log: &LogIdentity) -> bool {
+        self.backup.is_some_and(|backup| match log.cluster == backup.cluster {
+            true => log.id < backup.next_ledger,
+            false => backup.has_all_restored && self.is_older(log, backup),
+        })
+    }
+
+    /// Returns whether a log of another cluster has ended before the backup. Only this order needs a clock.
+    fn is_older(&self, log: &LogIdentity, backup: &Backup) -> bool {
+        !self.lineage.origins(log).any(|origin| origin.log.cluster == backup.cluster)
+            && (1..backup.time_ms).contains(&self.lineage.time_ms(log))
+    }
+
+    /// Plans the restore of one of the logs. Returns the settings too, if the backup's apply to it.
+    pub(super) fn plan(
+        &self,
+        log: &LogIdentity,
+        &Selection { before, is_newest, .. }: &Selection,
+    ) -> Result<(RestorePlan, Option<SavedLog>), Error> {
+        let (lineage, saved) = (self.lineage, self.settings_of(log));
+        let index = lineage.index(log, is_newest);
+        let end = index.positions().end.min(before.unwrap_or(u64::MAX));
+        let own_first = lineage.own_index(log).positions().start;
+        let first =
+            saved.as_ref().map_or(own_first, |(saved, shared)| saved.metadata.first().min(*shared));
+        let first = first.max(index.after_last_hole(end).unwrap_or(0));
+        let mut plan = match index.next_record(first).filter(|first| *first < end) {
+            Some(first) => RestorePlan::new(lineage, log, is_newest, (Some(first), before))?,
+            None if index.objects().len() == 0 => {
+                RestorePlan::empty(lineage, log, is_newest, first)
+            }
+            None => RestorePlan::empty(lineage, log, is_newest, end),
+        };
+        if let Some((_, saved)) = self.saved {
+            // The next writer of a restored log would have begun after a gap.
+            plan.avoid(saved.end().saturating_add(if saved.metadata.restored { GAP } else { 0 }));
+            plan.avoid(saved.consumed_end);
+        }
+        let Some((saved, shared)) = saved else { return Ok((plan, None)) };
+        let (mut saved, end) = (saved.clone(), plan.positions().end);
+        saved.cursors.values_mut().for_each(|position| *position = shared.min(*position));
+        if saved.metadata.sealed && end <= saved.end().min(shared) {
+            plan.ending = Ending::Seal { has_gap: end < saved.end() };
+        }
+        Ok((plan, Some(saved)))
+    }
+
+    /// Returns the backup's log if this is that one or descends from it, and the position before which they are the same.
+    fn settings_of(&self, log: &LogIdentity) -> Option<(&SavedLog, u64)> {
+        let (identity, saved) = self.saved.as_ref()?;
+        let shared = match identity == log {
+            true => u64::MAX,
+            false => self.lineage.origins(log).find(|origin| origin.log == *identity)?.end,
+        };
+        Some((saved, shared))
+    }
+}
+
+/// Returns whether a text is the id of a log, with or without that of its cluster.
+pub fn has_id(log: &LogIdentity, id: &str) -> bool {
+    id == folder_id(log) || id.parse() == Ok(log.id)
+}
+
+#[cfg(test)]
+mod tests;

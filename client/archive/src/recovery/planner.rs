@@ -1,0 +1,242 @@
+//! Plans one name: gathers what the cluster, the archive and the backup have under it, and compares the
+//! [choice](super::choice) with the cluster's log.
+
+use std::collections::BTreeSet;
+use std::time::SystemTime;
+
+use futures::stream::TryStreamExt;
+use inkfast::internal::{LogIdentity, Origin};
+use inkfast::placement::Rule;
+use inkfast::{Client, Error, Log, LogOptions};
+use inkfast_catalog::backup::{Backup, SavedLog};
+use inkfast_protocol::log::LogMetadata;
+use uuid::Uuid;
+
+use super::choice::Candidates;
+use super::{Outcome, Selection, Summary};
+use crate::Archive;
+use crate::lineage::Lineage;
+use crate::reader::read;
+use crate::restore::{Ending, Restore, RestorePlan};
+
+/// What all names have in common.
+#[derive(Clone, Copy)]
+pub(super) struct Planner<'a> {
+    pub(super) client: &'a Client,
+    pub(super) archive: &'a Archive,
+    /// The id of that archive.
+    pub(super) archive_id: Uuid,
+    pub(super) backup: Option<&'a Backup>,
+    pub(super) selection: &'a Selection,
+}
+
+/// A log that is to be restored.
+pub(super) struct Job {
+    pub(super) log: Log,
+    plan: RestorePlan,
+    saved: Option<SavedLog>,
+    /// Whether the log is still to get a policy.
+    pub(super) adds_policy: bool,
+}
+
+/// The cluster's log with the name.
+struct Live {
+    identity: LogIdentity,
+    metadata: LogMetadata,
+    origin: Option<Origin>,
+}
+
+impl Job {
+    /// Creates the log, or finds it unfinished. Returns `None` if another restore has finished it since it was planned.
+    pub(super) async fn begin(self, client: &Client) -> Result<Option<Restore>, Error> {
+        let Self { log, plan, saved, .. } = self;
+        match Restore::begin(client, log.clone(), plan, saved.as_ref()).await? {
+            None => Live::read(client, &log)
+                .await?
+                .and_then(|it| it.origin)
+                .map(|_| None)
+                .ok_or_else(exists),
+            begun => Ok(begun),
+        }
+    }
+}
+
+impl Live {
+    async fn read(client: &Client, log: &Log) -> Result<Option<Self>, Error> {
+        let found = client.catalog().log(log.name()).await?.map(|it| it.value);
+        let Some(metadata) = found.filter(|it| !it.deleting) else { return Ok(None) };
+        let (identity, origin) = (log.identity(metadata.id)?, log.origin(metadata.id).await?);
+        Ok(Some(Self { identity, metadata, origin }))
+    }
+}
+
+impl Planner<'_> {
+    /// Plans a name that these archived logs have had. Returns `None` if it has only empty folders.
+    pub(super) async fn plan(
+        self,
+        name: &str,
+        folders: &[LogIdentity],
+    ) -> Result<Option<(Outcome, Option<Job>)>, Error> {
+        let log = self.client.log(name);
+        let (live, mut lineage) =
+            (Live::read(self.client, &log).await?, Lineage::read(self.archive, folders).await?);
+        let saved = self.add_saved(&mut lineage, name).await?;
+        let archived = self.sources(&lineage, folders, live.as_ref());
+        if archived.is_empty() && saved.is_none() {
+            return Ok(live.map(|_| (Outcome::Present(None), None)));
+        }
+        let candidates = Candidates { lineage: &lineage, archived, backup: self.backup, saved };
+        let chosen = candidates.choose(self.selection.id.as_deref());
+        if let Some(live) = live.as_ref().filter(|live| live.metadata.restoring.is_none()) {
+            let lack = self.compare(live, &candidates, chosen).await?;
+            return Ok(Some((Outcome::Present(lack), None)));
+        }
+        let Some(source) = chosen? else { return Ok(Some((Outcome::Deleted, None))) };
+        let (plan, saved) = candidates.plan(&source, self.selection)?;
+        let mut adds_policy = saved.as_ref().is_some_and(SavedLog::has_policy);
+        if let Some(Live { metadata, .. }) = &live {
+            plan.check_continues(&log, metadata).await?;
+            adds_policy &= self.client.catalog().retention(name, metadata.id).await?.is_none();
+        }
+        let time = self.time_before(&lineage, &source, &plan).await?;
+        let is_elsewhere =
+            saved.as_ref().is_some_and(|it| it.is_only_archived_elsewhere(self.archive_id));
+        if is_elsewhere
+            && !lineage.has_objects(&source)
+            && time.is_none()
+            && self.selection.id.is_none()
+        {
+            return Err(Error::Invalid(format!(
+                "the backup says that the log is in another archive: restore it from there, or without records by \
+                 repeating the command with its name and --id {}",
+                source.id
+            )));
+        }
+        let summary = Summary {
+            source,
+            positions: plan.positions(),
+            records: plan.records(),
+            time,
+            has_settings: saved.is_some(),
+            is_sealed: matches!(plan.ending, Ending::Seal { .. }),
+            has_gap: plan.ending != Ending::Seal { has_gap: false },
+        };
+        let log = log.with_options(options(saved.as_ref(), self.selection.options));
+        Ok(Some((Outcome::Planned(summary), Some(Job { log, plan, saved, adds_policy }))))
+    }
+
+    /// Returns the archived logs that may be restored.
+    fn sources(
+        self,
+        lineage: &Lineage,
+        folders: &[LogIdentity],
+        live: Option<&Live>,
+    ) -> BTreeSet<LogIdentity> {
+        let cluster = self.client.cluster_id();
+        let is_new_cluster = self.backup.is_some_and(|backup| Some(backup.cluster) != cluster);
+        let mut sources =
+            BTreeSet::from_iter(folders.iter().filter(|it| lineage.has_objects(it)).cloned());
+        sources
+            .retain(|log| live.is_none_or(|live| live.origin.is_none() || live.identity != *log));
+        // A writer that has started too early has created such a log, and the operator has deleted it.
+        let is_stray = |log: &LogIdentity| {
+            is_new_cluster
+                && Some(log.cluster) == cluster
+                && lineage.origins(log).next().is_none()
+                && live.is_none_or(|live| live.identity != *log)
+        };
+        sources.retain(|log| !is_stray(log));
+        sources
+    }
+
+    /// Returns what a complete log lacks of the chosen one. Fails if it was not restored, and hides the chosen one.
+    async fn compare(
+        self,
+        live: &Live,
+        candidates: &Candidates<'_>,
+        chosen: Result<Option<LogIdentity>, Error>,
+    ) -> Result<Option<&'static str>, Error> {
+        let is_itself =
+            chosen.as_ref().is_ok_and(|it| it.as_ref().is_none_or(|it| *it == live.identity));
+        let Some(origin) = live.origin.as_ref().filter(|_| !is_itself) else {
+            return is_itself.then_some(None).ok_or_else(exists);
+        };
+        let planned =
+            chosen.ok().flatten().and_then(|it| candidates.plan(&it, self.selection).ok());
+        let Some((plan, saved)) = planned else { return Ok(None) };
+        let link = plan.link(plan.positions().end);
+        if link.log != origin.log || link.end > origin.end {
+            return Ok(Some("some archived records"));
+        }
+        let Some(saved) = saved else { return Ok(None) };
+        let lacks_seal = matches!(plan.ending, Ending::Seal { .. }) && !live.metadata.sealed;
+        let has_settings = self.client.catalog().has_settings(live.metadata.id, &saved).await?;
+        Ok((lacks_seal || !has_settings).then_some("some settings of the backup"))
+    }
+
+    /// Adds the backup's log with a name to a lineage, and returns it. Its objects may be missing or lack its origin.
+    async fn add_saved(
+        &self,
+        lineage: &mut Lineage,
+        name: &str,
+    ) -> Result<Option<(LogIdentity, &SavedLog)>, Error> {
+        let Some((backup, saved)) = self.backup.and_then(|it| Some((it, it.logs.get(name)?)))
+        else {
+            return Ok(None);
+        };
+        let log = LogIdentity {
+            name: name.to_owned(),
+            cluster: backup.cluster,
+            id: saved.metadata.id.get(),
+        };
+        // An unfinished restore is done again, up to its planned end. A log with objects has ended it, maybe earlier.
+        let unfinished = saved.metadata.restoring.filter(|_| !lineage.has_objects(&log));
+        let origin = saved.origin.clone().and_then(Origin::of_stored).map(|origin| {
+            let end =
+                unfinished.filter(|mark| mark.records > 0).map_or(origin.end, |mark| mark.end);
+            Origin { end, ..origin }
+        });
+        lineage.add(self.archive, &log, origin).await?;
+        Ok(Some((log, saved)))
+    }
+
+    /// Returns the original time of the last record that a restored log has, on the bookies or in its history.
+    async fn time_before(
+        self,
+        lineage: &Lineage,
+        source: &LogIdentity,
+        plan: &RestorePlan,
+    ) -> Result<Option<SystemTime>, Error> {
+        let end = plan.positions().end;
+        // A copy has the time of its restore.
+        let oldest = lineage.origins(source).filter(|origin| end <= origin.end).last();
+        for log in oldest.iter().map(|origin| &origin.log).chain([source]) {
+            let index = lineage.index(log, plan.origin.is_newest);
+            match read(self.archive, index, end.saturating_sub(1)..end).try_next().await {
+                Ok(Some(records)) => return Ok(records.last().map(|last| last.time)),
+                Err(error) if error.is_retryable() => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Returns the error for a log that was not restored.
+fn exists() -> Error {
+    Error::Invalid(
+        "another log has this name, probably because a writer has started too early: stop that, save its records if \
+         they matter, delete the log, and repeat the command"
+            .to_owned(),
+    )
+}
+
+/// Returns the options of a saved log, with the replication and the placement of `given` if there are any.
+fn options(saved: Option<&SavedLog>, given: Option<LogOptions>) -> LogOptions {
+    let stored = saved.and_then(|saved| LogOptions::of_stored(saved.options.as_ref()?));
+    let of_last = || Some(LogOptions::of_rule(Rule::of(saved?.last.as_ref()?)));
+    let own = stored.or_else(of_last).unwrap_or_default();
+    given.map_or(own, |it| {
+        it.with_segment_bytes(own.segment_bytes).with_segment_age(own.segment_age)
+    })
+}

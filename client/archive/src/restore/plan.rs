@@ -1,0 +1,176 @@
+//! Decides which positions a restore copies, and how its log ends. It does no I/O.
+
+use std::ops::Range;
+
+use inkfast::Error;
+use inkfast::internal::{LogIdentity, Origin};
+use inkfast_protocol::log::{GAP, Restoring};
+
+use crate::index::{Index, Plan, is_gap};
+use crate::lineage::Lineage;
+
+/// Later writers add to the positions of a log.
+const POSITION_MAX: u64 = 1 << 62;
+
+/// What a restore copies.
+#[derive(Debug)]
+pub struct RestorePlan {
+    pub(crate) index: Index,
+    /// The link of the new log. Until the restore ends, it ends at the first position.
+    pub(crate) origin: Origin,
+    /// The positions that it copies, with a gap of the original log between each two ranges. There is at least one,
+    /// which is empty if there is nothing to copy.
+    ranges: Vec<Range<u64>>,
+    /// The position at which the archive continues, if the restore ends at a hole.
+    pub hole_end: Option<u64>,
+    /// The end of the positions that the next writer must not use.
+    used_end: u64,
+    pub(crate) ending: Ending,
+}
+
+/// What follows the last record of a restored log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ending {
+    /// The next writer leaves a gap.
+    Gap,
+    /// The next writer continues at the next position.
+    NoGap,
+    /// The log is sealed. That follows a gap if the original log had more records.
+    Seal { has_gap: bool },
+}
+
+impl RestorePlan {
+    /// Plans the restore of a log: from a position or the first one in its own folder, up to a position, the end or the
+    /// first hole. The next writer avoids the positions of all logs of the lineage.
+    pub fn new(
+        lineage: &Lineage,
+        log: &LogIdentity,
+        is_newest: bool,
+        (from, before): (Option<u64>, Option<u64>),
+    ) -> Result<Self, Error> {
+        let index = lineage.index(log, is_newest);
+        let all = index.positions();
+        let first = from.unwrap_or_else(|| lineage.own_index(log).positions().start);
+        let before = before.unwrap_or(all.end).min(all.end);
+        if before <= first || all.end > POSITION_MAX {
+            return Err(Error::Invalid(format!(
+                "cannot restore these positions: the archive has log {} from position {} and before {}",
+                log.name, all.start, all.end
+            )));
+        }
+        let (mut ranges, mut next) = (Vec::new(), first);
+        let hole_end = loop {
+            let Plan { end, obstacle, .. } = index.plan(next..before);
+            ranges.push(next..end);
+            match obstacle {
+                Some(Error::Lost { to, .. }) if next < end && to < before && is_gap(&(end..to)) => {
+                    next = to
+                }
+                Some(Error::Lost { to, .. }) if next < end => break Some(to),
+                Some(error) => return Err(error),
+                None => break None,
+            }
+        };
+        let mut plan = Self { ranges, hole_end, ..Self::empty(lineage, log, is_newest, first) };
+        plan.index = index;
+        plan.index.keep_from(first);
+        Ok(plan)
+    }
+
+    /// Plans a log without records, which begins at a position and has the archived ones before that as its history.
+    pub(crate) fn empty(lineage: &Lineage, log: &LogIdentity, is_newest: bool, first: u64) -> Self {
+        let origin = match lineage.origins(log).next() {
+            // A folder without objects does not say where its log came from.
+            Some(origin) if !lineage.has_objects(log) => Origin {
+                end: origin.end.min(first),
+                is_newest: is_newest || origin.is_newest,
+                ..origin
+            },
+            _ => Origin { log: log.clone(), end: first, is_newest },
+        };
+        let mut plan = Self {
+            index: Index::new(log.clone(), Vec::new(), 0),
+            origin,
+            ranges: Vec::from_iter(Some(first..first)),
+            hole_end: None,
+            used_end: first,
+            ending: Ending::Gap,
+        };
+        plan.avoid(lineage.used_end());
+        plan
+    }
+
+    /// Extends the gap beyond a position, unless no log can have reached that.
+    pub fn avoid(&mut self, end: u64) {
+        if end <= POSITION_MAX {
+            self.used_end = self.used_end.max(end);
+        }
+    }
+
+    /// Lets the next writer of the complete log continue at the next position.
+    pub const fn leave_no_gap(&mut self) {
+        self.ending = Ending::NoGap;
+    }
+
+    /// Returns the first position and the one after the last record.
+    pub fn positions(&self) -> Range<u64> {
+        self.ranges[0].start..self.ranges[self.ranges.len() - 1].end
+    }
+
+    /// Returns the number of records.
+    pub fn records(&self) -> u64 {
+        self.records_before(u64::MAX)
+    }
+
+    pub(crate) fn records_before(&self, end: u64) -> u64 {
+        self.ranges.iter().map(|range| range.end.min(end).saturating_sub(range.start)).sum()
+    }
+
+    /// Returns the position after the last hole that ends before a position, if there is one.
+    pub fn after_last_hole(&self, before: Option<u64>) -> Option<u64> {
+        self.index.after_last_hole(before.unwrap_or(u64::MAX))
+    }
+
+    pub(crate) fn mark(&self) -> Restoring {
+        Restoring { end: self.positions().end, records: self.records(), is_locked: true }
+    }
+
+    /// Returns whether this plan can continue a restore with this first position, mark and origin.
+    pub(crate) fn continues(&self, first: u64, mark: Restoring, origin: &Origin) -> bool {
+        let Range { start, end } = self.positions();
+        (first, &origin.log, origin.is_newest) == (start, &self.origin.log, self.origin.is_newest)
+            && mark.end <= end
+    }
+
+    /// Returns whether a restore can have left a log whose records end at a position.
+    pub(crate) fn reaches(&self, end: u64) -> bool {
+        self.ranges.iter().any(|range| (range.start..=range.end).contains(&end))
+    }
+
+    /// Returns the positions to copy next, after the records before `end`.
+    pub(crate) fn next_range(&self, end: u64) -> Option<Range<u64>> {
+        let mut rest = self.ranges.iter().map(|range| range.start.max(end)..range.end);
+        rest.find(|range| !range.is_empty())
+    }
+
+    /// Returns the link of a log whose records end at a position.
+    pub(crate) fn link(&self, end: u64) -> Origin {
+        assert!(self.reaches(end), "a link would include records that were not copied");
+        // A link that ends earlier skips a log without objects, which had no later record of its origin.
+        let end = if self.origin.end < self.positions().start { self.origin.end } else { end };
+        Origin { end, ..self.origin.clone() }
+    }
+
+    /// Returns the position of the last segment of a log whose records end at a position.
+    pub(crate) fn last_segment_at(&self, end: u64, ending: Ending) -> u64 {
+        // The original log may have continued after gaps of its own, where the next writer would begin. That writer
+        // skips one more gap, so half a gap or more is left for the records that are not archived.
+        let skipped = (self.used_end + GAP / 2).saturating_sub(end) / GAP * GAP;
+        assert!(end + skipped + GAP > self.used_end, "the next writer would reuse a position");
+        match ending {
+            Ending::Gap => end + skipped,
+            Ending::Seal { has_gap: true } => end + skipped + GAP,
+            Ending::NoGap | Ending::Seal { has_gap: false } => end,
+        }
+    }
+}

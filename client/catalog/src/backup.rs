@@ -1,0 +1,226 @@
+//! The settings in a backup of the metastore, for logs that are restored from an archive.
+//!
+//! The archive has only records. ACLs, options, properties, cursors and policies are copied from the backup, to the ids
+//! of the new logs. No setting of a log is replaced, so each step can be repeated.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use inkfast_metastore::Transaction;
+use inkfast_protocol::log::{LogMetadata, VersionedLog};
+use inkfast_protocol::{LedgerId, LedgerMetadata};
+use uuid::Uuid;
+
+use crate::access::{ClientAccess, Grant};
+use crate::cursors::{archive_cursor, is_archive_cursor};
+use crate::mirror::Snapshot;
+use crate::retention::log_of;
+use crate::settings::{StoredOptions, StoredOrigin};
+use crate::store::{at, provided, unchanged};
+use crate::value::{Value, encode_number};
+use crate::{Catalog, CatalogError, Cookie, Key, Kind};
+
+/// How many settings of a log are written when it is created. Each takes up to three operations.
+const FIRST_SETTINGS_MAX: usize = 200;
+
+/// The catalog in a backup.
+#[derive(Debug)]
+pub struct Backup {
+    /// The id of its cluster.
+    pub cluster: Uuid,
+    /// The lowest ledger id that the cluster had not given out.
+    pub next_ledger: u64,
+    /// The latest Unix time in milliseconds at which it shows the cluster in use.
+    pub time_ms: u64,
+    /// Whether the cluster has got all logs of an archive.
+    pub has_all_restored: bool,
+    /// The logs, except those that were being deleted.
+    pub logs: BTreeMap<String, SavedLog>,
+    access: BTreeMap<String, ClientAccess>,
+}
+
+/// A log in a backup.
+#[derive(Clone, Debug)]
+pub struct SavedLog {
+    /// Its metadata.
+    pub metadata: LogMetadata,
+    /// Its last ledger, unless that was deleted.
+    pub last: Option<LedgerMetadata>,
+    /// Its stored options.
+    pub options: Option<StoredOptions>,
+    /// The log that it was restored from.
+    pub origin: Option<StoredOrigin>,
+    /// The positions of its consumers. The cursors of archives are left out, because the folder of a restored log does
+    /// not have what they have passed.
+    pub cursors: BTreeMap<String, u64>,
+    /// The highest position of any cursor.
+    pub consumed_end: u64,
+    /// The names of the cursors of archives that have passed a record.
+    archives: Vec<String>,
+    owners: BTreeMap<String, Bytes>,
+    properties: Option<Bytes>,
+    policy: Option<Bytes>,
+}
+
+impl Backup {
+    /// Decodes the keys of a backup. `next_ledger` is the state of the sequence [`LEDGER_IDS`](crate::LEDGER_IDS).
+    pub fn new(cluster: Uuid, next_ledger: u64, snapshot: &Snapshot) -> Result<Self, CatalogError> {
+        let mut logs = BTreeMap::new();
+        for (key, value) in snapshot.of_kind(Kind::Log) {
+            if let (Key::Log(name), log) = (key, LogMetadata::decode(value)?)
+                && !log.deleting
+            {
+                logs.insert(name.clone(), SavedLog::new(&name, log, snapshot));
+            }
+        }
+        let formatted = snapshot.of_kind(Kind::Cookie).filter_map(|(_, it)| decode::<Cookie>(it));
+        let created = logs.values().map(|log| log.metadata.last().created_at_ms);
+        let time_ms = formatted.map(|it| it.formatted_at_ms).chain(created).max().unwrap_or(0);
+        let access = snapshot.of_kind(Kind::Access).filter_map(|(key, value)| match key {
+            Key::Access(client) => Some((client, decode(value)?)),
+            _ => None,
+        });
+        let has_all_restored = snapshot.keys.contains_key(&Key::AllRestored.to_string());
+        Ok(Self { cluster, next_ledger, time_ms, has_all_restored, logs, access: access.collect() })
+    }
+}
+
+impl SavedLog {
+    fn new(name: &str, metadata: LogMetadata, snapshot: &Snapshot) -> Self {
+        let id = metadata.id;
+        let own = |key: Key| {
+            let value = snapshot.keys.get(&key.to_string());
+            value.filter(|value| log_of(&key, value).as_deref() == Some(name))
+        };
+        let by_cursor = |kind: Kind| {
+            let prefix = kind.within(&id);
+            let keys = snapshot.keys.range(prefix.clone()..);
+            keys.map_while(move |(key, value)| Some((key.strip_prefix(&prefix)?.to_owned(), value)))
+        };
+        let mut cursors: BTreeMap<_, u64> =
+            by_cursor(Kind::Cursor).filter_map(|(name, it)| Some((name, decode(it)?))).collect();
+        let consumed_end = cursors.values().copied().max().unwrap_or(0);
+        let archives = cursors.extract_if(.., |name, _| is_archive_cursor(name));
+        let archives = archives.filter(|(_, at)| *at > 0).map(|(name, _)| name).collect();
+        Self {
+            last: snapshot
+                .keys
+                .get(&Key::Ledger(metadata.last().ledger).to_string())
+                .and_then(decode),
+            options: own(Key::Options(id)).and_then(decode),
+            origin: own(Key::Origin(id)).and_then(decode),
+            cursors,
+            consumed_end,
+            archives,
+            owners: by_cursor(Kind::CursorOwner).map(|(name, it)| (name, it.clone())).collect(),
+            properties: own(Key::Properties(id)).cloned(),
+            policy: own(Key::Retention(id)).cloned(),
+            metadata,
+        }
+    }
+
+    /// Returns the position after the last record that the backup knows.
+    pub fn end(&self) -> u64 {
+        let count = self.last.as_ref().and_then(LedgerMetadata::entry_count);
+        self.metadata.last().first.saturating_add(count.unwrap_or(0))
+    }
+
+    /// Returns the keys that the transaction writes which creates the restored log. So no consumer finds the log without
+    /// its cursor, unless it has very many.
+    pub fn first_keys(&self, id: LedgerId) -> Vec<(Key, Bytes)> {
+        self.settings(id).take(FIRST_SETTINGS_MAX).flatten().collect()
+    }
+
+    /// Returns the keys of each setting for a log with a new id. A cursor has its owner as a second key.
+    fn settings(&self, id: LedgerId) -> impl Iterator<Item = Vec<(Key, Bytes)>> {
+        let cursor = move |(name, position): (&String, &u64)| {
+            let mut keys = vec![(Key::Cursor(id, name.clone()), encode_number(*position).into())];
+            let owner = self.owners.get(name).cloned();
+            keys.extend(owner.map(|owner| (Key::CursorOwner(id, name.clone()), owner)));
+            keys
+        };
+        let properties = self.properties.clone().map(|it| vec![(Key::Properties(id), it)]);
+        let policy = self.policy.clone().map(|it| vec![(Key::Retention(id), it)]);
+        properties.into_iter().chain(policy).chain(self.cursors.iter().map(cursor))
+    }
+
+    /// Returns whether the log was copied to archives, but not to the one with this id.
+    pub fn is_only_archived_elsewhere(&self, archive: Uuid) -> bool {
+        !self.archives.is_empty() && !self.archives.contains(&archive_cursor(archive))
+    }
+
+    /// Returns whether the log has a retention policy.
+    pub const fn has_policy(&self) -> bool {
+        self.policy.is_some()
+    }
+}
+
+impl Catalog {
+    /// Adds the grants, blocks and default of another cluster, once: a repeated restore must not undo a later revocation.
+    pub async fn restore_access(&self, backup: &Backup) -> Result<(), CatalogError> {
+        let done = Key::AccessRestored(backup.cluster);
+        if self.get::<()>(done.clone()).await?.is_some() {
+            return Ok(());
+        }
+        for (client, saved) in &backup.access {
+            let merge = |access: &mut ClientAccess| {
+                access.is_blocked |= saved.is_blocked;
+                access.needs_grants |= saved.needs_grants;
+                // A grant of the new cluster for the same logs is the later decision.
+                let is_new = |grant: &&Grant| {
+                    let subject = (&grant.pattern, grant.is_namespace);
+                    access.grants.iter().all(|it| (&it.pattern, it.is_namespace) != subject)
+                };
+                let added = Vec::from_iter(saved.grants.iter().filter(is_new).cloned());
+                access.grants.extend(added);
+            };
+            self.change_access(client, merge).await?;
+        }
+        self.commit(Transaction::new().put(done, Bytes::new())).await.map(drop)
+    }
+
+    /// Records that the cluster has got all logs of an archive. Those that a later backup lacks were deleted.
+    pub async fn note_all_restored(&self) -> Result<(), CatalogError> {
+        self.commit(Transaction::new().put(Key::AllRestored, Bytes::new())).await.map(drop)
+    }
+
+    /// Returns whether the log with this id has a value for each setting of a saved one.
+    pub async fn has_settings(&self, id: LedgerId, saved: &SavedLog) -> Result<bool, CatalogError> {
+        for keys in Vec::from_iter(saved.settings(id)) {
+            if self.store.get(&keys[0].0.to_string()).await?.is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Gives a log the cursors, properties and policy of a saved one, except the [first](SavedLog::first_keys) if
+    /// `has_first`. Fails with a conflict if the log has changed.
+    pub async fn restore_settings(
+        &self,
+        (name, log): (&str, &VersionedLog),
+        saved: &SavedLog,
+        has_first: bool,
+    ) -> Result<(), CatalogError> {
+        let skipped = if has_first { FIRST_SETTINGS_MAX } else { 0 };
+        for keys in Vec::from_iter(saved.settings(log.value.id).skip(skipped)) {
+            let setting = keys[0].0.clone();
+            let conditions = provided([unchanged(name, log), at(setting.clone(), None)]);
+            let writes = keys.into_iter().fold(conditions, |all, (key, value)| all.put(key, value));
+            match self.commit(writes).await {
+                Err(error) if error.conflict() == Some(setting) => {}
+                committed => drop(committed?),
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops retention policies from deleting records, until an admin [resumes](Self::resume_retention) that.
+    pub async fn pause_retention(&self) -> Result<(), CatalogError> {
+        self.commit(Transaction::new().put(Key::RetentionPaused, Bytes::new())).await.map(drop)
+    }
+}
+
+fn decode<V: Value>(value: &Bytes) -> Option<V> {
+    V::decode_value(value).ok()
+}

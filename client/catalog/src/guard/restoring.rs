@@ -1,0 +1,55 @@
+//! The lock of a log that is being restored from an archive. Releases up to 0.1.4 do not know it, and their command uses
+//! the admin's certificate if it has one. So the lock holds for admins too.
+
+use inkfast_metastore::guard::ReadKey;
+use inkfast_metastore::state::StateError;
+use inkfast_metastore::{KeyValue, Transaction};
+use inkfast_protocol::log::{LogMetadata, being_restored};
+use inkfast_wire::{PeerName, Role};
+
+use super::written;
+use crate::settings::StoredOptions;
+use crate::value::Value;
+use crate::{Key, Kind};
+
+/// Defers each change of a locked log, except its deletion and the steps of its restore.
+pub(super) fn defer(
+    caller: &PeerName,
+    transaction: &Transaction,
+    read: &ReadKey<'_>,
+) -> Result<Option<String>, StateError> {
+    for write in transaction.writes.iter().filter(|it| it.key().starts_with(Kind::Log.prefix())) {
+        let Some(Key::Log(name)) = Key::parse(write.key()) else { continue };
+        let Some(before) = locked(&name, read)? else { continue };
+        let Some(after) = written::<LogMetadata>(write).filter(|it| !it.deleting) else { continue };
+        // An earlier release drops the mark, and gives the log a new writer or trims it.
+        let is_restore = after.restoring.is_some()
+            || (after.epoch, after.segments[0]) == (before.epoch, before.segments[0]);
+        if caller.role != Role::Admin || !is_restore {
+            return Ok(Some(being_restored(&name)));
+        }
+    }
+    Ok(None)
+}
+
+/// Defers a read of a locked log's options, with which the takeovers of earlier releases begin. If only their commit
+/// were deferred, they would fence the restore first, and their error would not say why.
+pub(super) fn defer_read(
+    caller: &PeerName,
+    found: &KeyValue,
+    read: &ReadKey<'_>,
+) -> Result<Option<String>, StateError> {
+    let may_take_over = matches!(caller.role, Role::Client | Role::Admin);
+    if !may_take_over || !found.key.starts_with(Kind::Options.prefix()) {
+        return Ok(None);
+    }
+    let Ok(StoredOptions { log: name, .. }) = StoredOptions::of(found) else { return Ok(None) };
+    let is_own = |log: &LogMetadata| Key::Options(log.id).to_string() == found.key;
+    Ok(locked(&name, read)?.filter(is_own).map(|_| being_restored(&name)))
+}
+
+fn locked(name: &str, read: &ReadKey<'_>) -> Result<Option<LogMetadata>, StateError> {
+    let found = read(&Key::Log(name.to_owned()).to_string())?;
+    let log = found.and_then(|found| LogMetadata::of(&found).ok());
+    Ok(log.filter(|log| log.is_locked() && !log.deleting))
+}

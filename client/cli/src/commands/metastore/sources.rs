@@ -1,0 +1,128 @@
+//! The backups and member directories that a recovery is given.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use inkfast_catalog::LEDGER_IDS;
+use inkfast_catalog::backup::Backup as Settings;
+use inkfast_catalog::mirror::Snapshot;
+use inkfast_control::restore::Outline;
+use inkfast_metastore_server::{BackupContents, BackupSummary, read_backup};
+use tokio::task::spawn_blocking;
+use uuid::Uuid;
+
+use crate::error::CommandError;
+use crate::output::note;
+
+/// The contents of a backup, or of a member's directory.
+pub(super) struct Backup {
+    pub(super) path: PathBuf,
+    pub(super) summary: BackupSummary,
+    pub(super) snapshot: Snapshot,
+    next_ledger: u64,
+}
+
+impl Backup {
+    pub(super) async fn read(path: PathBuf) -> Result<Self, CommandError> {
+        let file = path.clone();
+        let (summary, BackupContents { entries, next_number }) =
+            blocking(move || read_backup(&file, LEDGER_IDS)).await?;
+        let snapshot = Snapshot::of_backup(summary.revision, entries);
+        Ok(Self { path, snapshot, summary, next_ledger: next_number })
+    }
+
+    /// Like [`read`](Self::read), but names the source in the error, and skips one of a directory's backups instead.
+    async fn read_source(
+        path: PathBuf,
+        is_one_of_many: bool,
+    ) -> Result<Option<Self>, CommandError> {
+        let name = path.display().to_string();
+        match Self::read(path).await {
+            Ok(backup) => Ok(Some(backup)),
+            Err(error) if is_one_of_many => {
+                note(format_args!("warning: skipping {name}: {error}"));
+                Ok(None)
+            }
+            Err(error) if Path::new(&name).is_dir() => Err(CommandError::Failed(format!(
+                "{name} has no file named *.backup, and cannot be read as a member's directory ({error})"
+            ))),
+            Err(error) if error.to_string().contains(&name) => Err(error),
+            Err(error) => Err(CommandError::Failed(format!("cannot read {name}: {error}"))),
+        }
+    }
+
+    /// Orders the sources of one cluster. Since its last restore, the order is that of an election.
+    fn rank(&self) -> impl Ord {
+        let history = self.snapshot.history();
+        (
+            history.mark().first_ledger,
+            !history.is_rolled_back,
+            self.summary.term,
+            self.summary.entry,
+        )
+    }
+}
+
+/// Reads all sources, adds their outlines to a list, and returns the newest. Fails if they belong to several clusters.
+pub(super) async fn best_of(
+    sources: Vec<PathBuf>,
+    outlines: &mut Vec<Outline>,
+) -> Result<Option<Backup>, CommandError> {
+    let mut best = None::<Backup>;
+    for (path, is_one_of_many) in sources.into_iter().flat_map(expand) {
+        let Some(next) = Backup::read_source(path, is_one_of_many).await? else { continue };
+        if let Some(other) = best.as_ref().filter(|it| it.summary.cluster != next.summary.cluster) {
+            return Err(CommandError::Failed(format!(
+                "{} and {} belong to different clusters: pass only the sources of the lost one",
+                other.path.display(),
+                next.path.display()
+            )));
+        }
+        outlines.push(Outline::of(&next.snapshot));
+        if best.as_ref().is_none_or(|best| next.rank() > best.rank()) {
+            best = Some(next);
+        }
+    }
+    Ok(best)
+}
+
+/// Returns the newest backup of a source, for a restore from an archive. A directory may have those of several clusters.
+/// The cluster that was in use last counts then, but the `current` one only if there is no other.
+pub(crate) async fn settings_in(
+    source: PathBuf,
+    current: Option<Uuid>,
+) -> Result<(PathBuf, Settings), CommandError> {
+    let mut best = BTreeMap::<Uuid, Backup>::new();
+    for (path, is_one_of_many) in expand(source.clone()) {
+        let Some(next) = Backup::read_source(path, is_one_of_many).await? else { continue };
+        if best.get(&next.summary.cluster).is_none_or(|best| next.rank() > best.rank()) {
+            best.insert(next.summary.cluster, next);
+        }
+    }
+    let decode = |(cluster, it): (Uuid, Backup)| {
+        Ok((it.path, Settings::new(cluster, it.next_ledger, &it.snapshot)?))
+    };
+    let all = best.into_iter().map(decode).collect::<Result<Vec<_>, CommandError>>()?;
+    // A cluster that was started for a restore may have been lost before it had a log.
+    let rank = |it: &Settings| (Some(it.cluster) != current, !it.logs.is_empty(), it.time_ms);
+    all.into_iter().max_by_key(|(_, settings)| rank(settings)).ok_or_else(|| {
+        CommandError::Failed(format!("no backup in {} can be read", source.display()))
+    })
+}
+
+/// Returns the backups in a directory, or else the path itself. Each says whether it is one of a directory's.
+fn expand(path: PathBuf) -> Vec<(PathBuf, bool)> {
+    let files = fs::read_dir(&path).into_iter().flatten().flatten().map(|entry| entry.path());
+    let backups = files.filter(|it| it.extension().is_some_and(|it| it == "backup"));
+    match Vec::from_iter(backups.map(|it| (it, true))) {
+        backups if backups.is_empty() => vec![(path, false)],
+        backups => backups,
+    }
+}
+
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, inkfast_metastore_server::Error> + Send + 'static,
+) -> Result<T, CommandError> {
+    Ok(spawn_blocking(work).await.map_err(|error| CommandError::Failed(error.to_string()))??)
+}

@@ -1,0 +1,109 @@
+//! A log whose restore from an archive has not ended.
+//!
+//! The transaction that creates the log marks it, and *locks* it: only the restore may take it over. An operator's
+//! Ctrl-C lifts the lock alone. The next takeover then removes the mark, and leaves a gap.
+//!
+//! A marked log is also [`restored`](LogMetadata::restored), which is all that releases up to 0.1.4 see. So their reads
+//! fail at its end too. They drop the mark if they change the log, which the metastore allows only without the lock, even to an admin.
+
+use super::{GAP, LedgerChange, LogMetadata, Segment, VersionedLedger};
+use crate::{LedgerId, LedgerMetadata, LedgerState};
+
+/// The mark of an unfinished restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Restoring {
+    /// The position after the last record that the restore is to copy.
+    pub end: u64,
+    /// The number of records that it is to copy.
+    pub records: u64,
+    /// Whether other writers are refused.
+    pub is_locked: bool,
+}
+
+/// Says why a locked log refuses a call.
+pub fn being_restored(name: &str) -> String {
+    format!(
+        "log {name} is being restored from an archive: retry when that has finished, or repeat `inkfast archive \
+         restore` if it has stopped"
+    )
+}
+
+impl LogMetadata {
+    /// Returns a marked log whose first record is at a position.
+    pub fn to_restore(ledger: &LedgerMetadata, first: u64, mark: Restoring) -> Self {
+        let mut log = Self { restored: true, restoring: Some(mark), ..Self::new(ledger) };
+        log.segments[0].first = first;
+        log
+    }
+
+    /// Returns whether only a restore may write the log.
+    pub fn is_locked(&self) -> bool {
+        self.restoring.is_some_and(|mark| mark.is_locked)
+    }
+
+    /// Returns the number of records of a marked log that ends at a position. Each of its gaps is a multiple of [`GAP`].
+    pub fn copied(&self, end: u64) -> u64 {
+        let gaps = self.segments.windows(2).filter(|pair| pair[1].gap);
+        let skipped: u64 = gaps.map(|pair| (pair[1].first - pair[0].first) / GAP * GAP).sum();
+        end.saturating_sub(self.first() + skipped)
+    }
+
+    /// Returns the position after the last record of a marked log, whose last segment has this many records.
+    pub fn copied_end(&self, last_count: u64) -> u64 {
+        match self.segments[..] {
+            [.., before, last] if last.gap && last_count == 0 => {
+                before.first + (last.first - before.first) % GAP
+            }
+            _ => self.last().first + last_count,
+        }
+    }
+
+    /// Returns a marked log that continues at a position, and the changes of its ledgers. It ends with an empty, closed
+    /// segment, whose ledger has the id `next` and needs no writable bookie. The epoch stays.
+    ///
+    /// # Panics
+    /// Unless `last` is the log's last ledger and is closed, and the position is whole gaps after the last record.
+    pub fn continued_at(
+        &self,
+        position: u64,
+        last: &VersionedLedger,
+        next: LedgerId,
+        time_ms: u64,
+    ) -> (Self, Vec<LedgerChange>) {
+        assert!(self.restoring.is_some(), "only a restore chooses the positions of a log");
+        assert_eq!(self.last().ledger, last.value.ledger, "the ledger is not the last one");
+        let count = last.value.entry_count().expect("the last ledger is closed");
+        let end = self.copied_end(count);
+        // A recovery of the metastore derives the length of a segment from the start of the next one.
+        let skipped = position.checked_sub(end).filter(|skipped| skipped.is_multiple_of(GAP));
+        let gap = skipped.expect("a restore skips only whole gaps") > 0;
+        let created_at_ms = time_ms.max(self.last().created_at_ms);
+        let mut changes =
+            vec![LedgerChange::Create(last.value.empty_successor(next, created_at_ms))];
+        let mut log = self.clone();
+        // The first segment stays, because a gap is reported only after a segment.
+        if count == 0 && log.segments.len() > 1 {
+            log.segments.pop();
+            changes.push(LedgerChange::Delete(last.version, last.value.clone()));
+        }
+        let epoch = self.epoch;
+        log.segments.push(Segment { ledger: next, first: position, epoch, gap, created_at_ms });
+        (log, changes)
+    }
+}
+
+impl LedgerMetadata {
+    /// Returns an empty, closed ledger of the same log, on the same bookies.
+    pub(super) fn empty_successor(&self, id: LedgerId, created_at_ms: u64) -> Self {
+        let ensemble = self.last_fragment().ensemble.clone();
+        Self {
+            state: LedgerState::Closed { last: None, length: 0 },
+            namespace: self.namespace.clone(),
+            owner: self.owner.clone(),
+            log: self.log.clone(),
+            created_at_ms,
+            custom: self.placement().to_custom(),
+            ..Self::new(id, self.writer, self.replication, ensemble)
+        }
+    }
+}

@@ -1,0 +1,255 @@
+//! Restores that are interrupted, that follow a log's origins, and that bring a whole cluster back.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use inkfast::{Bytes, Error};
+use serde_json::Value;
+
+use super::{archived, assert_fails, assert_notes, assert_prints, json, run, write};
+use crate::harness::{Cluster, Library, Process, Signal, lines, wait_until};
+
+const GAP: u64 = 1 << 32;
+
+/// An object whose read hangs, as on a mount that is gone.
+struct Stuck(PathBuf, Vec<u8>);
+
+impl Stuck {
+    fn new(object: &Path) -> Self {
+        let stuck = Self(object.to_owned(), fs::read(object).unwrap());
+        fs::remove_file(object).unwrap();
+        assert!(Command::new("mkfifo").arg(object).status().unwrap().success());
+        stuck
+    }
+
+    /// Lets later reads succeed.
+    fn repair(self) {
+        fs::remove_file(&self.0).unwrap();
+        fs::write(&self.0, self.1).unwrap();
+    }
+}
+
+/// Starts a restore as a name, and waits until it has copied the first object.
+fn begin(cluster: &Cluster, name: &str) -> Process {
+    let restore = cluster.cli.start(&["archive", "restore", "./bucket", "orders", "--as", name]);
+    wait_until("the first object is restored", || {
+        let shown = run(cluster, &format!("log show {name} -o json")).stdout;
+        serde_json::from_slice(&shown).is_ok_and(|it: Value| it["restore"]["copied"] == 100)
+    });
+    restore
+}
+
+fn append(cluster: &Cluster, name: &str, count: u64) -> u64 {
+    let mut writer = cluster.cli.start(&["log", "write", name]);
+    writer.send(lines(0..count));
+    writer.end_input();
+    writer.wait().expect_success();
+    json(cluster, &format!("log show {name}"))["next"].as_u64().unwrap()
+}
+
+fn library(cluster: &Cluster) -> Library {
+    Library::new(cluster.home().join("certs"), vec![cluster.metastore.address])
+}
+
+#[test]
+fn a_killed_restore_does_not_pass_for_whole_and_is_continued() {
+    let (cluster, objects) = archived();
+    let stuck = Stuck::new(&objects[1]);
+    begin(&cluster, "copy").kill();
+
+    for line in ["write copy", "read copy", "seal copy --yes", "roll copy"] {
+        assert_fails(&cluster, &format!("log {line}"), "log copy is being restored");
+    }
+    let library = library(&cluster);
+    let end = library.run(library.client().log("copy").end()).unwrap_err();
+    assert!(matches!(end, Error::Restoring(_)) && end.is_retryable(), "{end}");
+    let warnings = json(&cluster, "status")["warnings"].to_string();
+    assert!(warnings.contains("1 log (copy) has copied 100 of 300 records"), "{warnings}");
+    assert_notes(&cluster, "archive copy ./bucket copy", "left out until its restore has ended");
+    assert_eq!(json(&cluster, "archive list ./bucket").as_array().unwrap().len(), 1);
+    assert_fails(
+        &cluster,
+        "archive restore ./bucket orders --as copy --from 5",
+        "of other records",
+    );
+
+    stuck.repair();
+    assert_eq!(json(&cluster, "archive restore ./bucket orders --as copy")["records"], 300);
+    assert_prints(&cluster, "log read copy --to 299", 0..300);
+    assert_eq!(append(&cluster, "copy", 1), 301 + GAP);
+}
+
+#[test]
+fn a_restore_is_fenced_by_a_second_one_and_by_a_deletion() {
+    let (cluster, objects) = archived();
+    let stuck = Stuck::new(&objects[1]);
+    let (pipe, content) = (cluster.home().join("pipe"), stuck.1.clone());
+    fs::hard_link(&objects[1], &pipe).unwrap();
+    let first = begin(&cluster, "copy");
+    stuck.repair();
+    run(&cluster, "archive restore ./bucket orders --as copy --no-gap").expect_success();
+    fs::write(&pipe, &content).unwrap();
+    assert!(first.wait().expect_failure(1).contains("fenced"));
+    assert_prints(&cluster, "log read copy", 0..300);
+
+    let _stuck = Stuck::new(&objects[1]);
+    let abandoned = begin(&cluster, "abandoned");
+    run(&cluster, "log delete abandoned --yes").expect_success();
+    fs::write(&objects[1], content).unwrap();
+    assert!(abandoned.wait().expect_failure(1).contains("fenced"));
+    assert_eq!(append(&cluster, "abandoned", 1), 1);
+}
+
+#[test]
+fn after_ctrl_c_a_restore_is_continued_or_ends_with_the_next_takeover() {
+    let (mut cluster, objects) = archived();
+    let stuck = Stuck::new(&objects[1]);
+    for (name, has_bookies) in [("continued", true), ("ended", true), ("alone", false)] {
+        let restore = begin(&cluster, name);
+        let mut signal = |signal| {
+            let bookies = cluster.bookies.iter_mut().filter(|_| !has_bookies);
+            bookies.for_each(|bookie| bookie.process().signal(signal));
+        };
+        signal(Signal::Stop);
+        restore.signal(Signal::Interrupt);
+        assert!(restore.wait().expect_failure(130).contains("a takeover ends the restore"));
+        signal(Signal::Continue);
+    }
+    stuck.repair();
+    run(&cluster, "archive restore ./bucket orders --as continued --no-gap").expect_success();
+    assert_prints(&cluster, "log read continued", 0..300);
+    for name in ["ended", "alone"] {
+        assert_eq!(append(&cluster, name, 1), 101 + GAP);
+        run(&cluster, &format!("log trim {name} --before {}", 100 + GAP)).expect_success();
+        // The origin's later records are not in this log.
+        let read = run(&cluster, &format!("log read {name} --from 0 --archive ./bucket"));
+        assert!(read.stdout == lines(0..100), "{read}");
+        assert!(read.expect_failure(1).contains("lost records starting at position 100"));
+    }
+}
+
+#[test]
+fn a_restored_log_keeps_its_history_through_a_second_restore() {
+    let (cluster, _) = archived();
+    for (from, end) in [(200, 310), (305, 320)] {
+        run(&cluster, "log delete orders --yes").expect_success();
+        let restore = format!("archive restore ./bucket orders --from {from} --no-gap");
+        run(&cluster, &restore).expect_success();
+        write(&cluster, end - 10..end);
+        assert_prints(&cluster, "log read orders --from 0 --archive ./bucket", 0..end);
+        assert_prints(&cluster, "log read orders", from..end);
+        assert_eq!(json(&cluster, "archive copy ./bucket orders")["skipped"], json!([]));
+        assert_prints(&cluster, "archive read ./bucket orders", from..end);
+        assert_prints(&cluster, "archive read ./bucket orders --from 0", 0..end);
+    }
+    run(&cluster, "archive restore ./bucket orders --from 0 --as all --no-gap").expect_success();
+    assert_prints(&cluster, "log read all", 0..320);
+}
+
+/// Returns a cluster with logs in every state, their archive, and a backup that is older than some records.
+fn cluster_to_lose() -> Cluster {
+    let (lost, _) = archived();
+    let succeed =
+        |lines: &[&str]| lines.iter().for_each(|it| drop(run(&lost, it).expect_success()));
+    for name in ["sealed", "cut", "deleted", "holed"] {
+        append(&lost, name, 5);
+    }
+    succeed(&["archive copy ./bucket *"]);
+    for name in ["cut", "holed", "holed", "unarchived"] {
+        append(&lost, name, 5);
+    }
+    let library = library(&lost);
+    let log = library.client().log("orders");
+    let mut properties = library.run(log.properties()).unwrap();
+    properties.values.insert("schema".into(), "7".into());
+    library.run(log.set_properties(&mut properties)).unwrap();
+    succeed(&[
+        "log seal sealed --yes",
+        "log seal cut --yes",
+        "log delete deleted --yes",
+        "log trim orders --before 100",
+        "log cursors orders --set billing 150",
+        "log options orders --ack-quorum 3",
+        "log retain orders --age 1d --archived-by client",
+        "access grant client * --read --write --delete",
+        "access grant app * --read",
+        "access close",
+        "metastore backup saved.backup",
+        "log trim holed --before 10",
+    ]);
+    write(&lost, 300..310);
+    append(&lost, "late", 5);
+    succeed(&["archive copy ./bucket orders holed late"]);
+    lost
+}
+
+#[test]
+fn one_command_restores_a_lost_cluster_with_its_settings() {
+    let (lost, cluster) = (cluster_to_lose(), Cluster::start(3));
+    for file in ["bucket", "saved.backup"] {
+        fs::rename(lost.home().join(file), cluster.home().join(file)).unwrap();
+    }
+    drop(lost);
+    let restore = "archive restore ./bucket --all --settings saved.backup";
+    let rows = |line: &str| {
+        let row = |it: &Value| {
+            json!([it["log"], it["state"], it["first"], it["next"], it["until_ms"].is_u64()])
+        };
+        Value::from_iter(json(&cluster, line)["logs"].as_array().unwrap().iter().map(row))
+    };
+    assert_eq!(
+        rows(&format!("{restore} --dry-run ord*")),
+        json!([["orders", "planned", 100, 310, true]])
+    );
+    assert_notes(&cluster, "archive restore ./bucket --all --dry-run", "no ACLs, options");
+    assert_eq!(json(&cluster, "log list"), json!([]));
+
+    run(&cluster, "archive init ./other").expect_success();
+    assert_fails(&cluster, &restore.replace("bucket", "other --dry-run"), "is in another archive");
+    run(&cluster, "access grant * public --read").expect_success();
+    run(&cluster, "archive restore ./bucket --all sealed").expect_success();
+    assert_notes(&cluster, &format!("{restore} sealed"), "lacks some settings of the backup");
+    run(&cluster, "log delete sealed --yes").expect_success();
+    append(&cluster, "late", 1);
+    run(&cluster, "archive copy ./bucket late").expect_success();
+    assert_fails(&cluster, &format!("{restore} late"), "a writer has started too early");
+    run(&cluster, "log delete late --yes").expect_success();
+    let expected = json!([
+        ["cut", "restored", 0, 5, true],
+        ["deleted", "deleted", null, null, false],
+        ["holed", "restored", 10, 15, true],
+        ["late", "restored", 0, 5, true],
+        ["orders", "restored", 100, 310, true],
+        ["sealed", "restored", 0, 5, true],
+        ["unarchived", "restored", 0, 0, false],
+    ]);
+    assert_eq!(rows(restore), expected);
+
+    assert_prints(&cluster, "log read orders --from 0 --to 309 --archive ./bucket", 0..310);
+    let cursors = json(&cluster, "log cursors orders");
+    assert_eq!((cursors.as_array().unwrap().len(), &cursors[0]["position"]), (1, &json!(150)));
+    assert_eq!(json(&cluster, "log options orders")["ack_quorum"], 3);
+    assert_eq!(json(&cluster, "log show orders")["retention"]["archived_by"], "client");
+    assert!(json(&cluster, "status")["warnings"].to_string().contains("retention is paused"));
+    let library = library(&cluster);
+    let properties = library.run(library.client().log("orders").properties()).unwrap();
+    assert_eq!(properties.values.get("schema"), Some(&Bytes::from("7")));
+    assert_prints(&cluster, "log read sealed", 0..5);
+    assert_fails(&cluster, "log read cut", "lost records starting at position 5");
+    ["sealed", "cut"]
+        .iter()
+        .for_each(|it| assert_fails(&cluster, &format!("log write {it}"), "is sealed"));
+    assert_fails(&cluster, "log read unarchived", "lost records starting at position 0");
+    assert_eq!(append(&cluster, "unarchived", 1), GAP + 1);
+
+    let config = fs::read_to_string(cluster.home().join("client.toml")).unwrap();
+    fs::write(cluster.home().join("app.toml"), config + "identity = 'app'\n").unwrap();
+    run(&cluster, "certs create --dir certs --name app").expect_success();
+    assert_prints(&cluster, "--config app.toml log read sealed", 0..5);
+    // A repetition restores no grant that was revoked since.
+    run(&cluster, "access revoke app *").expect_success();
+    let again = rows(restore);
+    assert_eq!(again.as_array().unwrap().iter().filter(|it| it[1] == "present").count(), 6);
+    assert_fails(&cluster, "--config app.toml log read sealed", "permission denied");
+}
