@@ -313,6 +313,7 @@ pub fn status_frame(report: MemberReport) -> Frame {
         capacity_bytes,
         free_bytes,
         backup_failure: report.backup_failure,
+        backup_at_ms: report.backup_at_ms,
         certificate_renew_at_ms: certificate.as_ref().and_then(|it| it.renew_at_ms),
         certificate_rejected: certificate.and_then(|it| it.rejected),
         ..status.into()
@@ -342,6 +343,7 @@ pub(crate) fn status_from_frame(frame: Frame) -> Result<MemberReport, String> {
         capacity_bytes: message.capacity_bytes,
         free_bytes: message.free_bytes,
         backup_failure: message.backup_failure,
+        backup_at_ms: message.backup_at_ms,
     })
 }
 

@@ -357,6 +357,9 @@ pub struct Status {
     /// Why the member's last scheduled backup has failed, if it has.
     #[prost(string, optional, tag = "18")]
     pub backup_failure: ::core::option::Option<::prost::alloc::string::String>,
+    /// When the newest scheduled backup in its directory was written, as Unix time in milliseconds.
+    #[prost(uint64, optional, tag = "19")]
+    pub backup_at_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Member {

@@ -61,6 +61,8 @@ pub struct MemberReport {
     pub free_bytes: Option<u64>,
     /// Why the member's last scheduled backup has failed, if it has.
     pub backup_failure: Option<String>,
+    /// When the newest scheduled backup in its directory was written, as Unix time in milliseconds.
+    pub backup_at_ms: Option<u64>,
 }
 
 /// A member of a metastore.

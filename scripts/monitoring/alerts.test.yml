@@ -471,6 +471,33 @@ tests:
       - eval_time: 10m
         alertname: InkfastMemberBehind
         exp_alerts: []
+  - name: an archiver dies
+    interval: 1m
+    input_series:
+      - series: 'inkfast_archiver_interval_seconds{instance="a1"}'
+        values: 300x4 stale
+      - series: 'inkfast_cluster_archive_lag_seconds{instance="n1"}'
+        values: 0+60x140
+    alert_rule_test:
+      - eval_time: 19m
+        alertname: InkfastArchiverGone
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: InkfastArchiverGone
+        exp_alerts:
+          - exp_annotations:
+              summary: No archiver runs any more
+              description: New records are not backed up. Start the archiver, and check its mount or its bucket.
+      - eval_time: 135m
+        alertname: InkfastArchiveStale
+        exp_alerts: []
+      - eval_time: 136m
+        alertname: InkfastArchiveStale
+        exp_alerts:
+          - exp_annotations:
+              summary: Records have not been archived for 2h 16m 0s
+              description: The archiver is dead or leaves a log out, or a cursor was left behind. `inkfast status` names the logs.
+
   - name: an archiver falls behind, fails for a log, and has skipped positions before its first scrape
     interval: 1m
     input_series:

@@ -130,6 +130,18 @@ groups:
         annotations:
           summary: "The archiver at {{ $labels.instance }} has not finished a pass for {{ $value | humanizeDuration }}"
           description: The archive is out of date, and the bookies' disks can fill up. Read the archiver's log, or raise its --rate.
+      - alert: InkfastArchiverGone
+        expr: count(max_over_time(inkfast_archiver_interval_seconds[1d])) unless count(inkfast_archiver_interval_seconds)
+        for: 15m
+        annotations:
+          summary: No archiver runs any more
+          description: New records are not backed up. Start the archiver, and check its mount or its bucket.
+      - alert: InkfastArchiveStale
+        expr: max(inkfast_cluster_archive_lag_seconds) > 7200
+        for: 15m
+        annotations:
+          summary: "Records have not been archived for {{ $value | humanizeDuration }}"
+          description: The archiver is dead or leaves a log out, or a cursor was left behind. `inkfast status` names the logs.
       - alert: InkfastArchiverFailing
         expr: inkfast_archiver_failed_logs > 0 or inkfast_archiver_logs == 0
         for: 15m

@@ -1,5 +1,6 @@
 //! Races of the archiver.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use inkfast::{Client, LogOptions, Replication};
@@ -8,7 +9,7 @@ use inkfast_archive::internal::{Archiver, Copied};
 use tempfile::TempDir;
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::{TIMEOUT, append, start};
 
@@ -55,4 +56,36 @@ async fn an_archiver_reports_records_that_stay_unconfirmed() {
     drop(writer.append("on two bookies").await.unwrap());
     timeout(TIMEOUT, async { while !unconfirmed().await.contains("orders") {} }).await.unwrap();
     cluster.resume_bookie(0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_pass_waits_for_logs_whose_bookie_hangs() {
+    let ((mut cluster, client), home) = (start(2).await, TempDir::new().unwrap());
+    let options = LogOptions::default().with_replication(Replication::new(1, 1, 1).unwrap());
+    let mut by_bookie = BTreeMap::<_, BTreeSet<_>>::new();
+    for name in (0..40).map(|number| format!("log-{number}")) {
+        let writer = client.log(&name).with_options(options).take_over().await.unwrap();
+        append(&writer, 1).await;
+        by_bookie.entry(writer.status().bookies[0]).or_default().insert(name);
+        writer.close().await.unwrap();
+    }
+    let archive = Archive::open(home.path().to_str().unwrap()).unwrap();
+    archive.init().await.unwrap();
+    let archiver = Archiver::new(client, archive.clone(), vec!["*".parse().unwrap()], 0).unwrap();
+    let pass =
+        async || archiver.pass(Some(Instant::now() + TIMEOUT), &|_| {}).await.unwrap().failed;
+
+    cluster.pause_bookie(0).await;
+    // A read that fails takes 30 s, so these errors show that the pass has not waited for one.
+    let failed = pass().await;
+    assert!(
+        failed.values().all(|error| error.to_string().contains("not returned the record")),
+        "{failed:?}"
+    );
+    let is_one_bookies =
+        |failed: BTreeMap<String, _>| by_bookie.values().any(|it| failed.keys().eq(it));
+    timeout(TIMEOUT, async { while !is_one_bookies(pass().await) {} }).await.unwrap();
+    cluster.resume_bookie(0);
+    timeout(TIMEOUT, async { while !pass().await.is_empty() {} }).await.unwrap();
+    assert_eq!(archive.contents(None).await.unwrap().logs.len(), 40);
 }

@@ -12,7 +12,9 @@ use crate::monitoring::{get, value};
 
 mod buckets;
 mod drill;
+mod reports;
 mod restores;
+mod servers;
 
 /// Runs a command line without quotes.
 fn run(cluster: &Cluster, line: &str) -> Outcome {

@@ -24,11 +24,13 @@ use crate::{audit, clocks, probe};
 use losses::Losses;
 
 pub use crate::logs::ArchivedLog;
+pub use archive::ArchiveLag;
 pub use finding::{Finding, Severity};
 pub use members::{Member, Members};
 pub use readiness::Readiness;
 pub use stop::{Daemons, Objections, StopCheck};
 
+mod archive;
 mod blocked;
 pub(crate) mod causes;
 mod finding;
@@ -62,6 +64,8 @@ pub struct Health {
     pub missing_since_restore: BTreeSet<BookieId>,
     /// The logs that are being archived.
     pub archived_logs: Vec<ArchivedLog>,
+    /// How long the records of those have waited for the archiver.
+    pub archive_lag: Option<ArchiveLag>,
     /// The rebalances that are running.
     pub rebalances: Vec<RebalanceProgress>,
     /// What needs attention, the most severe first.
@@ -132,6 +136,9 @@ impl Health {
         findings.extend(misplaced.findings());
         findings.extend(warnings::of_logs(&logs));
         findings.extend(warnings::of_restores(&logs, &open_ends));
+        let archived_logs = logs.archived(&open_ends);
+        let archive_lag = ArchiveLag::read(client, &logs, &archived_logs).await;
+        findings.extend(archive_lag.iter().filter_map(ArchiveLag::warning));
         findings.extend(warnings::of_clocks(&clocks::readings(&roster, &loads)));
         findings.extend(warnings::of_retention(catalog.is_retention_paused().await?, &loads));
         findings.extend(recovery::of_backup(&bookies, &logs));
@@ -147,7 +154,8 @@ impl Health {
             under_replicated: bookies.under_replicated(),
             incomplete: bookies.incomplete(|_| true),
             bookies,
-            archived_logs: logs.archived(&open_ends),
+            archived_logs,
+            archive_lag,
             open_ends,
             misplaced: misplaced.ledgers(),
             blocked_logs,

@@ -9,7 +9,7 @@ use inkfast::placement::Rule;
 use inkfast_catalog::Catalog;
 use inkfast_catalog::cursors::Slowest;
 use inkfast_catalog::settings::StoredOptions;
-use inkfast_protocol::log::{LogMetadata, Restoring, SEGMENTS_MAX};
+use inkfast_protocol::log::{LogMetadata, Restoring, SEGMENTS_MAX, Segment};
 use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, Placement};
 use serde::Serialize;
 
@@ -108,6 +108,12 @@ impl Logs {
     /// Returns the position of a segment's first record.
     pub(crate) fn first_position(&self, log: &str, ledger: LedgerId) -> Option<u64> {
         Some(self.0.get(log)?.metadata.link_of(ledger)?.segment.first)
+    }
+
+    /// Returns the segment of a log that has a position, or the first one if that was trimmed.
+    pub(crate) fn segment_at(&self, log: &str, position: u64) -> Option<Segment> {
+        let log = &self.0.get(log)?.metadata;
+        Some(log.segments[log.segment_of(position).unwrap_or(0)])
     }
 
     /// Returns the name and the metadata of each log.

@@ -1,5 +1,7 @@
 //! Parts of the messages for operators.
 
+use std::time::Duration;
+
 use inkfast_protocol::LedgerId;
 
 /// How many logs or ledgers a message names.
@@ -8,6 +10,15 @@ pub(crate) const NAMED_MAX: usize = 3;
 /// Formats a count with a noun that has a regular plural, such as `1 ledger` or `2 ledgers`.
 pub fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// Describes an age in its largest unit, such as `3 hours`.
+pub fn age(age: Duration) -> String {
+    let seconds = usize::try_from(age.as_secs()).unwrap_or(usize::MAX);
+    let units = [(86_400, "day"), (3600, "hour"), (60, "minute")];
+    let (length, unit) =
+        units.into_iter().find(|(length, _)| seconds >= 2 * length).unwrap_or((1, "second"));
+    counted(seconds / length, unit)
 }
 
 /// Describes a number of bytes in MiB, rounded up so that it is 0 only if nothing is left.

@@ -1,27 +1,22 @@
-//! An archive: its marker, its logs and their objects. Every request to the bucket is made here, with a deadline.
+//! An archive: its marker, and the reads and writes of single objects.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{env, fmt};
 
 use bytes::Bytes;
-use futures::future::try_join;
 use inkfast::Error;
 use inkfast::internal::LogIdentity;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
 use uuid::Uuid;
 
-use crate::bucket::{Bucket, BucketError, Entry, open_bucket};
-use crate::index::Index;
-use crate::names::{self, LOGS, MARKER, ObjectName};
-use crate::object::{self, OBJECT_BYTES_MAX, ObjectRecords};
+use crate::bucket::{Bucket, Entry, open_bucket};
+use crate::names::{MARKER, ObjectName};
+use crate::object::{self, ObjectRecords};
+use crate::requests::{OnWait, Requests};
 
 /// The environment variable with the URL.
 const URL_VARIABLE: &str = "INKFAST_ARCHIVE";
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// A listing takes a request for each 1,000 objects.
-const LIST_TIMEOUT: Duration = Duration::from_secs(300);
 /// More bytes than this are hashed in a thread of their own, so that the client's appends do not wait.
 const INLINE_BYTES_MAX: usize = 16 << 10;
 
@@ -29,8 +24,9 @@ const INLINE_BYTES_MAX: usize = 16 << 10;
 /// their connections.
 #[derive(Clone)]
 pub struct Archive {
-    bucket: Arc<dyn Bucket>,
-    url: Arc<str>,
+    pub(crate) requests: Arc<Requests>,
+    /// How many entries were listed.
+    listed: Arc<AtomicUsize>,
 }
 
 impl Archive {
@@ -58,7 +54,20 @@ impl Archive {
 impl Archive {
     /// Creates the archive in a bucket. Errors name it by `url`.
     pub fn new(bucket: Arc<dyn Bucket>, url: &str) -> Self {
-        Self { bucket, url: url.into() }
+        Self { requests: Arc::new(Requests::new(bucket, url.into(), None)), listed: Arc::default() }
+    }
+
+    /// Returns the archive for a command. That waits for ten minutes of retryable errors, once the archive was found.
+    #[must_use]
+    pub fn patient(&self, on_wait: OnWait) -> Self {
+        let Requests { bucket, url, .. } = &*self.requests;
+        let requests = Requests::new(Arc::clone(bucket), Arc::clone(url), Some(on_wait));
+        Self { requests: Arc::new(requests), listed: Arc::default() }
+    }
+
+    /// Returns how many objects and folders were listed so far.
+    pub fn listed(&self) -> usize {
+        self.listed.load(Ordering::Relaxed)
     }
 
     /// Writes the marker unless it exists. Returns the archive's id, and whether it is new.
@@ -66,8 +75,8 @@ impl Archive {
         if let Some(id) = self.marker().await? {
             return Ok((id, false));
         }
-        self.request("create it", REQUEST_TIMEOUT, self.bucket.create()).await?;
-        self.put(MARKER, object::encode_marker(Uuid::new_v4())).await?;
+        self.requests.create().await?;
+        self.requests.put(MARKER, object::encode_marker(Uuid::new_v4())).await?;
         Ok((self.id().await?, true))
     }
 
@@ -81,47 +90,16 @@ impl Archive {
         })
     }
 
-    /// Returns the logs that have had a name, or all logs. They are sorted.
-    pub async fn logs(&self, name: Option<&str>) -> Result<Vec<LogIdentity>, Error> {
-        self.id().await?;
-        let folders = match name {
-            Some(name) => vec![names::escape(name)],
-            None => self.folders(LOGS).await?,
-        };
-        let mut logs = Vec::new();
-        for escaped in folders {
-            let ids = self.folders(&format!("{LOGS}/{escaped}")).await?;
-            let name = match name.map(str::to_owned).or_else(|| names::unescape(&escaped)) {
-                None if names::is_cut(&escaped) => self.whole_name(&escaped, &ids).await?,
-                name => name,
-            };
-            let Some(name) = name else { continue };
-            let ids = ids.iter().filter_map(|id| names::parse_folder_id(id));
-            logs.extend(ids.map(|(cluster, id)| LogIdentity { name: name.clone(), cluster, id }));
-        }
-        logs.sort();
-        Ok(logs)
-    }
-
-    /// Lists the objects of a log.
-    pub async fn index(&self, log: LogIdentity) -> Result<Index, Error> {
-        // The marker has the shorter deadline, so it shows an archive that hangs.
-        let (_, entries) = try_join(self.id(), self.list(&names::folder(&log))).await?;
-        // A directory that is not mounted would seem to have no objects.
-        self.id().await?;
-        let objects = entries.iter().filter_map(|it| ObjectName::parse(&it.name).zip(it.bytes));
-        let (objects, sizes): (_, Vec<_>) = objects.unzip();
-        Ok(Index::new(log, objects, sizes.into_iter().fold(0, u64::saturating_add)))
-    }
-
-    /// Reads an object. The inner error says why it is unusable.
+    /// Reads an object. The inner error says why it is unusable, and is retryable if it has disappeared.
     pub async fn fetch(
         &self,
         log: LogIdentity,
         name: ObjectName,
     ) -> Result<Result<ObjectRecords, Error>, Error> {
         let path = name.path(&log);
-        let bytes = self.get(&path).await?.ok_or_else(|| self.missing(&path))?;
+        let Some(bytes) = self.requests.get(&path).await? else {
+            return Ok(Err(self.missing(&path)));
+        };
         let decoded =
             compute(bytes.len(), move || ObjectRecords::decode(&log, &name, bytes)).await?;
         Ok(decoded.map_err(|why| self.unusable(&path, &why)))
@@ -131,8 +109,8 @@ impl Archive {
 impl Archive {
     /// Stores an object. Returns once it was read back from the archive with this id.
     pub(crate) async fn store(&self, id: Uuid, path: &str, bytes: Bytes) -> Result<(), Error> {
-        self.put(path, bytes.clone()).await?;
-        if self.get(path).await? != Some(bytes) {
+        self.requests.put(path, bytes.clone()).await?;
+        if self.requests.get(path).await? != Some(bytes) {
             let why =
                 format!("the archive {self} does not return the object {path} as it was written");
             return Err(Error::ArchiveUnavailable(why));
@@ -147,68 +125,21 @@ impl Archive {
     }
 
     async fn marker(&self) -> Result<Option<Uuid>, Error> {
-        let marker = self.get(MARKER).await?.map(object::decode_marker);
+        let marker = self.requests.marker().await?.map(object::decode_marker);
         let advice = "; to replace it, delete that object and run `inkfast archive init`, which keeps all records";
         let advised = |why: String| if why.starts_with("is corrupt") { why + advice } else { why };
         marker.transpose().map_err(|why| self.unusable(MARKER, &advised(why)))
     }
 
-    /// Returns the name of a log from one of its objects. Returns none if it has no object.
-    async fn whole_name(&self, escaped: &str, ids: &[String]) -> Result<Option<String>, Error> {
-        let mut corrupt = None;
-        for folder in ids.iter().map(|id| format!("{LOGS}/{escaped}/{id}")) {
-            for object in
-                self.list(&folder).await?.iter().filter_map(|it| ObjectName::parse(&it.name))
-            {
-                let path = format!("{folder}/{object}");
-                match self.get(&path).await?.and_then(object::log_name) {
-                    Some(name) if names::escape(&name) == escaped => return Ok(Some(name)),
-                    _ => {
-                        corrupt =
-                            Some(self.unusable(&path, "is corrupt: it lacks the name of its log"))
-                    }
-                }
-            }
-        }
-        corrupt.map_or(Ok(None), Err)
-    }
-
-    async fn put(&self, path: &str, bytes: Bytes) -> Result<(), Error> {
-        self.request(&format!("write {path}"), REQUEST_TIMEOUT, self.bucket.put(path, bytes)).await
-    }
-
-    async fn get(&self, path: &str) -> Result<Option<Bytes>, Error> {
-        let what =
-            if path == MARKER { "read its marker".to_owned() } else { format!("read {path}") };
-        self.request(&what, REQUEST_TIMEOUT, self.bucket.get(path, OBJECT_BYTES_MAX)).await
-    }
-
-    async fn list(&self, folder: &str) -> Result<Vec<Entry>, Error> {
-        self.request(&format!("list {folder}"), LIST_TIMEOUT, self.bucket.list(folder)).await
-    }
-
-    async fn folders(&self, folder: &str) -> Result<Vec<String>, Error> {
-        Ok(self
-            .list(folder)
-            .await?
-            .into_iter()
-            .filter(|it| it.bytes.is_none())
-            .map(|it| it.name)
-            .collect())
-    }
-
-    async fn request<T>(
+    pub(crate) async fn list(
         &self,
-        what: &str,
-        deadline: Duration,
-        request: impl Future<Output = Result<T, BucketError>>,
-    ) -> Result<T, Error> {
-        let timed_out = |_| Err(BucketError::Unavailable(format!("timed out after {deadline:?}")));
-        let text = |why| format!("the archive {self}: cannot {what}: {why}");
-        timeout(deadline, request).await.unwrap_or_else(timed_out).map_err(|error| match error {
-            BucketError::Unavailable(why) => Error::ArchiveUnavailable(text(why)),
-            BucketError::Refused(why) => Error::Invalid(text(why)),
-        })
+        folder: &str,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<Entry>, Error> {
+        let page = self.requests.list(folder, after, limit).await?;
+        self.listed.fetch_add(page.len(), Ordering::Relaxed);
+        Ok(page)
     }
 
     fn missing(&self, path: &str) -> Error {
@@ -217,7 +148,7 @@ impl Archive {
         ))
     }
 
-    fn unusable(&self, path: &str, why: &str) -> Error {
+    pub(crate) fn unusable(&self, path: &str, why: &str) -> Error {
         Error::Invalid(format!("the object {path} in the archive {self} {why}"))
     }
 }
@@ -235,13 +166,13 @@ pub(crate) async fn compute<T: Send + 'static>(
 
 impl fmt::Display for Archive {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.url)
+        f.write_str(&self.requests.url)
     }
 }
 
 impl fmt::Debug for Archive {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Archive").field(&self.url).finish()
+        f.debug_tuple("Archive").field(&self.requests.url).finish()
     }
 }
 

@@ -3,10 +3,10 @@
 //! A pass finds the logs, and [`copy`] copies one of them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::mem;
 use std::ops::Range;
 use std::str::FromStr;
 use std::time::Duration;
+use std::{fmt, mem};
 
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast::{Client, Error, Role};
@@ -18,14 +18,18 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::Archive;
 
-use copy::LogCopy;
+use copy::{Ending, LogCopy};
+use probes::Probes;
 
 mod copy;
+mod probes;
 
 /// How many logs are checked for new records at once.
 const CHECKS_MAX: usize = 32;
 /// How many of them are copied at once. Each takes up to four times the size of an object in memory.
 const COPIES_MAX: usize = 4;
+/// How long a log may hold its slot while no record arrives.
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How far the copies may be ahead of the rate limit, or make up for a pause.
 const BURST: Duration = Duration::from_millis(20);
 const CATCH_UP: Duration = Duration::from_millis(200);
@@ -40,8 +44,17 @@ pub struct Archiver {
     /// When the bytes that were read so far are within the limit.
     paid_at: Mutex<Instant>,
     copies: Semaphore,
-    /// The version of the cursor that this process has last written, by the name of its log.
-    written: Mutex<BTreeMap<String, Version>>,
+    /// What this process has last done to each log, by its name.
+    written: Mutex<BTreeMap<String, Written>>,
+    probes: Probes,
+}
+
+#[derive(Clone, Copy)]
+struct Written {
+    /// The version of the cursor.
+    version: Version,
+    /// Whether the folder may have objects beyond the cursor.
+    has_later: bool,
 }
 
 /// The name of a log, or a prefix and `*`.
@@ -98,11 +111,21 @@ impl Archiver {
             return Err(Error::Invalid("an archiver needs the certificate of a client".to_owned()));
         }
         let (paid_at, copies) = (Mutex::new(Instant::now()), Semaphore::new(COPIES_MAX));
-        Ok(Self { client, archive, patterns, rate, paid_at, copies, written: Mutex::default() })
+        Ok(Self {
+            client,
+            archive,
+            patterns,
+            rate,
+            paid_at,
+            copies,
+            written: Mutex::default(),
+            probes: Probes::default(),
+        })
     }
 
     /// Copies the confirmed records of all matching logs. After `deadline`, it stores only one more object for each,
-    /// so that a large log does not delay the next pass over the others.
+    /// so that a large log does not delay the next pass over the others. For the same reason, it then does not wait for
+    /// a log whose bookies are slow to respond: that fails until a read in the background has succeeded.
     pub async fn pass(
         &self,
         deadline: Option<Instant>,
@@ -112,26 +135,57 @@ impl Archiver {
         let mut names: BTreeSet<_> = self.client.catalog().log_names().try_collect().await?;
         names.retain(|name| self.patterns.iter().any(|pattern| pattern.matches(name)));
         self.written.lock().retain(|name, _| names.contains(name));
+        self.probes.retain(&names);
         let unmatched =
             self.patterns.iter().filter(|it| !names.iter().any(|name| it.matches(name)));
         let unmatched = unmatched.map(|pattern| pattern.0.clone()).collect();
         let mut pass = Pass { logs: names.len(), unmatched, ..Pass::default() };
         let unconfirmed = &Mutex::default();
-        let copy = |name: String| async move {
-            let log =
-                LogCopy { archiver: self, archive, name: &name, deadline, report, unconfirmed };
-            let copied = log.run().await;
+        // A log that was waited for is copied without a further timeout.
+        let copy = |(name, has_waited): (String, Result<bool, Error>)| async move {
+            let patience = has_waited.map(|has_waited| (!has_waited).then_some(STALL_TIMEOUT));
+            let copy = |patience| LogCopy {
+                archiver: self,
+                archive,
+                name: &name,
+                deadline,
+                patience,
+                report,
+                unconfirmed,
+            };
+            let copied = async { copy(patience?).run().await }.await;
             (name, copied)
         };
-        let mut outcomes = stream::iter(names).map(copy).buffer_unordered(CHECKS_MAX).enumerate();
-        while let Some((index, (name, outcome))) = outcomes.next().await {
-            match outcome {
-                Ok(is_finished) => pass.is_unfinished |= !is_finished,
-                Err(Error::LogNotFound(_) | Error::LogDeleted(_)) => {}
-                Err(Error::Restoring(_)) => drop(pass.restoring.insert(name)),
-                Err(error) => drop(pass.failed.insert(name, error)),
+        let check = |name: String| {
+            let has_waited = self.probes.check(&self.client.log(&name));
+            (name, has_waited)
+        };
+        let (mut logs, mut done) = (Vec::from_iter(names.into_iter().map(check)), 0);
+        while !logs.is_empty() {
+            let mut outcomes =
+                stream::iter(mem::take(&mut logs)).map(copy).buffer_unordered(CHECKS_MAX);
+            while let Some((name, outcome)) = outcomes.next().await {
+                match outcome {
+                    Ok(Ending::Finished) => {}
+                    Ok(Ending::Deadline) => pass.is_unfinished = true,
+                    Ok(Ending::Stalled(position)) => {
+                        let error = self.probes.start(self.client.log(&name), position);
+                        if deadline.is_none() {
+                            continue;
+                        }
+                        pass.failed.insert(name, error);
+                    }
+                    Err(Error::LogNotFound(_) | Error::LogDeleted(_)) => {}
+                    Err(Error::Restoring(_)) => drop(pass.restoring.insert(name)),
+                    Err(error) => drop(pass.failed.insert(name, error)),
+                }
+                done += 1;
+                report(Copied::Logs { done, total: pass.logs });
             }
-            report(Copied::Logs { done: index + 1, total: pass.logs });
+            if deadline.is_none() {
+                let waited = self.probes.finish().await.into_iter();
+                logs = waited.map(|(name, outcome)| (name, outcome.map(|()| true))).collect();
+            }
         }
         pass.unconfirmed = mem::take(&mut unconfirmed.lock());
         Ok(pass)
@@ -163,6 +217,12 @@ impl Pattern {
     /// Returns whether the pattern stands for a name.
     pub fn matches(&self, name: &str) -> bool {
         self.0.strip_suffix('*').map_or(self.0 == name, |prefix| name.starts_with(prefix))
+    }
+}
+
+impl fmt::Display for Pattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
     }
 }
 

@@ -13,11 +13,18 @@ use s3::S3;
 
 mod directory;
 mod https;
+mod rejection;
 mod s3;
 
 /// Stores objects under paths with `/`. It cannot delete.
 #[async_trait]
 pub trait Bucket: Send + Sync {
+    /// Returns whether the bucket is on a server. Then it cannot be unmounted, and itself ends a request that makes no
+    /// progress.
+    fn is_remote(&self) -> bool {
+        false
+    }
+
     /// Prepares the place of a new archive. No other call may create it.
     async fn create(&self) -> Result<(), BucketError> {
         Ok(())
@@ -29,8 +36,14 @@ pub trait Bucket: Send + Sync {
     /// Returns an object, or none if it does not exist. It may cut one that is larger than `bytes_max`.
     async fn get(&self, path: &str, bytes_max: usize) -> Result<Option<Bytes>, BucketError>;
 
-    /// Returns the objects and folders directly in a folder, including all whose `put` has returned.
-    async fn list(&self, folder: &str) -> Result<Vec<Entry>, BucketError>;
+    /// Returns the first objects and folders directly in a folder whose [keys](Entry::key) follow `after`, in order. It
+    /// skips none whose `put` has returned. It returns about `limit` at most, and none only at the end.
+    async fn list(
+        &self,
+        folder: &str,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<Entry>, BucketError>;
 }
 
 /// An object or a folder in a listing.
@@ -45,10 +58,24 @@ pub struct Entry {
 /// Why a request has failed. The text has no secret.
 #[derive(Debug)]
 pub enum BucketError {
-    /// A retry may succeed.
+    /// The bucket was not reached. A retry may succeed, unless the address is wrong.
     Unavailable(String),
-    /// The configuration or the permissions are wrong.
+    /// The server has asked for a retry.
+    Busy(String),
+    /// The configuration or the permissions are wrong, or the bucket is full.
     Refused(String),
+}
+
+impl Entry {
+    /// Returns the text by which a listing is sorted.
+    pub fn key(&self) -> String {
+        if self.bytes.is_some() { self.name.clone() } else { format!("{}/", self.name) }
+    }
+
+    /// Returns whether the entry is a partial object, or belongs to the file system.
+    pub(crate) fn is_hidden(&self) -> bool {
+        self.name.starts_with('.')
+    }
 }
 
 /// Opens the bucket at a URL, with these environment variables. Sends no request.

@@ -1,4 +1,4 @@
-//! The index of an archived log, which is the listing of its folder. It decides which objects a read takes, and does
+//! The index of an archived log, which is a part or an outline of its folder's listing. It decides which objects a read takes, and does
 //! no I/O. It can also have objects of the log's [origins](crate::lineage).
 
 use std::collections::BTreeMap;
@@ -9,15 +9,14 @@ use inkfast::Error;
 use inkfast::internal::LogIdentity;
 use inkfast_protocol::log::GAP;
 
-use crate::names::ObjectName;
+use crate::names::{EpochStart, ObjectName};
 
 /// The objects of one log.
 #[derive(Clone, Debug)]
 pub struct Index {
     /// The log.
     pub log: LogIdentity,
-    /// The size of all objects.
-    pub bytes: u64,
+    starts: Vec<EpochStart>,
     /// They are ordered by their first position.
     parts: Vec<Part>,
     divergences: Vec<Divergence>,
@@ -52,7 +51,11 @@ pub(crate) struct Plan {
 }
 
 impl Index {
-    pub(crate) fn new(log: LogIdentity, mut objects: Vec<ObjectName>, bytes: u64) -> Self {
+    pub(crate) fn new(
+        log: LogIdentity,
+        mut objects: Vec<ObjectName>,
+        starts: Vec<EpochStart>,
+    ) -> Self {
         objects.sort();
         let shared = Arc::new(log.clone());
         let whole = |object: ObjectName| Part {
@@ -62,7 +65,7 @@ impl Index {
         };
         let parts: Vec<_> = objects.into_iter().map(whole).collect();
         let (mut divergences, mut furthest) = (Vec::new(), (0, 0));
-        for (epoch, positions) in epochs(&parts) {
+        for (epoch, positions) in epochs(&parts, &starts) {
             let (end, lower) = furthest;
             if positions.start < end {
                 divergences
@@ -70,14 +73,14 @@ impl Index {
             }
             furthest = furthest.max((positions.end, epoch));
         }
-        Self { log, bytes, parts, divergences }
+        Self { log, starts, parts, divergences }
     }
 
     /// Resolves all divergences: each epoch ends the lower ones.
     #[must_use]
     pub fn newest(mut self) -> Self {
         let (mut ends, mut end) = (BTreeMap::new(), u64::MAX);
-        for (epoch, positions) in epochs(&self.parts).into_iter().rev() {
+        for (epoch, positions) in epochs(&self.parts, &self.starts).into_iter().rev() {
             ends.insert(epoch, end);
             end = end.min(positions.start);
         }
@@ -88,14 +91,14 @@ impl Index {
         Self { divergences: Vec::new(), ..self }
     }
 
-    /// Returns the objects.
-    pub fn objects(&self) -> impl ExactSizeIterator<Item = &ObjectName> {
-        self.parts.iter().map(|part| &part.object)
+    /// Returns whether there is no record.
+    pub fn is_empty(&self) -> bool {
+        self.parts.is_empty()
     }
 
-    /// Returns the last objects, backwards.
-    pub(crate) fn last_objects(&self, count: usize) -> impl Iterator<Item = &ObjectName> {
-        self.parts.iter().rev().take(count).map(|part| &part.object)
+    /// Returns whether an epoch that is lower than this one has a record at or after a position.
+    pub(crate) fn has_lower_epoch(&self, epoch: u64, position: u64) -> bool {
+        self.parts.iter().any(|part| part.object.epoch < epoch && position < part.positions.end)
     }
 
     /// Returns the first position and the one after the last record.
@@ -120,7 +123,7 @@ impl Index {
     }
 
     /// Returns the positions that an origin might supply: the holes, and those before and after all objects.
-    pub(crate) fn lacking(&self) -> Vec<Range<u64>> {
+    fn lacking(&self) -> Vec<Range<u64>> {
         let Range { start, end } = self.positions();
         let (before, after) = (Some(0..start), Some(end..u64::MAX));
         before.into_iter().chain(self.holes()).chain(after).filter(|it| !it.is_empty()).collect()
@@ -140,12 +143,6 @@ impl Index {
             self.divergences.extend(origin.divergences.iter().filter_map(divergence));
         }
         self.parts.sort_by_key(|part| part.positions.start);
-    }
-
-    /// Forgets the objects that end before a position.
-    pub(crate) fn keep_from(&mut self, position: u64) {
-        self.parts.retain(|part| position < part.positions.end);
-        self.parts.shrink_to_fit();
     }
 
     /// Returns the first position at or after this one that has a record.
@@ -198,11 +195,15 @@ pub(crate) const fn is_gap(positions: &Range<u64>) -> bool {
 }
 
 /// Returns the first and the last position of each epoch.
-fn epochs(parts: &[Part]) -> BTreeMap<u64, Range<u64>> {
+fn epochs(parts: &[Part], starts: &[EpochStart]) -> BTreeMap<u64, Range<u64>> {
     let mut epochs = BTreeMap::new();
     for Part { object, positions, .. } in parts {
         let known = epochs.entry(object.epoch).or_insert_with(|| positions.clone());
         known.end = positions.end.max(known.end);
+    }
+    for &EpochStart { epoch, first } in starts {
+        let known = epochs.entry(epoch).or_insert(first..first);
+        known.start = known.start.min(first);
     }
     epochs
 }
@@ -215,7 +216,7 @@ pub(crate) mod tests {
     pub(crate) fn index(objects: &[(u64, u64, u64)]) -> Index {
         let name = |&(first, end, epoch)| ObjectName { first, end, epoch, hash: String::new() };
         let log = LogIdentity { name: "log".to_owned(), cluster: uuid::Uuid::nil(), id: 1 };
-        Index::new(log, objects.iter().map(name).collect(), 0)
+        Index::new(log, objects.iter().map(name).collect(), Vec::new())
     }
 
     pub(crate) fn plan(index: &Index, positions: Range<u64>) -> String {

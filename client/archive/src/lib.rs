@@ -19,7 +19,7 @@
 //! # How it works
 //! The archiver (`archiver`) is an ordinary client that may only read. It packs confirmed records into immutable objects
 //! (`object`, `names`), stores them in a `bucket`, reads them back, and only then moves its cursor. A retention
-//! policy can wait for that cursor. The listing of a log's folder is its `index`, which the `reader` follows.
+//! policy can wait for that cursor. The `listing` of a log's folder gives its `index`, which the `reader` follows.
 //! `restore` creates a log from it, and `recovery` all logs of a lost cluster. A restored log is linked to its origin,
 //! and `lineage` follows these links.
 //!
@@ -34,20 +34,25 @@ pub use archive::Archive;
 pub mod internal {
     pub use crate::archiver::{Archiver, Copied, Pass, Pattern};
     pub use crate::bucket::{Bucket, BucketError, Entry, open_bucket};
+    pub use crate::contents::Contents;
     pub use crate::index::{Divergence, Index};
     pub use crate::lineage::Lineage;
+    pub use crate::listing::Outline;
     pub use crate::names::{ObjectName, folder, folder_id};
     pub use crate::object::ObjectRecords;
-    pub use crate::reader::read;
+    pub use crate::reader::Source;
     pub use crate::recovery::{Outcome, Recovery, Selection, Summary, has_id};
+    pub use crate::requests::PATIENCE;
     pub use crate::restore::{Restore, RestorePlan};
 }
 
 mod archive;
 mod archiver;
 mod bucket;
+mod contents;
 mod index;
 mod lineage;
+mod listing;
 mod names;
 mod object;
 #[rustfmt::skip]
@@ -55,4 +60,6 @@ mod object;
 mod proto;
 mod reader;
 mod recovery;
+mod requests;
 mod restore;
+mod times;

@@ -5,40 +5,59 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::successors;
+use std::time::SystemTime;
 
 use inkfast::Error;
 use inkfast::internal::{LogIdentity, Origin};
 
 use crate::Archive;
 use crate::index::Index;
-
-/// How many objects of a log are tried, from the last one backwards, to find its link.
-const TRIES_MAX: usize = 8;
+use crate::listing::{Listing, Outline};
+use crate::names::ObjectName;
+use crate::object::ObjectRecords;
+use crate::reader::Source;
 
 /// Some archived logs, with all of their origins.
 #[derive(Debug, Default)]
-pub struct Lineage(BTreeMap<LogIdentity, Folder>);
+pub struct Lineage {
+    folders: BTreeMap<LogIdentity, Folder>,
+    /// Whether only the beginning of each folder is listed.
+    is_skimmed: bool,
+}
 
 #[derive(Debug)]
 struct Folder {
-    index: Index,
+    outline: Outline,
     origin: Option<Origin>,
     /// The Unix time of the last record in milliseconds, or 0 if that is unknown.
     time_ms: u64,
 }
 
 impl Lineage {
-    /// Reads these logs and their origins.
+    /// Lists these logs and their origins in full.
     pub async fn read(archive: &Archive, logs: &[LogIdentity]) -> Result<Self, Error> {
-        let mut lineage = Self::default();
-        for log in logs {
-            lineage.read_chain(archive, Some(log.clone())).await?;
-        }
-        Ok(lineage)
+        Self::default().with(archive, logs).await
     }
 
-    /// Reads a log unless it is known, and its origins. The metastore or its backup has told `origin`, which counts
-    /// unless the log's objects name one.
+    /// Finds the links and the first positions of these logs, in a few requests. Their ends stay unknown.
+    pub async fn skim(archive: &Archive, logs: &[LogIdentity]) -> Result<Self, Error> {
+        Self { is_skimmed: true, ..Self::default() }.with(archive, logs).await
+    }
+
+    /// Returns the origins of a log whose own link is known.
+    pub(crate) async fn origins_of(
+        archive: &Archive,
+        log: &LogIdentity,
+        origin: Option<Origin>,
+    ) -> Result<Vec<Origin>, Error> {
+        let mut lineage = Self::skim(archive, origin.clone().map(|it| it.log).as_slice()).await?;
+        let outline = Outline::of(Index::new(log.clone(), Vec::new(), Vec::new()));
+        lineage.folders.insert(log.clone(), Folder { outline, origin, time_ms: 0 });
+        Ok(lineage.origins(log).collect())
+    }
+
+    /// Reads a log unless it is known, and its origins. A backup has told `origin`, which counts unless the log's objects
+    /// name one.
     pub(crate) async fn add(
         &mut self,
         archive: &Archive,
@@ -46,22 +65,17 @@ impl Lineage {
         origin: Option<Origin>,
     ) -> Result<(), Error> {
         self.read_chain(archive, Some(log.clone())).await?;
-        let known = &mut self.0.get_mut(log).expect("the log was just read").origin;
+        let known = &mut self.folders.get_mut(log).expect("the log was just read").origin;
         *known = known.take().or(origin);
         let next = known.as_ref().map(|origin| origin.log.clone());
         self.read_chain(archive, next).await
     }
 
-    /// Reads the origins of a log whose own link is known.
-    pub(crate) async fn of(
-        archive: &Archive,
-        index: Index,
-        origin: Option<Origin>,
-    ) -> Result<Self, Error> {
-        let next = origin.as_ref().map(|origin| origin.log.clone());
-        let mut lineage = Self([(index.log.clone(), Folder { index, origin, time_ms: 0 })].into());
-        lineage.read_chain(archive, next).await?;
-        Ok(lineage)
+    async fn with(mut self, archive: &Archive, logs: &[LogIdentity]) -> Result<Self, Error> {
+        for log in logs {
+            self.read_chain(archive, Some(log.clone())).await?;
+        }
+        Ok(self)
     }
 
     async fn read_chain(
@@ -69,32 +83,50 @@ impl Lineage {
         archive: &Archive,
         mut next: Option<LogIdentity>,
     ) -> Result<(), Error> {
-        while let Some(log) = next.filter(|log| !self.0.contains_key(log)) {
-            let mut folder =
-                Folder { index: archive.index(log.clone()).await?, origin: None, time_ms: 0 };
-            let last = Vec::from_iter(folder.index.last_objects(TRIES_MAX).cloned());
-            for object in last {
-                // A read of an unusable object reports it.
-                if let Ok(records) = archive.fetch(log.clone(), object).await? {
-                    (folder.origin, folder.time_ms) = (records.origin(), records.last_time_ms());
-                    break;
+        while let Some(log) = next.filter(|log| !self.folders.contains_key(log)) {
+            let outline = match self.is_skimmed {
+                true => {
+                    let objects = Listing::open(archive, &log).await?.first;
+                    let mut outline =
+                        Outline::of(Index::new(log.clone(), objects.clone(), Vec::new()));
+                    objects.iter().for_each(|object| outline.count(object, 0));
+                    outline
                 }
-            }
-            next = folder.origin.as_ref().map(|origin| origin.log.clone());
-            self.0.insert(log, folder);
+                false => archive.outline(&log).await?,
+            };
+            let last = first_usable(archive, &log, outline.last.iter().cloned().collect()).await?;
+            let origin = last.as_ref().and_then(ObjectRecords::origin);
+            next = origin.as_ref().map(|origin| origin.log.clone());
+            let time_ms = last.map_or(0, |last| last.last_time_ms());
+            self.folders.insert(log, Folder { outline, origin, time_ms });
         }
         Ok(())
     }
 
-    /// Returns the objects of one of the logs, without those of its origins.
-    pub fn own_index(&self, log: &LogIdentity) -> &Index {
-        &self.0[log].index
+    /// Returns the outline of one of the logs, without its origins.
+    pub fn outline(&self, log: &LogIdentity) -> &Outline {
+        &self.folders[log].outline
+    }
+
+    /// Returns where the records of one of the logs are. With `is_newest`, the later of two histories counts.
+    pub fn source(&self, log: &LogIdentity, is_newest: bool) -> Source {
+        Source { log: log.clone(), is_newest, origins: self.origins(log).collect() }
+    }
+
+    /// Returns the time of the first record in a log's own folder, if that is known.
+    pub async fn first_time(
+        &self,
+        archive: &Archive,
+        log: &LogIdentity,
+    ) -> Result<Option<SystemTime>, Error> {
+        let first = first_usable(archive, log, self.outline(log).first.clone()).await?;
+        Ok(first.and_then(|mut records| records.next()).map(|record| record.time))
     }
 
     /// Returns all archived records of one of the logs: its own, and those of its origins before the end of each link.
     /// With `is_newest`, the later of two histories counts.
     pub fn index(&self, log: &LogIdentity, mut is_newest: bool) -> Index {
-        let resolved = |log: &LogIdentity, is_newest: bool| match self.own_index(log).clone() {
+        let resolved = |log: &LogIdentity, is_newest: bool| match self.outline(log).index.clone() {
             index if is_newest => index.newest(),
             index => index,
         };
@@ -107,13 +139,13 @@ impl Lineage {
     }
 
     /// Returns the origins of a log, the nearest first. Each has the position before which it shares the log's records.
-    pub(crate) fn origins(&self, log: &LogIdentity) -> impl Iterator<Item = Origin> {
-        let link = |log: &LogIdentity| self.0.get(log)?.origin.clone();
+    pub fn origins(&self, log: &LogIdentity) -> impl Iterator<Item = Origin> {
+        let link = |log: &LogIdentity| self.folders.get(log)?.origin.clone();
         let further = move |near: &Origin| {
             link(&near.log).map(|far| Origin { end: far.end.min(near.end), ..far })
         };
         // Only forged objects could form a cycle.
-        successors(link(log), further).take(self.0.len())
+        successors(link(log), further).take(self.folders.len())
     }
 
     /// Returns whether a log was restored from another one, directly or not.
@@ -122,7 +154,7 @@ impl Lineage {
     }
 
     /// Returns those of some logs with one name that no other one is known to have replaced.
-    pub(crate) fn newest<'a>(&self, logs: &'a BTreeSet<LogIdentity>) -> Vec<&'a LogIdentity> {
+    pub fn newest<'a>(&self, logs: &'a BTreeSet<LogIdentity>) -> Vec<&'a LogIdentity> {
         let follows = |one: &LogIdentity, other: &LogIdentity| {
             (&one.name, one.cluster) == (&other.name, other.cluster) && one.id > other.id
         };
@@ -135,18 +167,34 @@ impl Lineage {
 
     /// Returns whether a log has objects of its own.
     pub fn has_objects(&self, log: &LogIdentity) -> bool {
-        self.0.get(log).is_some_and(|folder| folder.index.objects().len() > 0)
+        self.folders.get(log).is_some_and(|folder| !folder.outline.index.is_empty())
     }
 
     /// Returns the Unix time of a log's last record in milliseconds, or 0 if that is unknown.
-    pub(crate) fn time_ms(&self, log: &LogIdentity) -> u64 {
-        self.0.get(log).map_or(0, |folder| folder.time_ms)
+    pub fn time_ms(&self, log: &LogIdentity) -> u64 {
+        self.folders.get(log).map_or(0, |folder| folder.time_ms)
     }
 
     /// Returns the position after the last record that any of the logs has.
     pub fn used_end(&self) -> u64 {
-        self.0.values().map(|folder| folder.index.positions().end).max().unwrap_or(0)
+        self.folders.values().map(|folder| folder.outline.index.positions().end).max().unwrap_or(0)
     }
+}
+
+/// Fetches the first of some objects that is usable. A read of the others reports them.
+async fn first_usable(
+    archive: &Archive,
+    log: &LogIdentity,
+    objects: Vec<ObjectName>,
+) -> Result<Option<ObjectRecords>, Error> {
+    for object in objects {
+        match archive.fetch(log.clone(), object).await {
+            Ok(Ok(records)) => return Ok(Some(records)),
+            Err(error) if error.is_retryable() => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(None)
 }
 
 #[cfg(test)]
@@ -170,9 +218,9 @@ pub(crate) mod tests {
             let mut index = index(Some((first, end, id)).filter(|_| first < end).as_slice());
             index.log = log(id);
             let origin = origin.map(|(id, end)| Origin { log: log(id), end, is_newest: false });
-            (log(id), Folder { index, origin, time_ms: id })
+            (log(id), Folder { outline: Outline::of(index), origin, time_ms: id })
         };
-        Lineage(logs.iter().map(folder).collect())
+        Lineage { folders: logs.iter().map(folder).collect(), is_skimmed: false }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! ```text
 //! archive                                                            the marker
 //! logs/<name>/<cluster id>-<log id>/<first>-<end>-<epoch>-<BLAKE3>   an object
+//! logs/<name>/<cluster id>-<log id>/0-epoch-<epoch>-<first>          an empty object that marks a divergence
 //! ```
 //!
 //! Numbers have 20 digits. In `<name>`, each byte other than `a-z0-9_-` is `=` and two hexadecimal digits. A longer name
@@ -16,6 +17,7 @@ use uuid::Uuid;
 pub(crate) const MARKER: &str = "archive";
 pub(crate) const LOGS: &str = "logs";
 const NAME_BYTES_MAX: usize = 180;
+const EPOCH_START: &str = "0-epoch-";
 const CUT: &str = "=-";
 
 /// The name of an object in its log's folder. Names are ordered by their first position.
@@ -30,7 +32,33 @@ pub struct ObjectName {
     pub(crate) hash: String,
 }
 
+/// The position from which an epoch has records, although a lower one reaches beyond it. The name sorts before those of
+/// all objects, so a reader finds it without listing them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct EpochStart {
+    pub(crate) epoch: u64,
+    pub(crate) first: u64,
+}
+
+impl EpochStart {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (epoch, first) = text.strip_prefix(EPOCH_START)?.split_once('-')?;
+        Some(Self { epoch: epoch.parse().ok()?, first: first.parse().ok()? })
+    }
+}
+
+impl fmt::Display for EpochStart {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{EPOCH_START}{:020}-{:020}", self.epoch, self.first)
+    }
+}
+
 impl ObjectName {
+    /// Returns the text that sorts directly before the objects that begin at a position.
+    pub(crate) fn prefix(first: u64) -> String {
+        format!("{first:020}")
+    }
+
     /// Returns none for a name that no archiver gives an object.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split('-');

@@ -17,6 +17,8 @@ const FORMAT_VERSION: u32 = 1;
 const FULL_BYTES: usize = 4 << 20;
 /// What a record adds to that size besides its payload.
 const RECORD_BYTES: usize = 16;
+/// The most records that an archiver puts into an object.
+pub(crate) const OBJECT_RECORDS_MAX: u64 = (FULL_BYTES / RECORD_BYTES) as u64;
 /// The limit for an object, and for its payloads once they are decompressed.
 pub(crate) const OBJECT_BYTES_MAX: usize = 32 << 20;
 const _: () = assert!(FULL_BYTES + inkfast::PAYLOAD_BYTES_MAX + (1 << 20) < OBJECT_BYTES_MAX);

@@ -1,10 +1,11 @@
-//! Reads a range of records from the objects of a log.
+//! Reads a range of records from the objects of a log and of its origins, one [window](crate::listing) at a time.
 
 use std::collections::VecDeque;
+use std::mem;
 use std::ops::Range;
 use std::vec;
 
-use futures::future::{BoxFuture, TryFutureExt};
+use futures::future::{BoxFuture, FutureExt, ok};
 use futures::stream::{self, StreamExt};
 use inkfast::internal::{Batches, LogIdentity, Origin};
 use inkfast::{ArchiveSource, Error, Record};
@@ -13,6 +14,7 @@ use tokio::task::JoinSet;
 use crate::Archive;
 use crate::index::{Index, Part, Plan};
 use crate::lineage::Lineage;
+use crate::listing::Listing;
 use crate::names::ObjectName;
 
 /// How many objects are fetched ahead of the one that is being read.
@@ -23,19 +25,30 @@ type Records = Box<dyn Iterator<Item = Record> + Send>;
 /// The task that fetches one object. The inner error says why that is unusable.
 type Fetch = JoinSet<Result<Result<Records, Error>, Error>>;
 
+/// Where the records of a log are.
+#[derive(Clone, Debug)]
+pub struct Source {
+    pub(crate) log: LogIdentity,
+    /// Whether the later of two histories counts.
+    pub(crate) is_newest: bool,
+    /// The nearest is first.
+    pub(crate) origins: Vec<Origin>,
+}
+
 /// A read in progress.
 struct Reader {
     archive: Archive,
-    index: Index,
-    /// The end of the range.
-    end: u64,
+    /// The log itself, as if it were its own origin, and then the origins that are known.
+    folders: Vec<(Origin, Option<Listing>)>,
+    /// Finds the origins, unless it has done so.
+    origins: Option<BoxFuture<'static, Result<Vec<Origin>, Error>>>,
+    /// The positions that follow the parts.
+    rest: Range<u64>,
     /// What is left of the current object.
     records: Records,
     fetches: VecDeque<(Part, Fetch)>,
     /// The parts after those.
     parts: vec::IntoIter<Part>,
-    /// The error after these.
-    obstacle: Option<Error>,
     unusable: Vec<(ObjectName, Error)>,
 }
 
@@ -46,37 +59,42 @@ impl ArchiveSource for Archive {
         origin: BoxFuture<'static, Result<Option<Origin>, Error>>,
         positions: Range<u64>,
     ) -> Batches {
-        let archive = self.clone();
-        let listed = async move {
-            let mut index = archive.index(log.clone()).await?;
-            let is_needed = |it: &Range<u64>| it.start < positions.end && positions.start < it.end;
-            if index.lacking().iter().any(is_needed) {
-                index = Lineage::of(&archive, index, origin.await?).await?.index(&log, false);
-            }
-            Ok(read(&archive, index, positions))
-        };
-        listed.try_flatten_stream().boxed()
+        let (archive, own) = (self.clone(), log.clone());
+        let origins = async move { Lineage::origins_of(&archive, &own, origin.await?).await };
+        Reader::start(self, (log, false), origins.boxed(), positions)
     }
 }
 
-/// Yields every record of a range, or an error.
-pub fn read(archive: &Archive, index: Index, positions: Range<u64>) -> Batches {
-    let mut reader = Reader {
-        archive: archive.clone(),
-        index,
-        end: positions.end,
-        records: Box::new(std::iter::empty()),
-        fetches: VecDeque::new(),
-        parts: Vec::new().into_iter(),
-        obstacle: None,
-        unusable: Vec::new(),
-    };
-    reader.plan(positions.start);
-    let next = |mut reader: Reader| async { Ok(reader.next().await?.map(|batch| (batch, reader))) };
-    stream::try_unfold(reader, next).boxed()
+impl Source {
+    /// Yields every record of a range, or an error.
+    pub fn read(&self, archive: &Archive, positions: Range<u64>) -> Batches {
+        let Self { log, is_newest, origins } = self.clone();
+        Reader::start(archive, (log, is_newest), ok(origins).boxed(), positions)
+    }
 }
 
 impl Reader {
+    fn start(
+        archive: &Archive,
+        (log, is_newest): (LogIdentity, bool),
+        origins: BoxFuture<'static, Result<Vec<Origin>, Error>>,
+        positions: Range<u64>,
+    ) -> Batches {
+        let reader = Self {
+            archive: archive.clone(),
+            folders: vec![(Origin { log, end: u64::MAX, is_newest }, None)],
+            origins: Some(origins),
+            rest: positions,
+            records: Box::new(std::iter::empty()),
+            fetches: VecDeque::new(),
+            parts: Vec::new().into_iter(),
+            unusable: Vec::new(),
+        };
+        let next =
+            |mut reader: Self| async { Ok(reader.next().await?.map(|batch| (batch, reader))) };
+        stream::try_unfold(reader, next).boxed()
+    }
+
     async fn next(&mut self) -> Result<Option<Vec<Record>>, Error> {
         loop {
             let batch: Vec<_> = self.records.by_ref().take(BATCH_RECORDS_MAX).collect();
@@ -85,7 +103,11 @@ impl Reader {
             }
             self.fetch_ahead();
             let Some((Part { object, positions, .. }, mut fetch)) = self.fetches.pop_front() else {
-                return self.obstacle.take().map_or(Ok(None), Err);
+                if self.rest.is_empty() {
+                    return Ok(None);
+                }
+                self.plan().await?;
+                continue;
             };
             let fetched = fetch.join_next().await.and_then(Result::ok);
             match fetched.ok_or(Error::RuntimeEnded { begun: true })?? {
@@ -96,20 +118,60 @@ impl Reader {
                 }
                 // Another object may have the same records.
                 Err(error) => {
-                    self.index.exclude(&object);
                     self.unusable.push((object, error));
-                    self.plan(positions.start);
+                    (self.rest.start, self.parts) = (positions.start, Vec::new().into_iter());
+                    self.fetches.clear();
                 }
             }
         }
     }
 
-    fn plan(&mut self, from: u64) {
-        let Plan { parts, end, obstacle } = self.index.plan(from..self.end);
-        // The records of an unusable object are not known to be lost.
-        let cause = self.unusable.iter().find(|(it, _)| (it.first..it.end).contains(&end));
-        self.obstacle = obstacle.map(|obstacle| cause.map_or(obstacle, |(_, error)| error.clone()));
-        (self.parts, self.fetches) = (parts.into_iter(), VecDeque::new());
+    /// Chooses the next parts. Fails if the next position cannot be read.
+    async fn plan(&mut self) -> Result<(), Error> {
+        let (from, (index, known_end)) = (self.rest.start, self.window().await?);
+        let Plan { parts, end, obstacle } = index.plan(from..self.rest.end.min(known_end));
+        if let Some(obstacle) = obstacle.filter(|_| parts.is_empty()) {
+            // The records of an unusable object are not known to be lost.
+            let mut unusable = mem::take(&mut self.unusable).into_iter();
+            let cause = unusable.find(|(it, _)| (it.first..it.end).contains(&from));
+            return Err(cause.map_or(obstacle, |(_, error)| error));
+        }
+        (self.parts, self.rest.start) = (parts.into_iter(), end);
+        Ok(())
+    }
+
+    /// Lists the objects around the next position, in as many origins as it takes to find that.
+    async fn window(&mut self) -> Result<(Index, u64), Error> {
+        let (from, log) = (self.rest.start, self.folders[0].0.log.clone());
+        let (mut all, mut known_end) = (Index::new(log, Vec::new(), Vec::new()), u64::MAX);
+        let mut is_newest = false;
+        for depth in 0.. {
+            if let Some(origins) = self.origins.take_if(|_| depth > 0) {
+                self.folders.extend(origins.await?.into_iter().map(|origin| (origin, None)));
+            }
+            // An origin that ends earlier still tells a hole from the beginning of the archive.
+            let is_hole = !all.is_empty() && all.positions().start < from;
+            let is_needed = |end: u64| from < end || !is_hole && end > 0;
+            let Some((origin, listing)) =
+                self.folders.get_mut(depth).filter(|it| is_needed(it.0.end))
+            else {
+                break;
+            };
+            let listing = match listing {
+                Some(listing) => listing,
+                None => listing.insert(Listing::open(&self.archive, &origin.log).await?),
+            };
+            let (index, end) = listing.window(from.min(origin.end - 1)).await?;
+            is_newest |= origin.is_newest;
+            let mut index = if is_newest { index.newest() } else { index };
+            self.unusable.iter().for_each(|(object, _)| index.exclude(object));
+            all.inherit(&index, origin.end);
+            known_end = known_end.min(if end < origin.end { end } else { u64::MAX });
+            if all.next_record(from) == Some(from) {
+                break;
+            }
+        }
+        Ok((all, known_end))
     }
 
     fn fetch_ahead(&mut self) {

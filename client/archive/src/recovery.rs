@@ -22,6 +22,7 @@ use inkfast_catalog::backup::Backup;
 
 use crate::Archive;
 use crate::archiver::Pattern;
+use crate::contents::Contents;
 use crate::restore::Restore;
 
 pub use choice::has_id;
@@ -44,6 +45,8 @@ pub struct Selection {
     pub id: Option<String>,
     /// The first position not to restore.
     pub before: Option<u64>,
+    /// The time of the first record not to restore.
+    pub until: Option<SystemTime>,
     /// Whether the later of two histories counts.
     pub is_newest: bool,
     /// The replication and the placement, if they are not to be those of the backup.
@@ -70,6 +73,8 @@ pub enum Outcome {
 pub struct Summary {
     /// The archived log.
     pub source: LogIdentity,
+    /// The log that it was restored from, if that has later records.
+    pub longer_origin: Option<LogIdentity>,
     /// The first position, and the one after the last record.
     pub positions: Range<u64>,
     /// The number of records.
@@ -107,12 +112,15 @@ impl<'a> Recovery<'a> {
         let mut names = BTreeMap::<_, Vec<_>>::new();
         names
             .extend(backup.iter().flat_map(|it| it.logs.keys()).map(|it| (it.clone(), Vec::new())));
-        for log in archive.logs(None).await? {
+        let Contents { logs, unreadable, .. } = archive.contents(None).await?;
+        for log in logs {
             names.entry(log.name.clone()).or_default().push(log);
         }
         let patterns = &selection.patterns;
         names.retain(|name, _| patterns.is_empty() || patterns.iter().any(|it| it.matches(name)));
         let (mut outcomes, mut jobs, total) = (BTreeMap::new(), Vec::new(), names.len());
+        // Such a folder may be that of any log.
+        outcomes.extend(unreadable.into_iter().map(|(path, error)| (path, Outcome::Failed(error))));
         let planner =
             Planner { client, archive, archive_id: archive.id().await?, backup, selection };
         let plan = |(name, logs): (String, Vec<_>)| {
@@ -137,6 +145,12 @@ impl<'a> Recovery<'a> {
     /// locked.
     pub async fn run(&mut self, report: impl Fn(u64, u64) + Sync) -> Result<(), Error> {
         let (client, archive, jobs) = (self.client, self.archive, mem::take(&mut self.jobs));
+        if self.backup.is_some() && self.may_have_wrong_backup() {
+            let why = "nothing was changed, because the backup fits none of the archived logs";
+            let planned = self.outcomes.values_mut().filter(|it| matches!(it, Outcome::Planned(_)));
+            planned.for_each(|outcome| *outcome = Outcome::Failed(Error::Invalid(why.to_owned())));
+            return Ok(());
+        }
         // The backup's own cluster has newer ACLs.
         if let Some(backup) = self.backup.filter(|it| Some(it.cluster) != client.cluster_id()) {
             client.catalog().restore_access(backup).await?;
@@ -184,8 +198,19 @@ impl<'a> Recovery<'a> {
             self.outcomes.insert(name, outcome);
         }
         if self.is_whole && !self.outcomes.values().any(|it| matches!(it, Outcome::Failed(_))) {
-            client.catalog().note_all_restored().await?;
+            client.catalog().note_all_restored(archive.id().await?).await?;
         }
         Ok(())
+    }
+
+    /// Returns whether a log cannot be restored, and none shows that the backup and the archive belong together. Then
+    /// the backup's ACLs must not be installed.
+    fn may_have_wrong_backup(&self) -> bool {
+        let fits = |outcome: &Outcome| match outcome {
+            Outcome::Planned(summary) => summary.has_settings && summary.time.is_some(),
+            outcome => matches!(outcome, Outcome::Present(_)),
+        };
+        let outcomes = || self.outcomes.values();
+        outcomes().any(|it| matches!(it, Outcome::Failed(_))) && !outcomes().any(fits)
     }
 }

@@ -26,7 +26,6 @@ use tokio::time::timeout;
 
 use crate::Archive;
 use crate::names::folder_id;
-use crate::reader::read;
 
 pub(crate) use plan::Ending;
 pub use plan::RestorePlan;
@@ -323,7 +322,7 @@ async fn copy(
 ) -> Result<(), Error> {
     // An admin may have forced the end of the previous segment meanwhile. The next step removes that gap.
     if writer.flush().await? == range.start {
-        let mut batches = read(archive, plan.index.clone(), range);
+        let mut batches = plan.source.read(archive, range);
         while let Some(batch) = batches.try_next().await? {
             let end = batch.last().map(|last| last.position + 1);
             for Record { position, bytes, .. } in batch {

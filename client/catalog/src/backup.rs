@@ -32,8 +32,8 @@ pub struct Backup {
     pub next_ledger: u64,
     /// The latest Unix time in milliseconds at which it shows the cluster in use.
     pub time_ms: u64,
-    /// Whether the cluster has got all logs of an archive.
-    pub has_all_restored: bool,
+    /// The ids of the archives of which the cluster has got all logs.
+    pub restored_archives: Vec<Uuid>,
     /// The logs, except those that were being deleted.
     pub logs: BTreeMap<String, SavedLog>,
     access: BTreeMap<String, ClientAccess>,
@@ -80,8 +80,20 @@ impl Backup {
             Key::Access(client) => Some((client, decode(value)?)),
             _ => None,
         });
-        let has_all_restored = snapshot.keys.contains_key(&Key::AllRestored.to_string());
-        Ok(Self { cluster, next_ledger, time_ms, has_all_restored, logs, access: access.collect() })
+        let restored_archives =
+            snapshot.of_kind(Kind::AllRestored).filter_map(|(key, _)| match key {
+                Key::AllRestored(archive) => Some(archive),
+                _ => None,
+            });
+        let restored_archives = restored_archives.collect();
+        Ok(Self {
+            cluster,
+            next_ledger,
+            time_ms,
+            restored_archives,
+            logs,
+            access: access.collect(),
+        })
     }
 }
 
@@ -180,8 +192,8 @@ impl Catalog {
     }
 
     /// Records that the cluster has got all logs of an archive. Those that a later backup lacks were deleted.
-    pub async fn note_all_restored(&self) -> Result<(), CatalogError> {
-        self.commit(Transaction::new().put(Key::AllRestored, Bytes::new())).await.map(drop)
+    pub async fn note_all_restored(&self, archive: Uuid) -> Result<(), CatalogError> {
+        self.commit(Transaction::new().put(Key::AllRestored(archive), Bytes::new())).await.map(drop)
     }
 
     /// Returns whether the log with this id has a value for each setting of a saved one.

@@ -170,8 +170,8 @@ keys! {
     RolledBack = "restored/rolled-back" => (), All, No, Once;
     /// exists once the ACLs of another cluster were taken from its [backup](crate::backup).
     AccessRestored(cluster: Uuid) = "restored/access/" => (), All, No, No;
-    /// exists once all logs of an archive were restored, or were found to be deleted.
-    AllRestored = "restored/all-logs" => (), All, No, No;
+    /// exists once all logs of the archive with this id were restored, or were found to be deleted.
+    AllRestored(archive: Uuid) = "restored/archives/" => (), All, No, No;
 }
 
 /// Who may read and write the keys of a kind. Admins may do everything.
@@ -420,7 +420,7 @@ mod tests {
             (Key::Eras, "restored/eras"),
             (Key::RolledBack, "restored/rolled-back"),
             (Key::AccessRestored(uuid), "restored/access/UUID"),
-            (Key::AllRestored, "restored/all-logs"),
+            (Key::AllRestored(uuid), "restored/archives/UUID"),
         ];
         assert_eq!(keys.iter().map(|(key, _)| key.kind()).collect::<Vec<_>>(), Kind::ALL);
         for (key, text) in keys {

@@ -125,8 +125,12 @@ pub(crate) fn records_at(positions: Range<u64>) -> String {
 
 /// Returns a time as Unix time in milliseconds.
 pub(crate) fn to_unix_ms(time: SystemTime) -> u64 {
-    u64::try_from(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis())
-        .unwrap_or(u64::MAX)
+    to_ms(time.duration_since(UNIX_EPOCH).unwrap_or_default())
+}
+
+/// Returns a duration in milliseconds.
+pub(crate) fn to_ms(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Awaits `work`, and prints `what` on standard error if it takes longer than 2 s.

@@ -76,6 +76,16 @@ pub(crate) struct Backup {
     view: SnapshotView,
 }
 
+/// How a member's scheduled backups are going.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+pub struct BackupState {
+    /// Why the last one has failed, if it has.
+    pub failure: Option<String>,
+    /// When the newest one was written, as Unix time in milliseconds.
+    pub newest_at_ms: Option<u64>,
+}
+
 /// A summary of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BackupSummary {

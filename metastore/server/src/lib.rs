@@ -113,7 +113,9 @@ mod storage;
 mod test_support;
 
 #[doc(hidden)]
-pub use backup::{BackupContents, NewMember, first_number, prepare_member, read_backup};
+pub use backup::{
+    BackupContents, BackupState, NewMember, first_number, prepare_member, read_backup,
+};
 pub use backup::{BackupSummary, RestoreSummary, backup_directory, check_backup, restore};
 pub use error::Error;
 pub use options::{LogLimits, Options};
@@ -167,7 +169,7 @@ pub struct MetastoreServer {
     consensus: Consensus,
     /// The tasks that answer requests, end leases and announce the address.
     tasks: JoinSet<()>,
-    backup_failure: Arc<parking_lot::Mutex<Option<String>>>,
+    backups: Arc<parking_lot::Mutex<BackupState>>,
 }
 
 impl MetastoreServer {
@@ -244,7 +246,7 @@ impl MetastoreServer {
             let addresses = config.join.clone();
             tasks.spawn(moved_members::find(addresses, transport, consensus.clone()));
         }
-        let backup_failure = Arc::clone(&service.backup_failure);
+        let backups = Arc::clone(&service.backups);
         let total = options.max_clients.unwrap_or(DEFAULT_MAX_CLIENTS);
         let clients = ClientLimits { total, per_name: options.max_clients_per_name };
         tasks.spawn(serve_with(endpoint.clone(), service, clients));
@@ -253,7 +255,7 @@ impl MetastoreServer {
             joined = membership::join(&local, &endpoint, &storage, config.join) => joined?,
             why = consensus.failed() => return Err(Error::Ended(why)),
         }
-        Ok(Self { local, endpoint, address, storage, consensus, tasks, backup_failure })
+        Ok(Self { local, endpoint, address, storage, consensus, tasks, backups })
     }
 
     /// Returns the address on which this member listens.
@@ -271,10 +273,10 @@ impl MetastoreServer {
         self.local.identity.id
     }
 
-    /// Sets why the last scheduled backup has failed, if it has. The member reports that with its status.
+    /// Sets how the scheduled backups are going. The member reports that with its status.
     #[doc(hidden)]
-    pub fn set_backup_failure(&self, why: Option<String>) {
-        *self.backup_failure.lock() = why;
+    pub fn set_backups(&self, state: BackupState) {
+        *self.backups.lock() = state;
     }
 
     /// Waits until this member fails, and returns the reason: see [`Error::Ended`]. The process

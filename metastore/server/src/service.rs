@@ -27,6 +27,7 @@ use authorization::Caller;
 use queue::FairQueue;
 use senders::UnknownSenders;
 
+use crate::backup::BackupState;
 use crate::consensus::Consensus;
 use crate::consensus::state_machine::StateMachine;
 use crate::consensus::transport::PeerTransport;
@@ -56,8 +57,7 @@ pub(crate) struct MetastoreService {
     clock: Arc<Mutex<CommandClock>>,
     eras: eras::Eras,
     unknown_senders: UnknownSenders,
-    /// Why the last scheduled backup has failed, if it has.
-    pub(crate) backup_failure: Arc<Mutex<Option<String>>>,
+    pub(crate) backups: Arc<Mutex<BackupState>>,
     /// The outcome of the last test write, if it has failed or is overdue.
     disk_fault: Arc<Mutex<Option<String>>>,
     /// Decides who may change which keys. Without it, every process may change all of them.
@@ -114,7 +114,7 @@ impl MetastoreService {
             unknown_senders: UnknownSenders::default(),
             disk_fault: Arc::default(),
             eras: eras::Eras::default(),
-            backup_failure: Arc::default(),
+            backups: Arc::default(),
             guard: None,
             rack: None,
         };
@@ -243,6 +243,7 @@ impl MetastoreService {
         let certificate = self.local.certificate.as_ref().map(|it| it.certificate_state());
         let not_ready = self.disk_fault.lock().clone().or_else(|| self.consensus.not_ready());
         let space = self.store.space().last();
+        let backups = self.backups.lock().clone();
         MemberReport {
             status,
             release: None,
@@ -251,7 +252,8 @@ impl MetastoreService {
             rack: self.rack.map(str::to_owned),
             capacity_bytes: space.map(|space| space.capacity_bytes),
             free_bytes: space.map(|space| space.free_bytes),
-            backup_failure: self.backup_failure.lock().clone(),
+            backup_failure: backups.failure,
+            backup_at_ms: backups.newest_at_ms,
         }
     }
 

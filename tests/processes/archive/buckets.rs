@@ -1,39 +1,44 @@
-//! The same requests to a directory and to Garage, a server with the API of S3.
+//! The same requests to a directory and to two servers with the API of S3, also with faults.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use inkfast_archive::internal::{Entry, open_bucket};
+use inkfast_archive::internal::{Bucket, Entry, open_bucket};
+use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
+use super::servers::{SECRET, Server, proxy, run_with, variables};
 use super::write;
-use crate::harness::{Cluster, lines, wait_until};
+use crate::harness::{Cluster, lines};
 
-const KEY: &str = "GK000000000000000000000001";
-const SECRET: &str = "1111111111111111111111111111111111111111111111111111111111111111";
-/// A listing of S3 has 1,000 names on a page.
-const OBJECTS: usize = 1001;
+/// A page of the listings has 10 entries.
+const OBJECTS: usize = 25;
 
-/// A server on loopback, with the bucket `logs`.
-struct Garage {
-    server: Child,
-    config: PathBuf,
-    address: String,
+async fn list(bucket: &dyn Bucket, folder: &str) -> Vec<Entry> {
+    let mut all = Vec::<Entry>::new();
+    loop {
+        match bucket
+            .list(folder, &all.last().map(Entry::key).unwrap_or_default(), 10)
+            .await
+            .unwrap()
+        {
+            page if page.is_empty() => return all,
+            page => all.extend(page),
+        }
+    }
 }
 
-fn check_bucket(url: &str, variables: &BTreeMap<String, String>, objects: usize) {
+fn check_bucket(url: &str, variables: &BTreeMap<String, String>) {
     Runtime::new().unwrap().block_on(async {
-        let bucket = &open_bucket(url, variables).unwrap();
+        let bucket = &*open_bucket(url, variables).unwrap();
         bucket.create().await.unwrap();
         assert_eq!(
-            (bucket.get("a/b", 9).await.unwrap(), bucket.list("a").await.unwrap()),
+            (bucket.get("a/b", 9).await.unwrap(), list(bucket, "a").await),
             (None, Vec::new())
         );
         let large = Bytes::from_iter((0..9 << 20).map(|_| fastrand::u8(..)));
@@ -43,133 +48,125 @@ fn check_bucket(url: &str, variables: &BTreeMap<String, String>, objects: usize)
         assert!(bucket.get("a/=41/large", large.len()).await.unwrap() == Some(large.clone()));
         assert!(bucket.get("a/=41/large", 1).await.unwrap().unwrap().len() < large.len());
 
-        let put = |n| async move { bucket.put(&format!("a/{n:04}"), "xy".into()).await };
-        stream::iter(0..objects).map(put).buffer_unordered(16).try_collect::<()>().await.unwrap();
+        let paths =
+            (0..OBJECTS).flat_map(|n| [format!("a/{n:04}"), format!("a/b{}/c", "-".repeat(n))]);
+        let put = |path: String| async move { bucket.put(&path, "xy".into()).await };
+        stream::iter(paths).map(put).buffer_unordered(16).try_collect::<()>().await.unwrap();
         bucket.put("ab", Bytes::new()).await.unwrap();
-        let mut listed = bucket.list("a").await.unwrap();
-        listed.sort();
-        let expected = (0..objects).map(|n| Entry { name: format!("{n:04}"), bytes: Some(2) });
-        assert_eq!(
-            listed,
-            Vec::from_iter(expected.chain([Entry { name: "=41".to_owned(), bytes: None }]))
-        );
+        let objects = (0..OBJECTS).map(|n| Entry { name: format!("{n:04}"), bytes: Some(2) });
+        let folders = (0..OBJECTS).rev().map(|n| format!("b{}", "-".repeat(n)));
+        let folders =
+            ["=41".to_owned()].into_iter().chain(folders).map(|name| Entry { name, bytes: None });
+        assert_eq!(list(bucket, "a").await, Vec::from_iter(objects.chain(folders)));
     });
 }
 
 #[test]
 fn a_directory_is_a_bucket() {
     let home = TempDir::new().unwrap();
-    check_bucket(&format!("file://{}/a%20b", home.path().display()), &BTreeMap::new(), 3);
+    check_bucket(&format!("file://{}/a%20b", home.path().display()), &BTreeMap::new());
     for path in ["a b/a", "a b/ab"] {
         assert_eq!(home.path().join(path).metadata().unwrap().mode() & 0o007, 0, "{path}");
     }
 }
 
-#[test]
-fn s3_is_a_bucket_and_its_errors_name_the_cause() {
+/// Returns a cluster whose log `orders` has 300 records, in three objects of a server.
+fn archived_in(start: fn(&Path) -> Option<Server>) -> Option<(Cluster, Server)> {
     let cluster = Cluster::start(3);
-    let Some(mut garage) = Garage::start(cluster.home().join("garage.toml")) else {
-        eprintln!(
-            "skipped: garage is not installed; `micromamba create --name garage garage` installs it"
-        );
-        return;
-    };
-    let endpoint = format!("http://{}", garage.address);
-    let variables = [
-        ("AWS_ENDPOINT_URL", endpoint.as_str()),
-        ("AWS_ALLOW_HTTP", "true"),
-        ("AWS_REGION", "garage"),
-        ("AWS_ACCESS_KEY_ID", KEY),
-        ("AWS_SECRET_ACCESS_KEY", SECRET),
-    ];
-    check_bucket(
-        "s3://logs",
-        &variables.map(|(name, it)| (name.to_owned(), it.to_owned())).into(),
-        OBJECTS,
-    );
-
-    // The command gets none of the caller's variables.
-    let variables = variables.map(|(name, value)| format!("{name}={value}")).join(" ");
-    let run = |changed: &str, line: &str| {
-        let script = format!(
-            r#"exec env -i INKFAST_CONFIG="$INKFAST_CONFIG" {variables} {changed} "$0" {line}"#
-        );
-        cluster.cli.start_by(&script, &[]).wait()
-    };
-    (0..2).for_each(|n| write(&cluster, n * 100..n * 100 + 100));
+    let server = start(cluster.home())?;
+    (0..3).for_each(|n| write(&cluster, n * 100..n * 100 + 100));
     for line in [
         "archive init s3://logs/prod",
         "archive copy s3://logs/prod/ orders",
-        "log trim orders --before 100",
+        "log trim orders --before 200",
     ] {
-        run("", line).expect_success();
+        run_with(&cluster, &server.address, "", line).expect_success();
     }
-    assert!(
-        run("INKFAST_ARCHIVE=s3://logs/prod", "log read orders --from 0").expect_success()
-            == lines(0..200)
-    );
+    Some((cluster, server))
+}
+
+fn check_server(start: fn(&Path) -> Option<Server>) {
+    let Some((cluster, mut server)) = archived_in(start) else { return };
+    let address = server.address.clone();
+    check_bucket("s3://logs", &variables(&address));
+    let read =
+        run_with(&cluster, &address, "INKFAST_ARCHIVE=s3://logs/prod", "log read orders --from 0");
+    assert!(read.expect_success() == lines(0..300));
     let assert_fails = |changed, url, expected| {
-        let error = run(changed, &format!("archive check {url}")).expect_failure(1);
-        assert!(error.contains(expected) && !error.contains(SECRET), "{error}");
+        let error = run_with(&cluster, &address, changed, &format!("archive check {url}"))
+            .expect_failure(1);
+        assert!(
+            error.contains(expected) && !error.contains(SECRET) && !error.contains("waiting"),
+            "{error}"
+        );
     };
     assert_fails("AWS_SECRET_ACCESS_KEY=wrong", "s3://logs/prod", "the credentials were rejected");
     assert_fails("AWS_REGION=wrong", "s3://logs/prod", "the region is wrong");
     assert_fails("", "s3://missing/prod", "the bucket does not exist");
     assert_fails("", "s3://logs/test", "there is no archive at s3://logs/test");
-    garage.stop();
+    server.stop();
     assert_fails("", "s3://logs/prod", "check AWS_ENDPOINT_URL");
 }
 
-impl Garage {
-    /// Returns none if Garage is not installed.
-    fn start(config: PathBuf) -> Option<Self> {
-        // Garage must know its ports in advance.
-        let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let [rpc, address] = listeners.map(|it| it.local_addr().unwrap().to_string());
-        let [meta, data, log] = ["meta", "data", "log"].map(|it| config.with_extension(it));
-        let text = format!(
-            "metadata_dir = {meta:?}\ndata_dir = {data:?}\ndb_engine = 'sqlite'\nreplication_factor = 1\n\
-             rpc_bind_addr = '{rpc}'\nrpc_public_addr = '{rpc}'\nrpc_secret = '{SECRET}'\n\
-             [s3_api]\ns3_region = 'garage'\napi_bind_addr = '{address}'\n"
-        );
-        fs::write(&config, text).unwrap();
-        let mut server = Command::new("garage");
-        let server = server
-            .arg("-c")
-            .arg(&config)
-            .arg("server")
-            .stderr(File::create(log).unwrap())
-            .spawn()
-            .ok()?;
-        let garage = Self { server, config, address };
-        wait_until("Garage has started", || TcpStream::connect(&garage.address).is_ok());
-        let node = garage.administer("node id --quiet");
-        garage.administer(&format!("layout assign --zone z --capacity 1G {}", &node[..16]));
-        garage.administer("layout apply --version 1");
-        garage.administer("bucket create logs");
-        garage.administer(&format!("key import --yes {KEY} {SECRET}"));
-        garage.administer(&format!("bucket allow --read --write logs --key {KEY}"));
-        Some(garage)
-    }
-
-    fn administer(&self, line: &str) -> String {
-        let output = Command::new("garage")
-            .arg("-c")
-            .arg(&self.config)
-            .args(line.split(' '))
-            .output()
-            .unwrap();
-        assert!(output.status.success(), "garage {line}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
-    }
-
-    fn stop(&mut self) {
-        let _ = self.server.kill().and_then(|()| self.server.wait());
-    }
+#[test]
+fn garage_is_a_bucket_and_its_errors_name_the_cause() {
+    check_server(Server::garage);
 }
 
-impl Drop for Garage {
-    fn drop(&mut self) {
-        self.stop();
+#[test]
+fn minio_with_object_lock_is_a_bucket_and_its_errors_name_the_cause() {
+    check_server(Server::minio);
+}
+
+fn response(status: u16, body: &str) -> Vec<u8> {
+    format!("HTTP/1.1 {status} X\r\nconnection: close\r\n\r\n{body}").into_bytes()
+}
+
+fn rejection(status: u16, code: &str, message: &str) -> Vec<u8> {
+    response(status, &format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>"))
+}
+
+#[test]
+fn commands_outlast_the_faults_of_a_bucket_and_find_all_of_a_listing_that_is_cut_short() {
+    let Some((cluster, server)) = archived_in(Server::garage) else { return };
+    let failures = Arc::new(Mutex::new(0));
+    let counted = Arc::clone(&failures);
+    let address = proxy(&server.address, move |head, mut original| {
+        if head.starts_with("PUT") && !head.contains("content-md5: ") {
+            return rejection(400, "InvalidRequest", "Object Lock needs a checksum");
+        }
+        let mut failures = counted.lock();
+        *failures += usize::from(!head.contains("/prod/archive "));
+        let text = String::from_utf8_lossy(&original).into_owned();
+        match (*failures, text.split_once("<ListBucketResult")) {
+            (1, _) => response(200, "<html>a login page</html>"),
+            (2, _) => rejection(400, "RequestTimeout", "idle"),
+            (3, _) => response(307, ""),
+            (4, _) => original.drain(..original.len() - 9).collect(),
+            (5 | 6, _) => rejection(503, "SlowDown", "reduce your rate"),
+            (_, Some((_, listing))) => match listing.split_once("</Contents>") {
+                Some((first, _)) => response(
+                    200,
+                    &format!("<ListBucketResult{first}</Contents></ListBucketResult>"),
+                ),
+                None => original,
+            },
+            _ => original,
+        }
+    });
+    write(&cluster, 300..400);
+    for (line, expected) in [
+        ("archive copy s3://logs/prod orders", "copied 100 records"),
+        ("archive check s3://logs/prod", "checked 4 objects"),
+        ("archive restore s3://logs/prod orders --as copy", "400 records"),
+        (
+            "log read orders --from 0 --archive s3://logs/prod",
+            &String::from_utf8(lines(0..400)).unwrap(),
+        ),
+    ] {
+        *failures.lock() = 0;
+        let outcome = run_with(&cluster, &address, "", line);
+        assert!(outcome.stderr.contains("waiting"), "{line}: {outcome}");
+        assert!(String::from_utf8(outcome.expect_success()).unwrap().contains(expected), "{line}");
     }
 }

@@ -234,6 +234,11 @@ fn a_member_writes_backups_on_a_schedule_and_keeps_the_last_ones() {
     let metrics = get(&http, "/metrics").1;
     assert!(metrics.contains("\ninkfast_backup_interval_seconds 1\n"), "{metrics}");
     assert!(metrics.contains("\ninkfast_backup_age_seconds "), "{metrics}");
+    let status = run(&cluster, &["status", "--wait", "1m", "--json"]);
+    assert!(
+        status.contains("\"backup_age_ms\":") && !status.contains("\"backup_age_ms\":null"),
+        "{status}"
+    );
     lose_metastore(&mut cluster);
     assert!((2..=3).contains(&backups().len()) && dir.join("manual.backup").exists());
     let newest = format!("backups/{}", backups().into_iter().max().unwrap());

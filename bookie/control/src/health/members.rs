@@ -50,6 +50,13 @@ impl Members {
     pub const NO_LEADER: &str = "no metastore leader is reachable: a majority of the voters must be running and \
                                  able to reach each other";
 
+    /// Returns the age of the newest scheduled backup that a member knows.
+    pub fn backup_age(&self) -> Option<Duration> {
+        let newest_ms =
+            self.all.iter().filter_map(|it| it.report.as_ref().ok()?.backup_at_ms).max()?;
+        Some(Duration::from_millis(unix_time_ms().saturating_sub(newest_ms)))
+    }
+
     /// Asks all members. Fails if none responds.
     pub async fn read(store: &RemoteMetastore) -> Result<Self, Error> {
         let (began, mut backoff) = (Instant::now(), Backoff::from_millis(50, 400));

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use inkfast::internal::Segments;
 use inkfast::{Client, Error, Log};
+use inkfast_catalog::cursors::is_archive_cursor;
 use inkfast_catalog::retention::expiry::Clocks;
 use inkfast_catalog::retention::{CloseTimes, StoredPolicy};
 use inkfast_catalog::rolls::RollRequest;
@@ -119,14 +120,9 @@ impl Visit {
             // which a rewind of a cursor and a restore both change.
             let expiry = self.segments.expiry(&self.log, policy, clocks).await?;
             delete_before = expiry.delete_before;
-            findings.held_by = expiry.held_by;
             let archiver = policy.limits().archiver.filter(|_| expiry.waits_for_archiver);
-            findings.obstacle = archiver.map(|archiver| {
-                format!(
-                    "the client {archiver:?} has not archived the expired records, so the disks can fill up; check \
-                     that `inkfast archive copy` runs with that certificate, and with a pattern for the log"
-                )
-            });
+            findings.obstacle = archive_obstacle(expiry.held_by.as_deref(), archiver);
+            findings.held_by = expiry.held_by;
         }
         let is_paused =
             delete_before > log.first() && self.client.catalog().is_retention_paused().await?;
@@ -189,6 +185,22 @@ impl Visit {
         }
         Ok(None)
     }
+}
+
+/// Says why expired records wait for an archive, if they do. `archiver` is the policy's, if that has not copied them.
+fn archive_obstacle(held_by: Option<&str>, archiver: Option<&str>) -> Option<String> {
+    Some(match (held_by.filter(|cursor| is_archive_cursor(cursor)), archiver) {
+        (Some(cursor), _) => format!(
+            "the cursor {cursor} keeps expired records that are not in its archive, so the disks can fill up; check \
+             that `inkfast archive copy` runs for that archive, or if a single copy or an earlier `archive init` has \
+             left the cursor, run `inkfast log cursors LOG --delete {cursor}`"
+        ),
+        (None, archiver) => format!(
+            "the client {:?} has not archived the expired records, so the disks can fill up; check that `inkfast \
+             archive copy` runs with that certificate, and with a pattern for the log",
+            archiver?
+        ),
+    })
 }
 
 impl Cleanup {

@@ -8,9 +8,10 @@
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::try_join;
+use futures::future::{FutureExt, try_join};
 use futures::stream::{Peekable, StreamExt};
 use inkfast::internal::{LogIdentity, Origin};
 use inkfast::{Error, LogReader, Records};
@@ -18,13 +19,15 @@ use inkfast_catalog::cursors::archive_cursor;
 use inkfast_metastore::Version;
 use inkfast_protocol::log::{LogMetadata, VersionedLog};
 use inkfast_wire::sync::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
-use super::{Archiver, Copied};
+use super::probes::probe;
+use super::{Archiver, Copied, Written};
 use crate::archive::compute;
 use crate::index::is_gap;
-use crate::names::ObjectName;
+use crate::listing::Listing;
+use crate::names::{EpochStart, ObjectName, folder};
 use crate::object::ObjectBuilder;
 
 /// How often a pass starts a log again, because the cursor was created or has changed.
@@ -37,9 +40,20 @@ pub(super) struct LogCopy<'a> {
     pub(super) archive: Uuid,
     pub(super) name: &'a str,
     pub(super) deadline: Option<Instant>,
+    /// How long the bookies may take to respond.
+    pub(super) patience: Option<Duration>,
     pub(super) report: &'a (dyn Fn(Copied<'_>) + Sync),
     /// Gets the name if the log has records beyond its known end.
     pub(super) unconfirmed: &'a Mutex<BTreeSet<String>>,
+}
+
+/// How far a copy has got.
+pub(super) enum Ending {
+    Finished,
+    /// The pass has reached its deadline.
+    Deadline,
+    /// The bookies have not returned the record at this position in time.
+    Stalled(u64),
 }
 
 /// A cursor as it was last read or written.
@@ -48,6 +62,10 @@ struct Progress {
     /// None before the cursor is created.
     version: Option<Version>,
     position: u64,
+    /// Whether the folder may have objects beyond the cursor.
+    has_later: bool,
+    /// The epoch that was last compared with these.
+    compared: Option<u64>,
 }
 
 /// What each object says about its log.
@@ -75,8 +93,8 @@ enum AfterError {
 }
 
 impl LogCopy<'_> {
-    /// Copies the records that can be read now. Returns false if the deadline has interrupted that.
-    pub(super) async fn run(&self) -> Result<bool, Error> {
+    /// Copies the records that can be read now.
+    pub(super) async fn run(&self) -> Result<Ending, Error> {
         for _ in 0..TRIES_MAX {
             match self.try_copy().await {
                 Err(error) if error.is_conflict() => {}
@@ -86,14 +104,23 @@ impl LogCopy<'_> {
         Err(Error::CursorMoved(archive_cursor(self.archive)))
     }
 
-    async fn try_copy(&self) -> Result<bool, Error> {
+    async fn try_copy(&self) -> Result<Ending, Error> {
         let log = self.archiver.client.log(self.name);
         let reader = log.reader();
         let mut progress = self.read_cursor(&reader).await?;
-        let (end, has_unconfirmed) = log.end_and_unconfirmed().await?;
+        let Some(found) = self.unless_stalled(log.end_and_unconfirmed()).await else {
+            return Ok(Ending::Stalled(progress.position));
+        };
+        let (end, has_unconfirmed) = found?;
         self.unconfirmed.lock().extend(has_unconfirmed.then(|| self.name.to_owned()));
         if end <= progress.position {
-            return Ok(true);
+            return Ok(Ending::Finished);
+        }
+        // Unreadable logs would otherwise wait for their timeouts one after the other.
+        if self.archiver.copies.available_permits() == 0
+            && self.unless_stalled(probe(&log, progress.position)).await.is_none()
+        {
+            return Ok(Ending::Stalled(progress.position));
         }
         let _turn = self.archiver.copies.acquire().await;
         let known = reader.pin().await?;
@@ -105,8 +132,8 @@ impl LogCopy<'_> {
         let certain_end = if is_provisional { end.min(known.value.last().first) } else { end };
         while progress.position < certain_end {
             let error = match self.copy(&reader, &header, &mut progress, certain_end).await {
-                Ok(true) => break,
-                Ok(false) => return Ok(false),
+                Ok(Ending::Finished) => break,
+                Ok(ending) => return Ok(ending),
                 Err(error) => error,
             };
             match after_error(&known.value, is_provisional, progress.position, &error) {
@@ -131,7 +158,14 @@ impl LogCopy<'_> {
                 progress.position
             )));
         }
-        Ok(true)
+        Ok(Ending::Finished)
+    }
+
+    async fn unless_stalled<T>(&self, read: impl Future<Output = T>) -> Option<T> {
+        match self.patience {
+            Some(patience) => timeout(patience, read).await.ok(),
+            None => Some(read.await),
+        }
     }
 
     /// Reads the cursor. A new one starts at 0, because the log may be trimmed at any moment.
@@ -144,7 +178,11 @@ impl LogCopy<'_> {
         }
         let (id, found) = (log.value.id, client.catalog().cursor(log.value.id, &cursor).await?);
         let (version, position) = found.unzip();
-        let mut progress = Progress { log, version, position: position.unwrap_or_default() };
+        let written = self.archiver.written.lock().get(self.name).copied();
+        let has_later =
+            written.filter(|it| Some(it.version) == version).is_none_or(|it| it.has_later);
+        let position = position.unwrap_or_default();
+        let mut progress = Progress { log, version, position, has_later, compared: None };
         if version.is_none() {
             self.move_cursor(&mut progress, 0).await?;
             return Ok(progress);
@@ -165,29 +203,27 @@ impl LogCopy<'_> {
     /// Moves the cursor back to the end of the log's objects. It is beyond that if the archive was rolled back, or is a
     /// copy of another one. The folder is listed only if this process has not written the cursor.
     async fn check_archive(&self, log: &LogIdentity, progress: &mut Progress) -> Result<(), Error> {
-        if self.archiver.written.lock().get(self.name).copied() == progress.version {
+        if self.archiver.written.lock().get(self.name).map(|it| it.version) == progress.version {
             return Ok(());
         }
-        let index = self.archiver.archive.index(log.clone()).await?;
+        let listing = Listing::open(&self.archiver.archive, log).await?;
+        let (index, _) = listing.window(progress.position.saturating_sub(1)).await?;
+        progress.has_later = progress.position < index.positions().end;
         // A lifecycle rule may have deleted all objects of a quiet log, which is no hole.
-        match if index.objects().len() == 0 {
-            progress.log.value.first()
-        } else {
-            index.positions().end
-        } {
+        match if index.is_empty() { progress.log.value.first() } else { index.positions().end } {
             end if end < progress.position => self.move_cursor(progress, end).await,
             _ => Ok(()),
         }
     }
 
-    /// Copies records until `end`, or returns false at the deadline. It stores the records before an error too.
+    /// Copies records until `end`, or until the deadline. It stores the records before an error too.
     async fn copy(
         &self,
         reader: &LogReader,
         header: &Header,
         progress: &mut Progress,
         end: u64,
-    ) -> Result<bool, Error> {
+    ) -> Result<Ending, Error> {
         let mut records = reader.read(progress.position..end).peekable();
         let (mut object, mut ended) = self.fill(header, &mut records).await?;
         // The next object is read and encoded while this one is stored.
@@ -197,17 +233,28 @@ impl LogCopy<'_> {
                 try_join(self.store(&header.log, progress, object), next).await?;
         }
         self.store(&header.log, progress, object).await?;
-        Ok(ended.transpose()?.is_some())
+        Ok(match ended.transpose()? {
+            None => Ending::Deadline,
+            Some(true) => Ending::Finished,
+            Some(false) => Ending::Stalled(progress.position),
+        })
     }
 
-    /// Encodes the next object, unless there is no record. Also returns how the stream has ended, if it has.
+    /// Encodes the next object, unless there is no record. Also returns how the stream has ended, if it has: false
+    /// stands for a stall.
     async fn fill(
         &self,
         header: &Header,
         records: &mut Peekable<Records>,
-    ) -> Result<(Option<Encoded>, Option<Result<(), Error>>), Error> {
+    ) -> Result<(Option<Encoded>, Option<Result<bool, Error>>), Error> {
         let (mut records, mut object) = (Pin::new(records), ObjectBuilder::default());
         let ended = loop {
+            // Most records are there already, and need no timer.
+            if records.as_mut().peek().now_or_never().is_none()
+                && self.unless_stalled(records.as_mut().peek()).await.is_none()
+            {
+                break Some(Ok(false));
+            }
             if matches!(records.as_mut().peek().await, Some(Ok(next)) if !object.accepts(next)) {
                 break None;
             }
@@ -216,7 +263,7 @@ impl LogCopy<'_> {
                     object.push(&record);
                     self.archiver.pace(record.bytes.len()).await;
                 }
-                ended => break Some(ended.map(drop)),
+                ended => break Some(ended.map(|_| true)),
             }
         };
         if object.is_empty() {
@@ -236,12 +283,34 @@ impl LogCopy<'_> {
     ) -> Result<(), Error> {
         let Some(Encoded { name, bytes, payload_bytes }) = object else { return Ok(()) };
         assert_eq!(name.first, progress.position, "an object does not begin at the cursor");
+        self.mark_divergence(log, progress, &name).await?;
         self.archiver.archive.store(self.archive, &name.path(log), bytes).await?;
         self.move_cursor(progress, name.end).await?;
         (self.report)(Copied::Object {
             records: name.end - name.first,
             bytes: payload_bytes as u64,
         });
+        Ok(())
+    }
+
+    /// Marks the start of an epoch if the folder has later records of a lower one, which a rollback of the metastore has
+    /// abandoned. A reader of those would not list the new epoch's objects.
+    async fn mark_divergence(
+        &self,
+        log: &LogIdentity,
+        progress: &mut Progress,
+        &ObjectName { first, epoch, .. }: &ObjectName,
+    ) -> Result<(), Error> {
+        if !progress.has_later || progress.compared == Some(epoch) {
+            return Ok(());
+        }
+        let archive = &self.archiver.archive;
+        let (index, _) = Listing::open(archive, log).await?.window(first).await?;
+        if index.has_lower_epoch(epoch, first) {
+            let path = format!("{}/{}", folder(log), EpochStart { epoch, first });
+            archive.store(self.archive, &path, Bytes::new()).await?;
+        }
+        (progress.has_later, progress.compared) = (first < index.positions().end, Some(epoch));
         Ok(())
     }
 
@@ -254,7 +323,10 @@ impl LogCopy<'_> {
             Some(position),
         );
         let version = moved.await?;
-        self.archiver.written.lock().insert(self.name.to_owned(), version);
+        self.archiver
+            .written
+            .lock()
+            .insert(self.name.to_owned(), Written { version, has_later: progress.has_later });
         (progress.version, progress.position) = (Some(version), position);
         Ok(())
     }

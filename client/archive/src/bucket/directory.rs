@@ -1,5 +1,7 @@
 //! A bucket in a directory, for example on a network file system.
 
+use std::collections::BinaryHeap;
+use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -53,20 +55,48 @@ impl Bucket for Directory {
         .await
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<Entry>, BucketError> {
-        self.run(folder, |root, folder| {
-            let mut entries = Vec::new();
-            for entry in unless_missing(fs::read_dir(root.join(folder)))?.into_iter().flatten() {
-                let entry = entry?;
-                // A partial file may have been renamed since.
-                let Some(found) = unless_missing(fs::metadata(entry.path()))? else { continue };
-                let name = entry.file_name().to_string_lossy().into_owned();
-                entries.push(Entry { name, bytes: (!found.is_dir()).then_some(found.len()) });
-            }
-            Ok(entries)
-        })
-        .await
+    async fn list(
+        &self,
+        folder: &str,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<Entry>, BucketError> {
+        let after = after.to_owned();
+        self.run(folder, move |root, folder| page(&root.join(folder), &after, limit)).await
     }
+}
+
+/// Reads a whole directory, and keeps the first entries that follow a key.
+fn page(folder: &Path, after: &str, limit: usize) -> io::Result<Vec<Entry>> {
+    let mut first = BinaryHeap::new();
+    for entry in unless_missing(fs::read_dir(folder))?.into_iter().flatten() {
+        let entry = entry?;
+        let name = entry.file_name();
+        let mut key = name.to_string_lossy().into_owned();
+        // A partial file may be renamed at any moment. A link that leads nowhere is listed as a folder.
+        let Some(kind) = unless_missing(entry.file_type())?.filter(|_| !key.starts_with('.'))
+        else {
+            continue;
+        };
+        if kind.is_dir() || kind.is_symlink() && !entry.path().is_file() {
+            key.push('/');
+        }
+        if key.as_str() > after {
+            first.push((key, name));
+        }
+        if first.len() > limit {
+            first.pop();
+        }
+    }
+    let entry = |(key, name): (String, OsString)| match key.strip_suffix('/') {
+        Some(name) => Ok(Entry { name: name.to_owned(), bytes: None }),
+        None => {
+            // A read of an object that has expired meanwhile reports that.
+            let size = unless_missing(fs::metadata(folder.join(name)))?.map_or(0, |it| it.len());
+            Ok(Entry { name: key, bytes: Some(size) })
+        }
+    };
+    first.into_sorted_vec().into_iter().map(entry).collect()
 }
 
 impl Directory {
@@ -80,9 +110,14 @@ impl Directory {
         let done = spawn_blocking(move || work(&root, &path)).await;
         done.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(|error| {
             match error.kind() {
-                ErrorKind::PermissionDenied | ErrorKind::NotADirectory => {
-                    BucketError::Refused(error.to_string())
-                }
+                ErrorKind::PermissionDenied
+                | ErrorKind::NotADirectory
+                | ErrorKind::StorageFull
+                | ErrorKind::QuotaExceeded
+                | ErrorKind::ReadOnlyFilesystem => BucketError::Refused(error.to_string()),
+                ErrorKind::InvalidInput | ErrorKind::Unsupported => BucketError::Refused(format!(
+                    "{error}; the file system must support rename, and fsync of files and directories"
+                )),
                 ErrorKind::NotFound => BucketError::Unavailable(
                     "the directory or its parent does not exist; is it mounted?".to_owned(),
                 ),

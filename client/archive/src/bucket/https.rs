@@ -1,32 +1,58 @@
 //! The HTTP client for `object_store`.
+//!
+//! The one that comes with it limits the total time of an upload, which a slow link always exceeds. This one ends a
+//! request only when no byte moves. It also keeps the reason of a [rejection](super::rejection).
 
+use std::convert::Infallible;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector as TcpConnector;
 use hyper_util::rt::TokioExecutor;
+use inkfast_wire::sync::Mutex;
 use inkfast_wire::text_file::{normalise_pem, read_bytes};
+use md5::{Digest, Md5};
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
-    HttpResponse, HttpResponseBody, HttpService,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
 use object_store::{ClientConfigKey, ClientOptions};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::rejection::Rejection;
+use crate::object::OBJECT_BYTES_MAX;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long no byte may move.
+const STALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// Socket buffers hide the progress of up to this many bytes of an upload, which get extra time at this rate per second.
+const BUFFERED_BYTES_MAX: usize = 4 << 20;
+const BUFFERED_RATE: usize = 32 << 10;
+const FRAME_BYTES: usize = 16 << 10;
 
 /// Creates clients that trust certain CAs.
 #[derive(Debug)]
 pub(super) struct Https(ClientConfig);
 
 #[derive(Debug)]
-struct Service(Client<HttpsConnector<TcpConnector>, HttpRequestBody>);
+struct Service(Client<HttpsConnector<TcpConnector>, Upload>);
+
+/// The body of a request, which notes when the connection takes a part.
+struct Upload {
+    rest: Bytes,
+    moved_at: Arc<Mutex<Instant>>,
+}
 
 impl Https {
     /// Trusts the CAs in a PEM file, or else the public ones.
@@ -74,10 +100,87 @@ impl HttpConnector for Https {
 #[async_trait]
 impl HttpService for Service {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        // Every request of an archive is safe to repeat, and these kinds of errors are retried.
-        let response = self.0.request(request).await;
-        let response = response.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?;
-        let interrupted = |error| HttpError::new(HttpErrorKind::Interrupted, error);
-        Ok(response.map(|body| HttpResponseBody::new(body.map_err(interrupted))))
+        let (mut head, body) = request.into_parts();
+        let rest = body.collect().await?.to_bytes();
+        if head.method == "PUT" {
+            let checksum = BASE64_STANDARD.encode(Md5::digest(&rest));
+            head.headers.insert("content-md5", checksum.parse().expect("Base64 is a valid value"));
+        }
+        let token = head.headers.get("x-amz-security-token").cloned();
+        let is_listing = head.uri.query().is_some_and(|query| query.contains("list-type="));
+        let extra_seconds = rest.len().min(BUFFERED_BYTES_MAX) / BUFFERED_RATE;
+        let limit = STALL_TIMEOUT + Duration::from_secs(extra_seconds as u64);
+        let moved_at = Arc::new(Mutex::new(Instant::now()));
+        let upload = Upload { rest, moved_at: Arc::clone(&moved_at) };
+        let mut response = pin!(
+            self.0.request(HttpRequest::from_parts(head, Bytes::new().into()).map(|_| upload))
+        );
+        let (mut head, body) = loop {
+            let deadline = *moved_at.lock() + limit;
+            match timeout_at(deadline, &mut response).await {
+                Ok(response) => break response.map_err(failure)?.into_parts(),
+                Err(_) if *moved_at.lock() + limit > deadline => {}
+                Err(_) => return Err(stalled(limit)),
+            }
+        };
+        let body = download(body).await?;
+        // `object_store` takes any XML or HTML for an empty listing.
+        let root = b"<ListBucketResult";
+        if !head.status.is_success() || is_listing && !body.windows(root.len()).any(|it| it == root)
+        {
+            let token = token.as_ref().and_then(|token| token.to_str().ok());
+            return Err(failure(Rejection::new(head.status.as_u16(), &body, token)));
+        }
+        // A proxy may have sent the body in chunks.
+        head.headers.insert("content-length", body.len().into());
+        Ok(HttpResponse::from_parts(head, body.into()))
+    }
+}
+
+/// Receives a body, or more of it than any object has.
+async fn download<B>(mut body: B) -> Result<Vec<u8>, HttpError>
+where
+    B: Body<Data = Bytes, Error: std::error::Error + Send + Sync + 'static> + Unpin,
+{
+    let size = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
+    let mut bytes = Vec::with_capacity(size.min(OBJECT_BYTES_MAX));
+    while bytes.len() <= OBJECT_BYTES_MAX
+        && let Some(frame) =
+            timeout(STALL_TIMEOUT, body.frame()).await.map_err(|_| stalled(STALL_TIMEOUT))?
+    {
+        bytes.extend_from_slice(&frame.map_err(failure)?.into_data().unwrap_or_default());
+    }
+    Ok(bytes)
+}
+
+fn stalled(limit: Duration) -> HttpError {
+    let why = format!("timed out: no byte has moved for {} s", limit.as_secs());
+    failure(std::io::Error::new(std::io::ErrorKind::TimedOut, why))
+}
+
+/// Returns an error that `object_store` does not retry. The archive does that.
+fn failure(error: impl std::error::Error + Send + Sync + 'static) -> HttpError {
+    HttpError::new(HttpErrorKind::Unknown, error)
+}
+
+impl Body for Upload {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        *self.moved_at.lock() = Instant::now();
+        let bytes = self.rest.len().min(FRAME_BYTES);
+        Poll::Ready((bytes > 0).then(|| Ok(Frame::data(self.rest.split_to(bytes)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.rest.is_empty()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.rest.len() as u64)
     }
 }

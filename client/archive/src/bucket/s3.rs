@@ -1,17 +1,17 @@
 //! A bucket in S3, or in a server with its API.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::stream::TryStreamExt;
+use object_store::ObjectStoreExt;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore};
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
 use url::Url;
 
 use super::https::Https;
+use super::rejection::Rejection;
 use super::{Bucket, BucketError, Entry};
 
 /// Allows requests to the machine's metadata address.
@@ -23,8 +23,9 @@ const CREDENTIALS: [&[&str]; 4] = [
     &["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"],
     &["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
 ];
-const RETRIES_MAX: usize = 5;
-const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+/// The most entries on a page, and the most empty pages in a row, which deleted versions cause.
+const PAGE_MAX: usize = 1000;
+const EMPTY_PAGES_MAX: usize = 100_000;
 
 pub(super) struct S3 {
     store: AmazonS3,
@@ -60,13 +61,7 @@ impl S3 {
         let bundle = get("AWS_CA_BUNDLE");
         let https = Https::new(bundle)
             .map_err(|error| format!("AWS_CA_BUNDLE={}: {error}", bundle.unwrap_or_default()))?;
-        let retry = RetryConfig {
-            max_retries: RETRIES_MAX,
-            retry_timeout: RETRY_TIMEOUT,
-            ..RetryConfig::default()
-        };
-        let builder =
-            builder.with_bucket_name(bucket).with_allow_http(allows_http).with_retry(retry);
+        let builder = builder.with_bucket_name(bucket).with_allow_http(allows_http);
         let store =
             builder.with_http_connector(https).build().map_err(|error| error.to_string())?;
         Ok(Self { store, prefix: Path::from_url_path(prefix).map_err(|error| error.to_string())? })
@@ -80,36 +75,60 @@ impl S3 {
 
 #[async_trait]
 impl Bucket for S3 {
+    fn is_remote(&self) -> bool {
+        true
+    }
+
     async fn put(&self, path: &str, bytes: Bytes) -> Result<(), BucketError> {
         Ok(self.store.put(&self.path(path)?, bytes.into()).await.map(drop)?)
     }
 
     async fn get(&self, path: &str, bytes_max: usize) -> Result<Option<Bytes>, BucketError> {
-        let found = match self.store.get(&self.path(path)?).await {
-            Err(error @ object_store::Error::NotFound { .. })
-                if error.to_string().contains("NoSuchKey") =>
-            {
-                return Ok(None);
+        match self.store.get(&self.path(path)?).await {
+            Err(error) if rejection(&error).is_some_and(|it| it.code == "NoSuchKey") => Ok(None),
+            found => {
+                Ok(found?.bytes().await.map(|it| Some(it.slice(..it.len().min(bytes_max))))?)
             }
-            found => found?,
-        };
-        let size = usize::try_from(found.meta.size).unwrap_or(bytes_max);
-        let (mut bytes, mut body) = (Vec::with_capacity(size.min(bytes_max)), found.into_stream());
-        while bytes.len() < bytes_max
-            && let Some(piece) = body.try_next().await?
-        {
-            bytes.extend_from_slice(&piece);
         }
-        Ok(Some(bytes.into()))
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<Entry>, BucketError> {
-        let found = self.store.list_with_delimiter(Some(&self.path(folder)?)).await?;
-        let folders = found.common_prefixes.into_iter().map(|path| (path, None));
-        let objects = found.objects.into_iter().map(|it| (it.location, Some(it.size)));
-        let entry =
-            |(path, bytes): (Path, _)| Some(Entry { name: path.filename()?.to_owned(), bytes });
-        Ok(folders.chain(objects).filter_map(entry).collect())
+    async fn list(
+        &self,
+        folder: &str,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<Entry>, BucketError> {
+        let folder = self.path(folder)?;
+        let mut options = PaginatedListOptions {
+            // This skips the contents of the folder that was listed last.
+            offset: (!after.is_empty()).then(|| format!("{folder}/{}", after.replace('/', "/~"))),
+            delimiter: Some("/".into()),
+            max_keys: Some(limit.min(PAGE_MAX)),
+            ..PaginatedListOptions::default()
+        };
+        for _ in 0..EMPTY_PAGES_MAX {
+            let listed =
+                self.store.list_paginated(Some(&format!("{folder}/")), options.clone()).await;
+            let PaginatedListResult { result, page_token } = listed?;
+            let folders = result.common_prefixes.into_iter().map(|path| (path, None));
+            let objects = result.objects.into_iter().map(|it| (it.location, Some(it.size)));
+            let entry = |(path, bytes): (Path, _)| {
+                // Some tools store an empty object for the folder itself.
+                Some(Entry { name: path.filename().filter(|_| path != folder)?.to_owned(), bytes })
+            };
+            let mut entries = Vec::from_iter(folders.chain(objects).filter_map(entry));
+            entries.retain(|entry| entry.key() != after);
+            entries.sort_by_cached_key(Entry::key);
+            if entries.first().is_some_and(|first| first.key().as_str() < after) {
+                let why = "the server ignores start-after, so its listings may be incomplete: it must support ListObjectsV2";
+                return Err(BucketError::Refused(why.to_owned()));
+            }
+            if !entries.is_empty() || page_token.is_none() {
+                return Ok(entries);
+            }
+            options.page_token = page_token;
+        }
+        Err(BucketError::Busy("the server returns only empty pages".to_owned()))
     }
 }
 
@@ -142,48 +161,24 @@ fn check_label(what: &str, text: &str) -> Result<(), String> {
 }
 
 impl From<object_store::Error> for BucketError {
-    /// The body of a response may quote the request with its session token, so only its code is kept.
     fn from(error: object_store::Error) -> Self {
-        let causes =
-            std::iter::successors(Some(&error as &dyn std::error::Error), |it| it.source());
-        let cause = causes.last().map(ToString::to_string).unwrap_or_default();
-        let code = cause
-            .split_once("<Code>")
-            .and_then(|(_, rest)| rest.split_once("</Code>"))
-            .map(|it| it.0);
-        let status = match cause.strip_prefix("Server returned ") {
-            Some(rest) => rest
-                .trim_start_matches("non-2xx status code: ")
-                .split(':')
-                .next()
-                .unwrap_or_default(),
-            None => &cause,
-        };
-        let is_denied = matches!(
-            error,
-            object_store::Error::PermissionDenied { .. }
-                | object_store::Error::Unauthenticated { .. }
-        );
-        let refused =
-            |advice: &str| Self::Refused(format!("{advice} ({})", code.unwrap_or(status)));
-        match code {
-            Some("NoSuchBucket") => {
-                refused("the bucket does not exist: create it, or correct the URL")
-            }
-            Some("AuthorizationHeaderMalformed" | "PermanentRedirect") => {
-                refused("the region is wrong: set AWS_REGION")
-            }
-            Some("ExpiredToken" | "InvalidToken") => {
-                refused("the session token has expired or is not valid: renew it")
-            }
-            _ if is_denied || status.contains("403 Forbidden") => refused(
-                "the credentials were rejected: check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and their \
-                 permissions for the bucket",
-            ),
-            Some(code) => Self::Unavailable(format!("{status} ({code})")),
-            None => Self::Unavailable(format!("{status}; {}", connection_advice(status))),
+        let cause = causes(&error).last().map(ToString::to_string).unwrap_or_default();
+        match (rejection(&error), &error) {
+            (Some(rejection), _) => rejection.classify(),
+            (None, object_store::Error::InvalidPath { .. }) => Self::Refused(format!(
+                "the bucket has a key that no archiver writes: {cause}; delete it"
+            )),
+            (None, _) => Self::Unavailable(format!("{cause}; {}", connection_advice(&cause))),
         }
     }
+}
+
+fn causes(error: &object_store::Error) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
+    std::iter::successors(Some(error as &dyn std::error::Error), |it| it.source())
+}
+
+fn rejection(error: &object_store::Error) -> Option<&Rejection> {
+    causes(error).find_map(|cause| cause.downcast_ref())
 }
 
 /// Returns what to do about an error without a response.
@@ -233,24 +228,6 @@ mod tests {
             (Error::from(InvalidMessage::InvalidContentType), "does not use TLS"),
         ] {
             assert!(connection_advice(&error.to_string()).contains(expected), "{error}");
-        }
-    }
-
-    #[test]
-    fn the_body_of_a_response_is_not_quoted() {
-        for body in
-            ["token hidden", "<Error><Code>ExpiredToken</Code><Token>hidden</Token></Error>"]
-        {
-            let source =
-                format!("Server returned non-2xx status code: 400 Bad Request: {body}").into();
-            let error = format!(
-                "{:?}",
-                BucketError::from(object_store::Error::Generic { store: "S3", source })
-            );
-            assert!(
-                !error.contains("hidden") && error.contains("Refused") == body.contains("Expired"),
-                "{error}"
-            );
         }
     }
 }

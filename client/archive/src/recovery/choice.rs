@@ -6,8 +6,8 @@ use inkfast::Error;
 use inkfast::internal::LogIdentity;
 use inkfast_catalog::backup::{Backup, SavedLog};
 use inkfast_protocol::log::GAP;
+use uuid::Uuid;
 
-use super::Selection;
 use crate::lineage::Lineage;
 use crate::names::folder_id;
 use crate::restore::{Ending, RestorePlan};
@@ -16,6 +16,8 @@ use crate::restore::{Ending, RestorePlan};
 pub(super) struct Candidates<'a> {
     /// It has all of them.
     pub(super) lineage: &'a Lineage,
+    /// The id of the archive.
+    pub(super) archive: Uuid,
     /// Those with objects.
     pub(super) archived: BTreeSet<LogIdentity>,
     pub(super) backup: Option<&'a Backup>,
@@ -63,7 +65,7 @@ impl Candidates<'_> {
     fn precedes_backup(&self, log: &LogIdentity) -> bool {
         self.backup.is_some_and(|backup| match log.cluster == backup.cluster {
             true => log.id < backup.next_ledger,
-            false => backup.has_all_restored && self.is_older(log, backup),
+            false => backup.restored_archives.contains(&self.archive) && self.is_older(log, backup),
         })
     }
 
@@ -77,20 +79,19 @@ impl Candidates<'_> {
     pub(super) fn plan(
         &self,
         log: &LogIdentity,
-        &Selection { before, is_newest, .. }: &Selection,
+        before: Option<u64>,
+        is_newest: bool,
     ) -> Result<(RestorePlan, Option<SavedLog>), Error> {
         let (lineage, saved) = (self.lineage, self.settings_of(log));
         let index = lineage.index(log, is_newest);
         let end = index.positions().end.min(before.unwrap_or(u64::MAX));
-        let own_first = lineage.own_index(log).positions().start;
+        let own_first = lineage.outline(log).index.positions().start;
         let first =
             saved.as_ref().map_or(own_first, |(saved, shared)| saved.metadata.first().min(*shared));
         let first = first.max(index.after_last_hole(end).unwrap_or(0));
         let mut plan = match index.next_record(first).filter(|first| *first < end) {
             Some(first) => RestorePlan::new(lineage, log, is_newest, (Some(first), before))?,
-            None if index.objects().len() == 0 => {
-                RestorePlan::empty(lineage, log, is_newest, first)
-            }
+            None if index.is_empty() => RestorePlan::empty(lineage, log, is_newest, first),
             None => RestorePlan::empty(lineage, log, is_newest, end),
         };
         if let Some((_, saved)) = self.saved {

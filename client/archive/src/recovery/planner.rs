@@ -2,9 +2,8 @@
 //! [choice](super::choice) with the cluster's log.
 
 use std::collections::BTreeSet;
-use std::time::SystemTime;
 
-use futures::stream::TryStreamExt;
+use futures::future::OptionFuture;
 use inkfast::internal::{LogIdentity, Origin};
 use inkfast::placement::Rule;
 use inkfast::{Client, Error, Log, LogOptions};
@@ -16,7 +15,6 @@ use super::choice::Candidates;
 use super::{Outcome, Selection, Summary};
 use crate::Archive;
 use crate::lineage::Lineage;
-use crate::reader::read;
 use crate::restore::{Ending, Restore, RestorePlan};
 
 /// What all names have in common.
@@ -81,26 +79,32 @@ impl Planner<'_> {
         let (live, mut lineage) =
             (Live::read(self.client, &log).await?, Lineage::read(self.archive, folders).await?);
         let saved = self.add_saved(&mut lineage, name).await?;
-        let archived = self.sources(&lineage, folders, live.as_ref());
+        let archived = self.sources(&lineage, folders, live.as_ref(), saved.is_some());
         if archived.is_empty() && saved.is_none() {
             return Ok(live.map(|_| (Outcome::Present(None), None)));
         }
-        let candidates = Candidates { lineage: &lineage, archived, backup: self.backup, saved };
+        let candidates = Candidates {
+            lineage: &lineage,
+            archive: self.archive_id,
+            archived,
+            backup: self.backup,
+            saved,
+        };
         let chosen = candidates.choose(self.selection.id.as_deref());
         if let Some(live) = live.as_ref().filter(|live| live.metadata.restoring.is_none()) {
             let lack = self.compare(live, &candidates, chosen).await?;
             return Ok(Some((Outcome::Present(lack), None)));
         }
         let Some(source) = chosen? else { return Ok(Some((Outcome::Deleted, None))) };
-        let (plan, saved) = candidates.plan(&source, self.selection)?;
+        let (plan, saved) = self.plan_source(&candidates, &source).await?;
         let mut adds_policy = saved.as_ref().is_some_and(SavedLog::has_policy);
         if let Some(Live { metadata, .. }) = &live {
             plan.check_continues(&log, metadata).await?;
             adds_policy &= self.client.catalog().retention(name, metadata.id).await?.is_none();
         }
-        let time = self.time_before(&lineage, &source, &plan).await?;
-        let is_elsewhere =
-            saved.as_ref().is_some_and(|it| it.is_only_archived_elsewhere(self.archive_id));
+        let last = plan.positions().end.saturating_sub(1);
+        let time = lineage.time_at(self.archive, (&source, self.selection.is_newest), last).await?;
+        let is_elsewhere = saved.as_ref().is_some_and(|it| self.is_elsewhere(it));
         if is_elsewhere
             && !lineage.has_objects(&source)
             && time.is_none()
@@ -112,7 +116,11 @@ impl Planner<'_> {
                 source.id
             )));
         }
+        let is_cut =
+            |origin: &Origin| origin.end < lineage.outline(&origin.log).index.positions().end;
+        let longer_origin = lineage.origins(&source).next().filter(is_cut).map(|it| it.log);
         let summary = Summary {
+            longer_origin,
             source,
             positions: plan.positions(),
             records: plan.records(),
@@ -125,12 +133,21 @@ impl Planner<'_> {
         Ok(Some((Outcome::Planned(summary), Some(Job { log, plan, saved, adds_policy }))))
     }
 
+    /// Returns whether the backup says that a log was copied to other archives only, or was restored from others.
+    fn is_elsewhere(self, saved: &SavedLog) -> bool {
+        let sources = self.backup.map_or(&[][..], |backup| &backup.restored_archives);
+        let has_history = saved.origin.as_ref().is_some_and(|origin| origin.end > 0);
+        saved.is_only_archived_elsewhere(self.archive_id)
+            || has_history && !sources.is_empty() && !sources.contains(&self.archive_id)
+    }
+
     /// Returns the archived logs that may be restored.
     fn sources(
         self,
         lineage: &Lineage,
         folders: &[LogIdentity],
         live: Option<&Live>,
+        is_saved: bool,
     ) -> BTreeSet<LogIdentity> {
         let cluster = self.client.cluster_id();
         let is_new_cluster = self.backup.is_some_and(|backup| Some(backup.cluster) != cluster);
@@ -145,7 +162,9 @@ impl Planner<'_> {
                 && lineage.origins(log).next().is_none()
                 && live.is_none_or(|live| live.identity != *log)
         };
-        sources.retain(|log| !is_stray(log));
+        if self.selection.id.is_none() && (is_saved || !sources.iter().all(is_stray)) {
+            sources.retain(|log| !is_stray(log));
+        }
         sources
     }
 
@@ -161,9 +180,10 @@ impl Planner<'_> {
         let Some(origin) = live.origin.as_ref().filter(|_| !is_itself) else {
             return is_itself.then_some(None).ok_or_else(exists);
         };
-        let planned =
-            chosen.ok().flatten().and_then(|it| candidates.plan(&it, self.selection).ok());
-        let Some((plan, saved)) = planned else { return Ok(None) };
+        let Ok(Some(source)) = chosen else { return Ok(None) };
+        let Ok((plan, saved)) = self.plan_source(candidates, &source).await else {
+            return Ok(None);
+        };
         let link = plan.link(plan.positions().end);
         if link.log != origin.log || link.end > origin.end {
             return Ok(Some("some archived records"));
@@ -171,7 +191,9 @@ impl Planner<'_> {
         let Some(saved) = saved else { return Ok(None) };
         let lacks_seal = matches!(plan.ending, Ending::Seal { .. }) && !live.metadata.sealed;
         let has_settings = self.client.catalog().has_settings(live.metadata.id, &saved).await?;
-        Ok((lacks_seal || !has_settings).then_some("some settings of the backup"))
+        let rule = options(Some(&saved), self.selection.options).rule();
+        let has_rule = self.client.log(&live.identity.name).options().await?.rule() == rule;
+        Ok((lacks_seal || !has_settings || !has_rule).then_some("some settings of the backup"))
     }
 
     /// Adds the backup's log with a name to a lineage, and returns it. Its objects may be missing or lack its origin.
@@ -200,25 +222,17 @@ impl Planner<'_> {
         Ok(Some((log, saved)))
     }
 
-    /// Returns the original time of the last record that a restored log has, on the bookies or in its history.
-    async fn time_before(
+    /// Plans the restore of the chosen log, up to the selected position or time.
+    async fn plan_source(
         self,
-        lineage: &Lineage,
+        candidates: &Candidates<'_>,
         source: &LogIdentity,
-        plan: &RestorePlan,
-    ) -> Result<Option<SystemTime>, Error> {
-        let end = plan.positions().end;
-        // A copy has the time of its restore.
-        let oldest = lineage.origins(source).filter(|origin| end <= origin.end).last();
-        for log in oldest.iter().map(|origin| &origin.log).chain([source]) {
-            let index = lineage.index(log, plan.origin.is_newest);
-            match read(self.archive, index, end.saturating_sub(1)..end).try_next().await {
-                Ok(Some(records)) => return Ok(records.last().map(|last| last.time)),
-                Err(error) if error.is_retryable() => return Err(error),
-                _ => {}
-            }
-        }
-        Ok(None)
+    ) -> Result<(RestorePlan, Option<SavedLog>), Error> {
+        let Selection { before, until, is_newest, .. } = *self.selection;
+        let position_at =
+            |time| candidates.lineage.position_at(self.archive, (source, is_newest), time);
+        let until = OptionFuture::from(until.map(position_at)).await.transpose()?;
+        candidates.plan(source, before.or(until), is_newest)
     }
 }
 

@@ -8,6 +8,7 @@ use inkfast_protocol::log::{GAP, Restoring};
 
 use crate::index::{Index, Plan, is_gap};
 use crate::lineage::Lineage;
+use crate::reader::Source;
 
 /// Later writers add to the positions of a log.
 const POSITION_MAX: u64 = 1 << 62;
@@ -15,7 +16,8 @@ const POSITION_MAX: u64 = 1 << 62;
 /// What a restore copies.
 #[derive(Debug)]
 pub struct RestorePlan {
-    pub(crate) index: Index,
+    index: Index,
+    pub(crate) source: Source,
     /// The link of the new log. Until the restore ends, it ends at the first position.
     pub(crate) origin: Origin,
     /// The positions that it copies, with a gap of the original log between each two ranges. There is at least one,
@@ -50,7 +52,7 @@ impl RestorePlan {
     ) -> Result<Self, Error> {
         let index = lineage.index(log, is_newest);
         let all = index.positions();
-        let first = from.unwrap_or_else(|| lineage.own_index(log).positions().start);
+        let first = from.unwrap_or_else(|| lineage.outline(log).index.positions().start);
         let before = before.unwrap_or(all.end).min(all.end);
         if before <= first || all.end > POSITION_MAX {
             return Err(Error::Invalid(format!(
@@ -71,10 +73,7 @@ impl RestorePlan {
                 None => break None,
             }
         };
-        let mut plan = Self { ranges, hole_end, ..Self::empty(lineage, log, is_newest, first) };
-        plan.index = index;
-        plan.index.keep_from(first);
-        Ok(plan)
+        Ok(Self { ranges, hole_end, ..Self::empty(lineage, log, is_newest, first) })
     }
 
     /// Plans a log without records, which begins at a position and has the archived ones before that as its history.
@@ -89,7 +88,8 @@ impl RestorePlan {
             _ => Origin { log: log.clone(), end: first, is_newest },
         };
         let mut plan = Self {
-            index: Index::new(log.clone(), Vec::new(), 0),
+            index: lineage.index(log, is_newest),
+            source: lineage.source(log, is_newest),
             origin,
             ranges: Vec::from_iter(Some(first..first)),
             hole_end: None,

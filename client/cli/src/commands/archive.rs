@@ -1,22 +1,30 @@
 //! `inkfast archive`: the backup of logs in a directory or in S3.
 
 use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 
-use futures::stream::TryStreamExt;
 use inkfast::internal::LogIdentity;
 use inkfast::{Client, Error};
 use inkfast_archive::Archive;
-use inkfast_archive::internal::{Lineage, folder_id, has_id, read};
+use inkfast_archive::internal::{Contents, Lineage, PATIENCE, folder_id, has_id};
 use serde::Serialize;
+use tokio::time::sleep;
 
-use super::log::print::{FormatArgs, Printer};
 use crate::error::{CommandError, ignore_closed_output};
-use crate::output::{Output, note};
+use crate::output::{Output, Progress, note};
 
 mod check;
 pub(crate) mod copy;
 mod list;
+mod period;
+mod read;
 mod restore;
+
+/// How many logs are listed or checked at once.
+const LOGS_MAX: usize = 16;
+/// How often the number of listed objects is shown.
+const LISTING_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(clap::Subcommand)]
 pub(crate) enum ArchiveCommand {
@@ -35,10 +43,10 @@ pub(crate) enum ArchiveCommand {
     /// Lists the logs in an archive. Needs no cluster
     List(list::ListArgs),
     /// Prints the archived records of a log, byte for byte. Needs no cluster
-    Read(ReadArgs),
+    Read(read::ReadArgs),
     /// Verifies every object of an archive. Needs no cluster
     ///
-    /// Exits with 1 if an object is corrupt, if records are missing between two others, or if a log has two histories.
+    /// Exits with 1 if an object is corrupt or unreadable, if records are missing between two others, or if a log has two histories.
     Check(check::CheckArgs),
     /// Creates a log, or all logs, from the archived records, at their positions. Requires an admin certificate
     ///
@@ -72,27 +80,6 @@ struct HistoryArgs {
     newest: bool,
 }
 
-#[derive(clap::Args)]
-pub(crate) struct ReadArgs {
-    #[command(flatten)]
-    archive: UrlArg,
-    /// The name of the log
-    name: String,
-    #[command(flatten)]
-    history: HistoryArgs,
-    /// The first position to print [default: the oldest archived record]
-    #[arg(long, value_name = "N")]
-    from: Option<u64>,
-    /// The last position to print [default: the newest archived record]
-    #[arg(long, value_name = "M")]
-    to: Option<u64>,
-    /// The maximum number of records to print
-    #[arg(short = 'n', long, value_name = "N")]
-    limit: Option<u64>,
-    #[command(flatten)]
-    format: FormatArgs,
-}
-
 /// The result of `init`. The field names are part of the JSON output.
 #[derive(Serialize)]
 struct InitView {
@@ -112,6 +99,12 @@ impl ArchiveCommand {
             Self::Init { archive, output } => {
                 let archive = archive.open()?;
                 let (id, created) = archive.init().await?;
+                if created && !archive.contents(None).await.unwrap_or_default().logs.is_empty() {
+                    note(
+                        "warning: the archive has logs already, and has got a new id: delete the cursor of the earlier \
+                         id from each log with `inkfast log cursors`, or it holds retention back",
+                    );
+                }
                 Ok(output.print(&InitView {
                     url: archive.to_string(),
                     id: id.to_string(),
@@ -129,6 +122,10 @@ impl ArchiveCommand {
 
 impl UrlArg {
     fn open(&self) -> Result<Archive, CommandError> {
+        Ok(patient(&self.open_for_daemon()?))
+    }
+
+    fn open_for_daemon(&self) -> Result<Archive, CommandError> {
         Archive::open(&self.url).map_err(|error| CommandError::Usage(error.to_string()))
     }
 }
@@ -136,25 +133,42 @@ impl UrlArg {
 impl ArchiveOption {
     /// Returns the client with the archive, if there is one.
     pub(crate) fn attach(&self, client: &Client) -> Result<Client, CommandError> {
+        Ok(self.open()?.into_iter().fold(client.clone(), Client::with_archive))
+    }
+
+    pub(crate) fn open(&self) -> Result<Option<Archive>, CommandError> {
         let archive = match self.archive.as_deref() {
             Some("") => Ok(None),
             Some(url) => Archive::open(url).map(Some),
             None => Archive::from_env(),
         };
         let archive = archive.map_err(|error| CommandError::Usage(error.to_string()))?;
-        Ok(archive.into_iter().fold(client.clone(), Client::with_archive))
+        Ok(archive.as_ref().map(patient))
     }
 }
 
 impl HistoryArgs {
-    /// Returns the logs that have had a name, and the one with the id or else the one that descends from all others.
+    /// Returns the logs that have had a name, and the one with the id or else the one that descends from all others. Unless
+    /// `needs_all`, it lists only the beginning of each folder.
     async fn choose(
         &self,
         archive: &Archive,
         name: &str,
+        needs_all: bool,
     ) -> Result<(Lineage, LogIdentity), CommandError> {
-        let all = find(archive, Some(name)).await?;
-        let lineage = Lineage::read(archive, &all).await?;
+        let all = find(archive, Some(name)).await?.logs;
+        let lineage = match needs_all {
+            true => {
+                while_listing(archive, &Progress::spinner("listing"), Lineage::read(archive, &all))
+                    .await?
+            }
+            false => {
+                let is_needed =
+                    |log: &&LogIdentity| self.id.as_ref().is_none_or(|id| has_id(log, id));
+                Lineage::skim(archive, &Vec::from_iter(all.iter().filter(is_needed).cloned()))
+                    .await?
+            }
+        };
         let is_replaced = |log: &LogIdentity| {
             let replaces = |it| !lineage.has_objects(log) || lineage.descends_from(it, log);
             all.iter().filter(|it| lineage.has_objects(it)).any(replaces)
@@ -166,7 +180,7 @@ impl HistoryArgs {
             let ids: Vec<_> = all.iter().map(folder_id).collect();
             return Err(CommandError::Failed(format!(
                 "choose one of the logs that have had the name {name} with --id: {}; `inkfast archive list` shows \
-                 their positions",
+                 their positions and times",
                 ids.join(", ")
             )));
         };
@@ -174,33 +188,11 @@ impl HistoryArgs {
     }
 }
 
-impl ReadArgs {
-    async fn run(self) -> Result<(), CommandError> {
-        super::log::check_range(self.from, self.to)?;
-        let archive = self.archive.open()?;
-        let (lineage, log) = self.history.choose(&archive, &self.name).await?;
-        let index = lineage.index(&log, self.history.newest);
-        let (all, end) = (index.positions(), self.to.map_or(u64::MAX, |to| to.saturating_add(1)));
-        let from = self.from.unwrap_or_else(|| lineage.own_index(&log).positions().start);
-        if from > all.end || end <= from {
-            let (name, first, end) = (&self.name, all.start, all.end);
-            note(format_args!("the archive has log {name} from position {first} and before {end}"));
-        }
-        let end = end.min(all.end).min(from.saturating_add(self.limit.unwrap_or(u64::MAX)));
-        let (mut batches, mut printer) =
-            (read(&archive, index, from..end), Printer::new(&self.format));
-        while let Some(batch) = batches.try_next().await.map_err(with_advice)? {
-            batch.iter().try_for_each(|record| printer.print(record))?;
-        }
-        Ok(printer.flush()?)
-    }
-}
-
 /// Returns the logs that have had a name, or all logs. Fails if the name is unknown.
-async fn find(archive: &Archive, name: Option<&str>) -> Result<Vec<LogIdentity>, CommandError> {
+async fn find(archive: &Archive, name: Option<&str>) -> Result<Contents, CommandError> {
     name.map(inkfast_protocol::log::check_name).transpose().map_err(CommandError::Usage)?;
-    let logs = archive.logs(name).await?;
-    match name.filter(|_| logs.is_empty()) {
+    let contents = archive.contents(name).await?;
+    match name.filter(|_| contents.logs.is_empty()) {
         Some(name) => Err(CommandError::Failed(format!(
             "the archive {archive} has no log {name}; `inkfast archive list` shows its logs{}",
             if name.ends_with('*') {
@@ -209,7 +201,35 @@ async fn find(archive: &Archive, name: Option<&str>) -> Result<Vec<LogIdentity>,
                 ""
             }
         ))),
-        None => Ok(logs),
+        None => Ok(contents),
+    }
+}
+
+/// Returns an archive that waits for a failing bucket, and says so.
+fn patient(archive: &Archive) -> Archive {
+    let minutes = PATIENCE.as_secs() / 60;
+    archive.patient(Arc::new(move |error| {
+        note(format_args!(
+            "warning: {error}; waiting and retrying, for {minutes} minutes without progress at most"
+        ))
+    }))
+}
+
+/// Runs some work, and shows how many objects it has listed once that takes time.
+async fn while_listing<T>(
+    archive: &Archive,
+    progress: &Progress,
+    work: impl Future<Output = T>,
+) -> T {
+    let show = async {
+        loop {
+            sleep(LISTING_INTERVAL).await;
+            progress.describe(format!("{} objects listed", archive.listed()));
+        }
+    };
+    tokio::select! {
+        done = work => done,
+        never = show => never,
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use inkfast::config::parse_duration;
 use inkfast::{Client, Error, Log};
-use inkfast_archive::internal::folder;
+use inkfast_archive::internal::{folder, folder_id};
 use inkfast_catalog::access::Right;
 use tokio::time::timeout;
 
@@ -217,7 +217,7 @@ impl LogCommand {
 impl ReadArgs {
     async fn run(self, client: &Client) -> Result<(), CommandError> {
         let log = self.source.archive.attach(client)?.log(&self.name);
-        let from = self.source.first(&log, self.from).await?;
+        let from = self.source.first(client, &log, self.from).await?;
         let to = self.to.unwrap_or(u64::MAX - 1);
         let mut records = match from {
             // --since may be later than --to.
@@ -246,7 +246,7 @@ impl ReadArgs {
 impl TailArgs {
     async fn run(self, client: &Client) -> Result<(), CommandError> {
         let log = self.source.archive.attach(client)?.log(&self.name);
-        let from = match self.source.first(&log, self.from).await? {
+        let from = match self.source.first(client, &log, self.from).await? {
             Some(from) => from,
             None => log.info().await?.end,
         };
@@ -257,10 +257,40 @@ impl TailArgs {
 
 impl SourceArgs {
     /// Returns the position to begin with; none if none was given.
-    async fn first(&self, log: &Log, from: Option<u64>) -> Result<Option<u64>, Error> {
+    async fn first(
+        &self,
+        client: &Client,
+        log: &Log,
+        from: Option<u64>,
+    ) -> Result<Option<u64>, CommandError> {
         let Some(since) = self.since else { return Ok(from) };
-        let time = SystemTime::now().checked_sub(since);
-        log.position_at(time.unwrap_or(UNIX_EPOCH)).await.map(Some)
+        let time = SystemTime::now().checked_sub(since).unwrap_or(UNIX_EPOCH);
+        let first = log.position_at(time).await?;
+        let known = client.catalog().log(log.name()).await?.map(|known| known.value);
+        let known = known.filter(|known| 0 < first && first <= known.first());
+        if let Some((archive, known)) = self.archive.open()?.zip(known) {
+            let earlier = log.read(first - 1..first).next().await;
+            // After a hole or a failure, the archive may have records of the period too.
+            let has = match earlier {
+                Some(Ok(record)) if record.time < time => return Ok(Some(first)),
+                Some(Err(Error::Trimmed { .. })) | None => return Ok(Some(first)),
+                Some(Ok(_)) => "has",
+                Some(Err(_)) => "may have",
+            };
+            note(format_args!(
+                "warning: --since sees only the bookies, and the archive {has} earlier records of this period: read them \
+                 with `inkfast archive read {archive} {} --since {}s --to {}{}`",
+                log.name(),
+                since.as_secs().max(1),
+                first - 1,
+                match log.origin(known.id).await? {
+                    // A restored log may have no folder yet.
+                    Some(_) => String::new(),
+                    None => format!(" --id {}", folder_id(&log.identity(known.id)?)),
+                }
+            ));
+        }
+        Ok(Some(first))
     }
 }
 
@@ -336,7 +366,7 @@ async fn delete(client: &Client, name: &str, yes: bool) -> Result<(), CommandErr
 }
 
 /// Rejects a first position after the last one.
-pub(super) fn check_range(from: Option<u64>, to: Option<u64>) -> Result<(), CommandError> {
+pub(crate) fn check_range(from: Option<u64>, to: Option<u64>) -> Result<(), CommandError> {
     match from.zip(to).filter(|(from, to)| from > to) {
         Some((from, to)) => {
             Err(CommandError::Usage(format!("--from {from} is greater than --to {to}: swap them")))

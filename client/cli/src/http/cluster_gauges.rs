@@ -24,5 +24,7 @@ pub(super) fn publish(health: Option<&Health>) {
     gauge!("inkfast_cluster_ledgers_lacking_copies").set(health.under_replicated.len() as f64);
     gauge!("inkfast_cluster_misplaced_ledgers").set(health.misplaced.len() as f64);
     gauge!("inkfast_cluster_blocked_logs").set(health.blocked_logs.len() as f64);
+    gauge!("inkfast_cluster_archive_lag_seconds")
+        .set(health.archive_lag.as_ref().map_or(0.0, |lag| lag.age.as_secs_f64()));
     gauge!("inkfast_cluster_missing_bytes").set(health.incomplete.values().sum::<u64>() as f64);
 }

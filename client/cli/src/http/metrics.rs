@@ -126,6 +126,10 @@ fn describe_cluster() {
     );
     describe_gauge!("inkfast_cluster_blocked_logs", "Logs that could not be taken over now");
     describe_gauge!(
+        "inkfast_cluster_archive_lag_seconds",
+        "Age of the oldest record that is not archived, in the logs that have an archive's cursor"
+    );
+    describe_gauge!(
         "inkfast_cluster_missing_bytes",
         "Upper bound on the bytes that bookies must fetch to catch up, excluding open ledgers"
     );

@@ -79,6 +79,7 @@ pub fn relink(
         segments: Vec::new(),
         modifiable_from: UNSEALED_VERSION,
     });
+    let marked = log.restoring.map(|mark| (mark, log.first(), log.last().ledger));
     links.retain(|link| link.log == id && !log.deleting);
     links.sort_by_key(|link| link.segment.ledger);
     let mut relinked =
@@ -86,9 +87,13 @@ pub fn relink(
     links.into_iter().for_each(|link| relinked.append(link, &is_deleted));
     let segments = &mut relinked.log.segments;
     let trimmed = segments.iter().take_while(|segment| is_deleted(segment.ledger)).count();
-    if segments.drain(..trimmed.min(segments.len() - 1)).count() > 0 {
-        // Only a log whose restore has ended is trimmed.
-        relinked.log.restoring = None;
+    segments.drain(..trimmed.min(segments.len() - 1));
+    if let Some((mark, first, last)) = marked {
+        let log = &mut relinked.log;
+        // A restore writes no record at its end or later, and its log is not trimmed. The gap is for a longer plan.
+        let has_ended =
+            first < log.first() || last < log.last().ledger && mark.end <= log.last().first;
+        (log.restoring, log.restored) = ((!has_ended).then_some(mark), true);
     }
     Some(relinked)
 }
@@ -122,9 +127,7 @@ impl Relinked {
             _ => self.has_holes |= is_hole,
         }
         segments.push(segment);
-        // A restore writes no record at its end or later, nor after a trim.
-        self.log.restoring.take_if(|mark| mark.end <= segment.first || previous.is_none());
-        (self.log.epoch, self.log.restored) = (segment.epoch, self.log.restoring.is_some());
+        (self.log.epoch, self.log.restored) = (segment.epoch, false);
     }
 }
 

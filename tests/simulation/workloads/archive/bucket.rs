@@ -25,6 +25,7 @@ impl Objects {
     pub(super) fn records(&self, log: u64) -> BTreeSet<(u64, u64)> {
         let (folder_end, objects) = (format!("-{log:020}/"), self.0.lock());
         let names = objects.keys().filter_map(|path| Some(path.split_once(&folder_end)?.1));
+        let names = names.filter(|name| !name.contains("epoch"));
         let records = names.flat_map(|name| {
             let [first, end, epoch] = [0, 21, 42].map(|at| name[at..at + 20].parse().unwrap());
             (first..end).map(move |position| (epoch, position))
@@ -84,14 +85,27 @@ impl Bucket for FaultyBucket {
         Ok(self.0.0.lock().get(path).cloned())
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<Entry>, BucketError> {
+    async fn list(
+        &self,
+        folder: &str,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<Entry>, BucketError> {
         let entry = |(path, bytes): (&String, &Bytes)| {
             let rest = path.strip_prefix(folder)?.strip_prefix('/')?;
             let name = rest.split('/').next()?.to_owned();
             Some(Entry { bytes: (name == rest).then_some(bytes.len() as u64), name })
         };
-        let entries: BTreeSet<_> = self.0.0.lock().iter().filter_map(entry).collect();
+        let entries = self
+            .0
+            .0
+            .lock()
+            .iter()
+            .filter_map(entry)
+            .map(|it| (it.key(), it))
+            .collect::<BTreeMap<_, _>>();
         self.travel().await?;
-        Ok(entries.into_iter().collect())
+        let later = entries.into_iter().filter(|(key, _)| key.as_str() > after);
+        Ok(later.map(|(_, entry)| entry).take(limit.min(fastrand::usize(1..400))).collect())
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use inkfast::{Error, LedgerId};
-use inkfast_archive::internal::read;
+use inkfast_archive::internal::Lineage;
 use inkfast_catalog::cursors::is_archive_cursor;
 use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_metastore::RemoteMetastore;
@@ -98,11 +98,12 @@ impl User {
             }
             oracle.add("logs trimmed behind the archiver", usize::from(known.value.first() > 0));
         }
-        for log in self.archive.logs(None).await? {
-            let (index, owed_from) =
-                (self.archive.index(log.clone()).await?, self.world.owed_from(&log.name));
-            let (mut next, end) = (owed_from, index.positions().end);
-            let mut batches = read(&self.archive, index, next..end);
+        let logs = self.archive.contents(None).await?.logs;
+        let lineage = Lineage::read(&self.archive, &logs).await?;
+        for log in &logs {
+            let (mut next, end) =
+                (self.world.owed_from(&log.name), lineage.index(log, false).positions().end);
+            let mut batches = lineage.source(log, false).read(&self.archive, next..end);
             while let Some(batch) = batches.try_next().await? {
                 for record in batch {
                     self.world.check_record(&record, next, oracle);

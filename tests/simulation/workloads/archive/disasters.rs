@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{OptionFuture, join, join_all};
+use futures::stream::TryStreamExt;
 use inkfast::{Client, Error, Log, LogOptions};
 use inkfast_archive::Archive;
 use inkfast_archive::internal::{
@@ -131,12 +132,12 @@ impl World {
         let archive = self.archive(&faultless);
         archive.init().await.unwrap();
         let mut found = BTreeMap::<String, Records>::new();
-        for log in archive.logs(None).await.unwrap() {
+        for log in archive.contents(None).await.unwrap().logs {
             if !self.state.lock().folders.insert(log.clone()) {
                 continue;
             }
-            let index = archive.index(log.clone()).await.unwrap();
-            let fetches = index.objects().map(|object| archive.fetch(log.clone(), object.clone()));
+            let objects: Vec<_> = archive.objects(&log).try_collect().await.unwrap();
+            let fetches = objects.into_iter().map(|object| archive.fetch(log.clone(), object));
             let records = join_all(fetches).await.into_iter().flat_map(|it| it.unwrap().unwrap());
             found
                 .entry(log.name.clone())
@@ -282,7 +283,7 @@ impl Process {
 
     async fn check_not_archived(&self, log: &Log) -> Result<(), Error> {
         let unfinished = self.admin.catalog().log(log.name()).await?.unwrap().value;
-        if self.archive.logs(Some(log.name())).await?.contains(&log.identity(unfinished.id)?) {
+        if self.archive.logs(log.name()).await?.contains(&log.identity(unfinished.id)?) {
             self.oracle.violation("a log was archived before its link had an end");
         }
         Ok(())
@@ -293,7 +294,7 @@ impl Process {
         let log = self.admin.log(SINGLE).with_options(small_segments());
         let owed = self.world.state.lock().owed.get(SINGLE).cloned().unwrap_or_default();
         if let Some(from) = fastrand::choice(Vec::from_iter(owed.keys().copied())) {
-            let all = self.archive.logs(Some(SINGLE)).await?;
+            let all = self.archive.logs(SINGLE).await?;
             let lineage = Lineage::read(&self.archive, &all).await?;
             let source =
                 all.iter().find(|log| !all.iter().any(|it| lineage.descends_from(it, log)));

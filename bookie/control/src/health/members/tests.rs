@@ -34,6 +34,7 @@ fn responses(states: &str) -> Vec<(String, Result<MemberReport, String>)> {
             ("bl".contains(state) || !states.contains('L')).then(|| "catching up".to_owned());
         let report = MemberReport {
             backup_failure: None,
+            backup_at_ms: None,
             status,
             release: None,
             not_ready,

@@ -22,7 +22,7 @@ fn backup(has_log: bool) -> Backup {
         snapshot.keys.insert(Key::Cursor(id, "billing".into()).into(), position.into());
     }
     let mut backup = Backup::new(log(12).cluster, 15, &snapshot).unwrap();
-    (backup.time_ms, backup.has_all_restored) = (15, true);
+    (backup.time_ms, backup.restored_archives) = (15, vec![Uuid::nil()]);
     backup
 }
 
@@ -31,10 +31,16 @@ fn restored(backup: &Backup, logs: &[Sketch]) -> String {
     let lineage = lineage(logs);
     let archived = logs.iter().map(|it| log(it.0)).filter(|it| lineage.has_objects(it)).collect();
     let saved = backup.logs.get("log").map(|saved| (log(12), saved));
-    let candidates = Candidates { lineage: &lineage, archived, backup: Some(backup), saved };
+    let candidates = Candidates {
+        lineage: &lineage,
+        archive: Uuid::nil(),
+        archived,
+        backup: Some(backup),
+        saved,
+    };
     let Ok(chosen) = candidates.choose(None) else { return "undecided".to_owned() };
     let Some(chosen) = chosen else { return "deleted".to_owned() };
-    let (plan, saved) = candidates.plan(&chosen, &Selection::default()).unwrap();
+    let (plan, saved) = candidates.plan(&chosen, None, false).unwrap();
     let cursors = saved.map(|saved| Vec::from_iter(saved.cursors.into_values()));
     format!("{} {:?} {cursors:?}", chosen.id, plan.positions())
 }
@@ -57,7 +63,7 @@ fn a_log_of_another_cluster_counts_only_if_it_is_later_than_the_backup() {
     assert_eq!(restored(&backup(false), &[own, earlier]), "deleted");
     assert_eq!(restored(&backup(false), &[own, later]), "20 0..9 None");
     for mut backup in [backup(true), backup(false)] {
-        backup.has_all_restored = false;
+        backup.restored_archives = vec![Uuid::max()];
         assert_eq!(restored(&backup, &[(12, (0, 0), None), earlier]), "undecided");
     }
 }

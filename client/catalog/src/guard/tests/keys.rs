@@ -102,7 +102,7 @@ fn row(kind: Kind, name: &str, keys: &Keys) -> Row {
         Kind::FirstLedger => (Key::FirstLedger, number, ALL, ADMIN),
         Kind::BackupRevision => (Key::BackupRevision, number, ALL, ADMIN),
         Kind::AccessRestored => (Key::AccessRestored(uuid), empty, ALL, ADMIN),
-        Kind::AllRestored => (Key::AllRestored, empty, ALL, ADMIN),
+        Kind::AllRestored => (Key::AllRestored(uuid), empty, ALL, ADMIN),
         Kind::Eras => (Key::Eras, empty, ALL, ADMIN),
         Kind::RolledBack => (Key::RolledBack, empty, ALL, [BOOKIES, NOBODY, NOBODY, NOBODY]),
     }

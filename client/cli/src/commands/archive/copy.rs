@@ -25,6 +25,8 @@ use crate::output::{Output, Progress, counted, note};
 
 /// The longest wait after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// A lower rate was probably meant in MiB, which is the unit of `bookie repairs --rate`.
+const RATE_LOW: u64 = 64 << 10;
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args)]
@@ -77,6 +79,7 @@ struct Failed {
 impl CopyArgs {
     pub(super) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         let archive = self.archive.open()?;
+        self.warn_of_mistakes();
         // Only a client owns cursors, so the command never falls back to the admin's certificate.
         let config = config::required(User::Client, config)?;
         let serve = async |address| {
@@ -89,6 +92,8 @@ impl CopyArgs {
         };
         let http = futures::future::OptionFuture::from(self.http.map(serve)).await.transpose()?;
         archive.id().await?;
+        // A daemon goes on with other logs instead of waiting, and retries in its next pass.
+        let archive = if self.every.is_some() { self.archive.open_for_daemon()? } else { archive };
         let (identity, client) = (config.identity.clone(), Client::connect(config.clone()).await?);
         let cluster = client.cluster_id();
         let archiver = Archiver::new(client, archive.clone(), self.patterns, self.rate)?;
@@ -105,6 +110,23 @@ impl CopyArgs {
         tokio::select! {
             failed = run_passes(&archiver, interval, async || check_cluster(&config, cluster).await) => Err(failed),
             () = signals.received() => Ok(()),
+        }
+    }
+
+    fn warn_of_mistakes(&self) {
+        if (1..RATE_LOW).contains(&self.rate) {
+            note(format_args!(
+                "warning: --rate is {0} bytes per second, so an object can take hours; for MiB, write {0}MiB",
+                self.rate
+            ));
+        }
+        for pattern in self.patterns.iter().map(ToString::to_string) {
+            if pattern.strip_suffix('*').unwrap_or(&pattern).contains(['*', '?', '[']) {
+                note(format_args!(
+                    "warning: the pattern {pattern:?} is taken literally: a * counts only at the end, and other \
+                     wildcards do not exist"
+                ));
+            }
         }
     }
 }

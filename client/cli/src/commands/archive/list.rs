@@ -1,18 +1,18 @@
 //! `inkfast archive list`.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
-use futures::stream::{self, StreamExt, TryStreamExt};
+use futures::stream::{self, StreamExt};
+use inkfast::Error;
+use inkfast::internal::LogIdentity;
 use inkfast_archive::Archive;
-use inkfast_archive::internal::{Index, folder, folder_id};
+use inkfast_archive::internal::{Lineage, Outline, folder, folder_id};
 use serde::Serialize;
 
-use super::{UrlArg, find};
+use super::{LOGS_MAX, UrlArg, find, while_listing};
 use crate::error::CommandError;
-use crate::output::{Output, Progress, table};
-
-/// How many logs are listed at once.
-const LISTINGS_MAX: usize = 16;
+use crate::output::{Output, Progress, counted, date, note, table, to_unix_ms};
 
 #[derive(clap::Args)]
 pub(crate) struct ListArgs {
@@ -43,41 +43,73 @@ struct LogView {
     bytes: u64,
     /// The path of the objects in the archive.
     folder: String,
+    /// The Unix times of the oldest and the newest record in milliseconds. Null if their objects cannot be read.
+    first_time_ms: Option<u64>,
+    last_time_ms: Option<u64>,
+    /// Whether it is the newest log with its name. Null if that is undecided.
+    newest: Option<bool>,
+    /// The id of the log that it was restored from.
+    origin: Option<String>,
 }
 
 impl ListArgs {
     pub(super) async fn run(self) -> Result<(), CommandError> {
-        let indexes = indexes(&self.archive.open()?, self.name.as_deref()).await?;
-        Ok(self.output.print(&ListView(indexes.iter().map(LogView::new).collect()))?)
+        let (archive, progress) = (&self.archive.open()?, Progress::bar("listing logs"));
+        let list = async {
+            let contents = find(archive, self.name.as_deref()).await?;
+            let (mut views, mut failed) = (Vec::new(), contents.unreadable);
+            let names = contents.logs.chunk_by(|one, other| one.name == other.name);
+            let list = async |logs: &[LogIdentity]| {
+                (logs[0].name.clone(), LogView::read(archive, logs).await)
+            };
+            let mut listings = stream::iter(names).map(list).buffered(LOGS_MAX);
+            while let Some((name, listed)) = listings.next().await {
+                match listed {
+                    Ok(listed) => views.extend(listed),
+                    Err(error) => failed.push((format!("log {name}"), error)),
+                }
+                progress.set(views.len(), contents.logs.len());
+            }
+            Ok::<_, CommandError>((views, failed))
+        };
+        let (views, failed) = while_listing(archive, &progress, list).await?;
+        drop(progress);
+        self.output.print(&ListView(views))?;
+        failed.iter().for_each(|(what, error)| note(format_args!("warning: {what}: {error}")));
+        // A folder that is not understood is no failure of the listing.
+        match failed.iter().filter(|(_, error)| !matches!(error, Error::Metadata(_))).count() {
+            0 => Ok(()),
+            count => Err(CommandError::Failed(format!("cannot list {}", counted(count, "folder")))),
+        }
     }
 }
 
-/// Lists the objects of the logs that have had a name, or of all logs.
-pub(super) async fn indexes(
-    archive: &Archive,
-    name: Option<&str>,
-) -> Result<Vec<Index>, CommandError> {
-    let progress = Progress::bar("listing logs");
-    let logs = find(archive, name).await?;
-    let total = logs.len();
-    let indexes =
-        stream::iter(logs).map(|log| archive.index(log)).buffered(LISTINGS_MAX).enumerate();
-    let counted = indexes.map(|(done, index)| index.inspect(|_| progress.set(done + 1, total)));
-    Ok(counted.try_collect().await?)
-}
-
 impl LogView {
-    fn new(index: &Index) -> Self {
-        Self {
-            log: index.log.name.clone(),
-            id: folder_id(&index.log),
-            first: index.positions().start,
-            next: index.positions().end,
-            holes: index.holes().len(),
-            objects: index.objects().len(),
-            bytes: index.bytes,
-            folder: folder(&index.log),
+    /// Lists the logs that have had one name.
+    async fn read(archive: &Archive, logs: &[LogIdentity]) -> Result<Vec<Self>, Error> {
+        let (lineage, mut views) = (Lineage::read(archive, logs).await?, Vec::new());
+        let filled =
+            BTreeSet::from_iter(logs.iter().filter(|log| lineage.has_objects(log)).cloned());
+        let newest = lineage.newest(&filled);
+        for log in logs {
+            let Outline { index, objects, bytes, .. } = lineage.outline(log);
+            views.push(Self {
+                log: log.name.clone(),
+                id: folder_id(log),
+                first: index.positions().start,
+                next: index.positions().end,
+                holes: index.holes().len(),
+                objects: *objects,
+                bytes: *bytes,
+                folder: folder(log),
+                first_time_ms: lineage.first_time(archive, log).await?.map(to_unix_ms),
+                last_time_ms: Some(lineage.time_ms(log)).filter(|time_ms| *time_ms > 0),
+                newest: Some(newest.contains(&log))
+                    .filter(|is_newest| !is_newest || newest.len() == 1),
+                origin: lineage.origins(log).next().map(|origin| folder_id(&origin.log)),
+            });
         }
+        Ok(views)
     }
 }
 
@@ -86,9 +118,34 @@ impl fmt::Display for ListView {
         let row = |it: &LogView| {
             let [first, next, bytes] = [it.first, it.next, it.bytes].map(|it| it.to_string());
             let [holes, objects] = [it.holes, it.objects].map(|it| it.to_string());
-            [first, next, holes, objects, bytes, it.id.clone(), it.log.clone()]
+            let [from, to] = [it.first_time_ms, it.last_time_ms]
+                .map(|it| it.map_or_else(|| "?".to_owned(), date));
+            let newest = it.newest.map_or("?", |is_newest| if is_newest { "yes" } else { "no" });
+            [
+                first,
+                next,
+                holes,
+                objects,
+                bytes,
+                it.id.clone(),
+                from,
+                to,
+                newest.to_owned(),
+                it.log.clone(),
+            ]
         };
-        let heads = ["FIRST", "NEXT", "HOLES", "OBJECTS", "BYTES", "ID", "LOG"];
+        let heads = [
+            "FIRST",
+            "NEXT",
+            "HOLES",
+            "OBJECTS",
+            "BYTES",
+            "ID",
+            "FROM (UTC)",
+            "TO (UTC)",
+            "NEWEST",
+            "LOG",
+        ];
         f.write_str(&table(heads, 5, &self.0.iter().map(row).collect::<Vec<_>>()))
     }
 }

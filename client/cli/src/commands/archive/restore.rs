@@ -14,6 +14,7 @@ use serde::Serialize;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
+use super::period::PeriodArgs;
 use super::{HistoryArgs, UrlArg, with_advice};
 use crate::commands::ReplicationArgs;
 use crate::commands::start::StopSignals;
@@ -34,7 +35,7 @@ pub(crate) struct RestoreArgs {
     #[arg(value_name = "NAME", required_unless_present = "all")]
     names: Vec<String>,
     /// Restores the newest log of each name, after its last hole. Skips the logs that are complete
-    #[arg(long, conflicts_with_all = ["target", "from", "no_gap"])]
+    #[arg(long, conflicts_with_all = ["target", "from", "since", "no_gap"])]
     all: bool,
     /// Takes ACLs, first positions, options, properties, seals, cursors and policies from a backup of the metastore, or
     /// from the newest one in a directory
@@ -49,11 +50,13 @@ pub(crate) struct RestoreArgs {
     #[arg(long = "as", value_name = "NAME")]
     target: Option<String>,
     /// The first position to restore [default: the oldest archived record]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", conflicts_with = "since")]
     from: Option<u64>,
     /// The first position not to restore [default: the end of the archived records]
-    #[arg(long, value_name = "M")]
+    #[arg(long, value_name = "M", conflicts_with = "until")]
     before: Option<u64>,
+    #[command(flatten)]
+    period: PeriodArgs,
     /// Lets the next writer continue at the next position. By default it leaves a gap, so that no position that the
     /// original log may have used gets another record
     #[arg(long)]
@@ -90,7 +93,7 @@ impl RestoreArgs {
     async fn restore_one(&self, source: &str, config: Option<&Path>) -> Result<(), CommandError> {
         let options = self.replication.as_ref().map(ReplicationArgs::log_options).transpose()?;
         let (archive, name) = (self.archive.open()?, self.target.as_deref().unwrap_or(source));
-        let plan = self.plan(&archive, source, name).await?;
+        let (plan, before) = self.plan(&archive, source, name).await?;
         let (positions, records, hole_end) = (plan.positions(), plan.records(), plan.hole_end);
 
         let client = config::connect(User::Admin, config).await?;
@@ -99,7 +102,7 @@ impl RestoreArgs {
         let Some(mut restore) = Restore::begin(&client, log, plan, None).await? else {
             return Err(exists(&client, name).await?);
         };
-        let newest = warn_of_hole(&restore.plan, name, self.before);
+        let newest = warn_of_hole(&restore.plan, name, before);
         if !fill(&mut restore, &archive, &mut signals)
             .await
             .map_err(|error| failure(name, &error))?
@@ -115,25 +118,30 @@ impl RestoreArgs {
             gap: !self.no_gap,
             hole_end,
         })?;
-        check_end(next, hole_end.zip(newest), self.before)
+        check_end(next, hole_end.zip(newest), before)
     }
 
+    /// Returns the plan, and the first position that is not to be restored.
     async fn plan(
         &self,
         archive: &Archive,
         source: &str,
         name: &str,
-    ) -> Result<RestorePlan, CommandError> {
-        let (lineage, log) = self.history.choose(archive, source).await?;
-        let plan = RestorePlan::new(&lineage, &log, self.history.newest, (self.from, self.before));
+    ) -> Result<(RestorePlan, Option<u64>), CommandError> {
+        let (lineage, log) = self.history.choose(archive, source, true).await?;
+        let (since, until) =
+            self.period.positions(archive, &lineage, (&log, self.history.newest)).await?;
+        let before = self.before.or(until);
+        let plan =
+            RestorePlan::new(&lineage, &log, self.history.newest, (self.from.or(since), before));
         let mut plan = plan.map_err(with_advice)?;
         if name != source {
-            plan.avoid(Lineage::read(archive, &archive.logs(Some(name)).await?).await?.used_end());
+            plan.avoid(Lineage::read(archive, &archive.logs(name).await?).await?.used_end());
         }
         if self.no_gap {
             plan.leave_no_gap();
         }
-        Ok(plan)
+        Ok((plan, before))
     }
 }
 

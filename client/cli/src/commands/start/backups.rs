@@ -5,6 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 use std::{fs, io};
 
 use inkfast_metastore::{Metastore, RemoteMetastore};
+use inkfast_metastore_server::BackupState;
 use metrics::gauge;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
@@ -13,6 +14,7 @@ use uuid::Uuid;
 
 use crate::commands::metastore::backup::write_named;
 use crate::error::CommandError;
+use crate::output::to_unix_ms;
 
 pub(super) const DEFAULT_INTERVAL: Duration = Duration::from_secs(3600);
 pub(super) const DEFAULT_KEPT: usize = 24;
@@ -26,26 +28,26 @@ pub(super) struct Schedule {
     dir: PathBuf,
     interval: Duration,
     kept: usize,
-    /// When the newest backup was written, or else when the process started.
-    newest: Mutex<SystemTime>,
+    started: SystemTime,
+    /// When the newest backup was written.
+    newest: Mutex<Option<SystemTime>>,
 }
 
 impl Schedule {
     pub(super) fn new(dir: PathBuf, interval: Duration, kept: usize) -> Self {
-        Self { dir, interval, kept, newest: Mutex::new(SystemTime::now()) }
+        Self { dir, interval, kept, started: SystemTime::now(), newest: Mutex::default() }
     }
 
-    /// Writes backups and exports the age of the newest, until it is dropped. Tells `report` why the last try has
-    /// failed, if it has.
+    /// Writes backups and exports the age of the newest, until it is dropped. Calls `report` after each try.
     pub(super) async fn run(
         self,
         store: RemoteMetastore,
         address: String,
-        report: impl Fn(Option<String>),
+        report: impl Fn(BackupState),
     ) {
         let publish = async {
             loop {
-                let age = self.newest.lock().elapsed().unwrap_or_default();
+                let age = self.newest.lock().unwrap_or(self.started).elapsed().unwrap_or_default();
                 gauge!("inkfast_backup_age_seconds").set(age.as_secs_f64());
                 gauge!("inkfast_backup_interval_seconds").set(self.interval.as_secs_f64());
                 sleep(PUBLISH_INTERVAL).await;
@@ -58,7 +60,8 @@ impl Schedule {
                 let written = timeout(BACKUP_TIMEOUT, self.write_if_due(&store, &part)).await;
                 let timed_out = |_| Err(CommandError::Failed("timed out".to_owned()));
                 let written = written.unwrap_or_else(timed_out);
-                report(written.as_ref().err().map(ToString::to_string));
+                let failure = written.as_ref().err().map(ToString::to_string);
+                report(BackupState { failure, newest_at_ms: self.newest.lock().map(to_unix_ms) });
                 let pause = written.unwrap_or_else(|error| {
                     tracing::warn!(%error, "scheduled backup failed, retrying");
                     RETRY_INTERVAL.min(self.interval)
@@ -78,7 +81,7 @@ impl Schedule {
         tokio::fs::create_dir_all(&self.dir).await.map_err(|error| self.failed(&error))?;
         let cluster = store.cluster().await.map_err(inkfast::Error::from)?;
         if let Some((_, written)) = self.list(cluster).await?.pop() {
-            *self.newest.lock() = written;
+            *self.newest.lock() = Some(written);
             // A time in the future is from a wrong clock, and must not postpone the backup.
             if let Some(left) =
                 written.elapsed().ok().and_then(|age| self.interval.checked_sub(age))
@@ -91,7 +94,7 @@ impl Schedule {
             format!("{}-{:020}{SUFFIX}", it.cluster, it.revision.get())
         })
         .await?;
-        *self.newest.lock() = SystemTime::now();
+        *self.newest.lock() = Some(SystemTime::now());
         tracing::info!(file = %file.display(), "backup written");
         for (old, _) in
             self.list(cluster).await?.iter().rev().skip(self.kept).filter(|(it, _)| *it != file)

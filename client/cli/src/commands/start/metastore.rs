@@ -155,9 +155,7 @@ impl MetastoreSettings {
                 let endpoint = Endpoint::client(&Net::Os, &identity, Uuid::new_v4(), None);
                 let endpoint = endpoint.map_err(inkfast::Error::from)?;
                 let store = RemoteMetastore::new(&endpoint, members.clone(), DEFAULT_TIMEOUT);
-                schedule
-                    .run(store, address.clone(), |why| metastore.set_backup_failure(why))
-                    .boxed()
+                schedule.run(store, address.clone(), |state| metastore.set_backups(state)).boxed()
             }
             None => pending().boxed(),
         };

@@ -3,14 +3,16 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::time::Duration;
 
 use inkfast_control::health::{ArchivedLog, Health, Severity};
-use inkfast_control::text::{counted, mebibytes, up_to};
+use inkfast_control::text::{age, counted, mebibytes, up_to};
 use serde::Serialize;
 
 use crate::commands::bookie::view::BookiesView;
 use crate::commands::log::view::figure;
 use crate::commands::metastore::StatusView;
+use crate::output::to_ms;
 
 /// How many logs the text names whose archive is behind.
 const BEHIND_MAX: usize = 10;
@@ -38,6 +40,10 @@ pub(crate) struct ClusterView {
     metadata_mirrors: usize,
     /// The logs that are being archived, those that are furthest behind first.
     archived_logs: Vec<ArchivedLog>,
+    /// The age of the oldest record that was found not to be archived. Null if there is none, or it cannot be read.
+    archive_lag_ms: Option<u64>,
+    /// The age of the newest scheduled backup of the metastore. Null if no member knows one.
+    backup_age_ms: Option<u64>,
     /// Why `inkfast status` exits with 1, most severe first. Includes the warnings about certificates.
     problems: Vec<String>,
     /// What needs attention, although it does not make the cluster unhealthy.
@@ -88,6 +94,8 @@ impl ClusterView {
         archived_logs.sort_by_key(|log| Reverse(log.lag.unwrap_or(u64::MAX)));
         Self {
             archived_logs,
+            archive_lag_ms: health.archive_lag.as_ref().map(|lag| to_ms(lag.age)),
+            backup_age_ms: health.members.backup_age().map(to_ms),
             health: match health.findings.first().map(|finding| finding.severity) {
                 None => "healthy",
                 Some(Severity::Unhealthy) => "unhealthy",
@@ -128,6 +136,9 @@ impl ClusterView {
                 counted(self.archived_logs.len(), "log"),
                 behind.len()
             )?;
+        }
+        if let Some(lag_ms) = self.archive_lag_ms {
+            write!(f, ", by {}", age(Duration::from_millis(lag_ms)))?;
         }
         for ArchivedLog { log, lag, .. } in behind.into_iter().take(BEHIND_MAX) {
             write!(f, "\n          {log}: {} positions not archived yet", figure(*lag))?;
@@ -189,6 +200,13 @@ impl fmt::Display for ClusterView {
                 "\n\nmirrors   the metadata can be restored from {}",
                 counted(count, "bookie")
             )?,
+        }
+        if let Some(age_ms) = self.backup_age_ms {
+            write!(
+                f,
+                "\nbackup    the newest was written {} ago",
+                age(Duration::from_millis(age_ms))
+            )?;
         }
         self.write_archive(f)?;
         write!(f, "\nhealth    {}", self.health)

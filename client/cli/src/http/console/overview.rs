@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use inkfast::BookieId;
 use inkfast_control::bookies::Bookie;
-use inkfast_control::health::{Finding, Severity};
+use inkfast_control::health::{Finding, Health, Severity};
 use inkfast_control::survey::Totals;
 use serde::Serialize;
 
@@ -16,7 +16,7 @@ use crate::http::monitor::Monitor;
 use crate::http::monitor::events::Events;
 use crate::http::monitor::loads::Rates;
 use crate::http::monitor::tasks::TaskView;
-use crate::output::to_unix_ms;
+use crate::output::{to_ms, to_unix_ms};
 
 #[derive(Serialize)]
 struct Overview<'a> {
@@ -34,8 +34,19 @@ struct Overview<'a> {
     member_loads: BTreeMap<String, f64>,
     bookies: Vec<BookieSummary>,
     totals: Option<&'a Totals>,
+    backups: Option<Backups>,
     tasks: Vec<TaskView>,
     events: &'a Events,
+}
+
+/// What protects the cluster against its loss.
+#[derive(Serialize)]
+struct Backups {
+    archived_logs: usize,
+    /// How many of them have records that are not archived.
+    behind_logs: usize,
+    archive_lag_ms: Option<u64>,
+    backup_age_ms: Option<u64>,
 }
 
 #[derive(Serialize)]
@@ -90,6 +101,7 @@ pub(super) fn overview(monitor: &Monitor) -> Json {
         member_loads: state.member_loads.iter().map(|(id, load)| (id.to_string(), *load)).collect(),
         bookies: survey.into_iter().flat_map(|it| it.health.bookies.iter()).map(summary).collect(),
         totals: survey.map(|survey| &survey.totals),
+        backups: survey.map(|survey| Backups::new(&survey.health)),
         tasks: state.tasks.views(),
         events: &state.events,
     })
@@ -103,6 +115,17 @@ pub(super) fn history(monitor: &Monitor, parameters: &Parameters) -> Json {
         None => monitor.state().history.of_cluster(since_ms),
     };
     json(&series)
+}
+
+impl Backups {
+    fn new(health: &Health) -> Self {
+        Self {
+            archived_logs: health.archived_logs.len(),
+            behind_logs: health.archived_logs.iter().filter(|log| log.lag != Some(0)).count(),
+            archive_lag_ms: health.archive_lag.as_ref().map(|lag| to_ms(lag.age)),
+            backup_age_ms: health.members.backup_age().map(to_ms),
+        }
+    }
 }
 
 impl FindingView {

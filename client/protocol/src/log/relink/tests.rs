@@ -79,3 +79,18 @@ fn a_log_whose_creation_has_stalled_is_the_newer_one() {
     let deleted = Link { log: id(7), revision: 20, ..link(7, None, 0) };
     assert_eq!(ledgers(&run(&[], &[stalled, deleted], &[])), [1]);
 }
+
+#[test]
+fn the_mark_of_a_restore_stays_until_a_link_shows_that_it_has_ended() {
+    let is_locked = |links: &[Link]| {
+        let mut known = run(&[], &[link(1, None, 10)], &[]).log;
+        known.restoring = Some(crate::log::Restoring { end: 50, records: 40, is_locked: true });
+        let log = relink((Some(known), 0), links.to_vec(), |_| false).unwrap().log;
+        assert!(log.restored);
+        log.is_locked()
+    };
+    // The first takeover of the restore replaces the empty segment.
+    assert!(is_locked(&[link(2, None, 10), link(3, Some(2), 30)]));
+    assert!(!is_locked(&[link(2, None, 10), link(3, Some(2), 50)]));
+    assert!(!is_locked(&[link(3, None, 30)]));
+}

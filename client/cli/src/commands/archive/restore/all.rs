@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::{RestoreArgs, show};
 use crate::commands::ReplicationArgs;
+use crate::commands::archive::while_listing;
 use crate::commands::metastore::sources::settings_in;
 use crate::commands::start::StopSignals;
 use crate::config::{self, User};
@@ -75,8 +76,8 @@ impl RestoreArgs {
         }
         let progress = Progress::bar("planning logs");
         let sources = (&client, &archive, backup.as_ref());
-        let mut recovery =
-            Recovery::plan(sources, &selection, |done, all| progress.set(done, all)).await?;
+        let plan = Recovery::plan(sources, &selection, |done, all| progress.set(done, all));
+        let mut recovery = while_listing(&archive, &progress, plan).await?;
         if recovery.outcomes.is_empty() {
             return Err(CommandError::Failed(format!(
                 "no log matches; `inkfast archive list {archive}` shows the archived logs"
@@ -87,6 +88,15 @@ impl RestoreArgs {
         for (_, name) in selection.patterns.iter().zip(&self.names).filter(|it| is_unmatched(it.0))
         {
             note(format_args!("warning: no log matches {name:?}"));
+        }
+        for (name, outcome) in &recovery.outcomes {
+            if let Outcome::Planned(Summary { longer_origin: Some(origin), .. }) = outcome {
+                note(format_args!(
+                    "warning: log {name} was restored earlier without the last records of its origin, and comes back \
+                     without them; for the origin instead, pass the name and --id {}",
+                    folder_id(origin)
+                ));
+            }
         }
         if !self.dry_run {
             progress.describe("restoring records".to_owned());
@@ -120,6 +130,7 @@ impl RestoreArgs {
             patterns: patterns.collect::<Result<_, _>>()?,
             id: self.history.id.clone(),
             before: self.before,
+            until: self.period.until,
             is_newest: self.history.newest,
             options: self.replication.as_ref().map(ReplicationArgs::log_options).transpose()?,
         })

@@ -1,15 +1,15 @@
-// The front page: charts, running tasks, racks, the busiest logs and recent events.
+// The front page: charts, running tasks, racks, the busiest logs, recent events and backups.
 /** @import {ChartOptions} from './chart.js' */
-/** @import {Page} from './types' */
+/** @import {Overview, Page} from './types' */
 import {chartRow, latencyChart} from './charts.js';
 import {html, update} from './dom.js';
 import {eventList} from './events.js';
-import {byteRate, bytes, counted, short} from './format.js';
+import {byteRate, bytes, counted, duration, short} from './format.js';
 import {link, route} from './links.js';
 import {logTable} from './log-table.js';
 import {racks} from './racks.js';
 import {progress} from './tasks.js';
-import {card, note} from './widgets.js';
+import {card, facts, note} from './widgets.js';
 
 /** @type {ChartOptions[]} */
 const CHARTS = [
@@ -35,10 +35,20 @@ export function overviewPage() {
       update(lists,
         totals && card('Busiest logs', totals.logs > 0 && link('#logs', totals.logs > 1 ? `All ${counted(totals.logs, 'log')}` : 'All logs'),
           totals.logs > 0 ? logTable(totals.busiest_logs, null) : note('No logs yet. Create one with ', html('code', {}, 'inkfast log write NAME'), '.')),
-        card('Recent events', 'UTC', eventList(overview.events)));
+        card('Recent events', 'UTC', eventList(overview.events)),
+        overview.backups && backupCard(overview.backups));
       if (route().get('member') !== shownMember) picture.querySelector('[aria-current]')?.scrollIntoView({block: 'center'});
       shownMember = route().get('member');
       await charts.refresh(overview, signal);
     },
   };
+}
+
+/** @param {NonNullable<Overview['backups']>} backups */
+function backupCard({archived_logs: logs, behind_logs: behind, archive_lag_ms: lag, backup_age_ms: age}) {
+  const state = behind === 0 ? 'up to date' : `${behind} behind${lag === null ? '' : ` by ${duration(lag)}`}`;
+  return card('Backups', null, facts([
+    ['Archive', logs === 0 ? 'no log is archived' : `${counted(logs, 'log')}, ${state}`],
+    ['Metastore', age === null ? 'no scheduled backup' : `backed up ${duration(age)} ago`],
+  ]));
 }

@@ -11,6 +11,7 @@ export interface Overview {
   member_loads: Record<string, number>;
   bookies: Bookie[];
   totals: Totals | null;
+  backups: {archived_logs: number; behind_logs: number; archive_lag_ms: number | null; backup_age_ms: number | null} | null;
   tasks: Task[];
   events: ClusterEvent[];
 }

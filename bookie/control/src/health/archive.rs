@@ -1,0 +1,77 @@
+//! How far the archive is behind, in time.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use inkfast::{Client, Error, Role};
+use tokio::time::timeout;
+
+use super::finding::Finding;
+use crate::logs::{ArchivedLog, Logs};
+use crate::text::age;
+
+/// How many logs are read: those whose oldest unarchived segment is the oldest.
+const READS_MAX: usize = 4;
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// A daily archiver stays below this lag.
+const WARNING_LAG: Duration = Duration::from_secs(25 * 3600);
+
+/// The oldest record that was found not to be archived.
+#[derive(Clone, Debug)]
+pub struct ArchiveLag {
+    /// Its log.
+    pub log: String,
+    /// Its age.
+    pub age: Duration,
+}
+
+impl ArchiveLag {
+    /// Returns `None` if all records are archived, or if the caller cannot read the others.
+    pub(super) async fn read(
+        client: &Client,
+        logs: &Logs,
+        archived: &[ArchivedLog],
+    ) -> Option<Self> {
+        let behind = archived.iter().filter(|log| log.lag != Some(0));
+        let mut behind = Vec::from_iter(
+            behind.filter_map(|it| Some((logs.segment_at(&it.log, it.archived_before)?, it))),
+        );
+        // A denied read would be logged as a refusal.
+        let is_client = client.certificate_name().role == Role::Client;
+        if behind.is_empty()
+            || is_client && client.catalog().denies_by_default().await.unwrap_or(true)
+        {
+            return None;
+        }
+        behind.sort_by_key(|(segment, _)| segment.created_at_ms);
+        let reads = behind.into_iter().take(READS_MAX).map(|(segment, it)| {
+            timeout(
+                READ_TIMEOUT,
+                Self::of_log(client, &it.log, it.archived_before.max(segment.first)),
+            )
+        });
+        join_all(reads).await.into_iter().filter_map(|it| it.ok()?).max_by_key(|it| it.age)
+    }
+
+    async fn of_log(client: &Client, name: &str, position: u64) -> Option<Self> {
+        let read = async |position: u64| client.log(name).read(position..=position).next().await;
+        let record = match read(position).await? {
+            Err(Error::Lost { to, .. }) => read(to).await?,
+            record => record,
+        };
+        let time_ms = record.ok()?.time.duration_since(std::time::UNIX_EPOCH).ok()?;
+        let now = Duration::from_millis(inkfast::internal::unix_time_ms());
+        Some(Self { log: name.to_owned(), age: now.saturating_sub(time_ms) })
+    }
+
+    pub(super) fn warning(&self) -> Option<Finding> {
+        let Self { log, .. } = self;
+        let text = format!(
+            "log {log} has not been archived for {}: check that `inkfast archive copy` runs; if the archive is no \
+             longer used, delete its cursor, which `inkfast log cursors {log}` shows",
+            age(self.age)
+        );
+        (self.age >= WARNING_LAG)
+            .then(|| Finding { logs: vec![log.clone()], ..Finding::warning(text) })
+    }
+}

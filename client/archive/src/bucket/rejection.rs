@@ -1,0 +1,117 @@
+//! A response that is no success: the server's reason, and what to do about it.
+
+use std::fmt;
+
+use super::BucketError;
+
+const MESSAGE_CHARS_MAX: usize = 300;
+
+/// The body of a response may quote the request with its session token, so only its code and its message are kept.
+#[derive(Debug)]
+pub(super) struct Rejection {
+    status: u16,
+    pub(super) code: String,
+    message: String,
+}
+
+impl Rejection {
+    pub(super) fn new(status: u16, body: &[u8], token: Option<&str>) -> Self {
+        let body = String::from_utf8_lossy(body);
+        let element = |name: &str| {
+            let (_, rest) = body.split_once(&format!("<{name}>"))?;
+            let (text, _) = rest.split_once(&format!("</{name}>"))?;
+            let text = token.map_or_else(|| text.to_owned(), |token| text.replace(token, "..."));
+            let text =
+                text.replace("&quot;", "\"").replace("&apos;", "'").replace(char::is_control, " ");
+            Some(text.chars().take(MESSAGE_CHARS_MAX).collect())
+        };
+        let [code, message] = ["Code", "Message"].map(|name| element(name).unwrap_or_default());
+        Self { status, code, message }
+    }
+
+    /// Decides whether a retry can help, and adds advice where the code or the message tells the cause.
+    pub(super) fn classify(&self) -> BucketError {
+        let message = self.message.to_lowercase();
+        let says = |words: &[&str]| words.iter().any(|it| message.contains(it));
+        let advice = match (self.status, self.code.as_str()) {
+            (
+                _,
+                "RequestTimeout" | "IncompleteBody" | "BadDigest" | "SlowDown" | "InternalError",
+            )
+            | (307 | 408 | 409 | 429 | 500 | 502.., _) => {
+                return BucketError::Busy(self.to_string());
+            }
+            (200..=299 | 404, "") => {
+                return BucketError::Unavailable(format!(
+                    "the response is not one of S3 ({self}); check AWS_ENDPOINT_URL"
+                ));
+            }
+            (_, "NoSuchBucket") => "the bucket does not exist: create it, or correct the URL",
+            (301, _) | (_, "AuthorizationHeaderMalformed") => "the region is wrong: set AWS_REGION",
+            (_, "ExpiredToken" | "InvalidToken") => {
+                "the session token has expired or is not valid: renew it"
+            }
+            (_, "InvalidObjectState") => {
+                "the object is in a storage class that must be thawed first"
+            }
+            (_, code) if code == "RequestTimeTooSkewed" || says(&["date is too old"]) => {
+                "the clocks of this machine and the server differ: synchronize them"
+            }
+            (_, code)
+                if ["InvalidAccessKeyId", "SignatureDoesNotMatch"].contains(&code)
+                    || says(&["invalid signature", "no such key"]) =>
+            {
+                "the credentials were rejected: check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+            }
+            (401 | 403, _) if message.is_empty() || says(&["access denied", "not allowed"]) => {
+                "the credentials were rejected: check their permissions for the bucket"
+            }
+            _ => "the server has refused the request",
+        };
+        BucketError::Refused(format!("{advice} ({self})"))
+    }
+}
+
+impl fmt::Display for Rejection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "status {}", self.status)?;
+        [(" ", &self.code), (": ", &self.message)]
+            .iter()
+            .filter(|(_, text)| !text.is_empty())
+            .try_for_each(|(separator, text)| write!(f, "{separator}{text}"))
+    }
+}
+
+impl std::error::Error for Rejection {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reason_of_the_server_is_passed_on_without_the_token() {
+        for (status, code, message, expected) in [
+            (
+                403,
+                "AccessDenied",
+                "Bucket size quota is reached",
+                "Refused(\"the server has refused",
+            ),
+            (403, "RequestTimeTooSkewed", "too large", "Refused(\"the clocks"),
+            (400, "InvalidRequest", "Bad request: Date is too old", "Refused(\"the clocks"),
+            (403, "InvalidObjectState", "not valid", "must be thawed"),
+            (403, "AccessDenied", "Access Denied", "their permissions"),
+            (301, "PermanentRedirect", "use another endpoint", "Refused(\"the region is wrong"),
+            (400, "RequestTimeout", "idle", "Busy("),
+            (503, "SlowDown", "reduce your rate", "Busy("),
+        ] {
+            let body = format!(
+                "<Code>{code}</Code><Message>{message} hidden</Message><Token>hidden</Token>"
+            );
+            let error =
+                format!("{:?}", Rejection::new(status, body.as_bytes(), Some("hidden")).classify());
+            assert!(error.contains(expected) && error.contains(message), "{error}");
+            assert!(!error.contains("hidden") && !error.contains("AWS_ACCESS_KEY_ID"), "{error}");
+        }
+    }
+}

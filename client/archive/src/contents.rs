@@ -1,0 +1,123 @@
+//! Finds the logs of an archive by their folders.
+
+use futures::future::FutureExt;
+use futures::stream::{self, StreamExt};
+use inkfast::Error;
+use inkfast::internal::LogIdentity;
+
+use crate::Archive;
+use crate::bucket::Entry;
+use crate::listing::{LARGE_PAGE, Pages, SAMPLES};
+use crate::names::{self, LOGS};
+use crate::object;
+
+/// How many names are listed at once.
+const LISTINGS_MAX: usize = 16;
+
+/// The logs of an archive, or those that have had one name.
+#[derive(Debug, Default)]
+pub struct Contents {
+    /// They are sorted.
+    pub logs: Vec<LogIdentity>,
+    /// The paths of the folders that may be logs, but cannot be read. The error is [`Error::Metadata`] if their names are
+    /// not understood.
+    pub unreadable: Vec<(String, Error)>,
+    /// The paths of the files among them, except hidden ones.
+    pub ignored: Vec<String>,
+}
+
+#[doc(hidden)]
+impl Archive {
+    /// Returns the logs that have had a name. They are sorted.
+    pub async fn logs(&self, name: &str) -> Result<Vec<LogIdentity>, Error> {
+        Ok(self.contents(Some(name)).await?.logs)
+    }
+
+    /// Lists the logs that have had a name, or all logs. In the latter case, the failure of one name is only its own.
+    pub async fn contents(&self, name: Option<&str>) -> Result<Contents, Error> {
+        self.id().await?;
+        let mut all = Contents::default();
+        if let Some(name) = name {
+            all = self.contents_of(&names::escape(name), Some(name.to_owned())).await?;
+        } else {
+            let list = |escaped: String| {
+                async move { (self.contents_of(&escaped, names::unescape(&escaped)).await, escaped) }.boxed()
+            };
+            let folders = self.folders(LOGS, &mut all.ignored).await?;
+            let mut listings = stream::iter(folders).map(list).buffered(LISTINGS_MAX);
+            while let Some((found, escaped)) = listings.next().await {
+                match found {
+                    Ok(Contents { logs, unreadable, ignored }) => {
+                        all.logs.extend(logs);
+                        all.unreadable.extend(unreadable);
+                        all.ignored.extend(ignored);
+                    }
+                    Err(error) => all.unreadable.push((format!("{LOGS}/{escaped}"), error)),
+                }
+            }
+        }
+        all.logs.sort();
+        Ok(all)
+    }
+
+    async fn contents_of(&self, escaped: &str, name: Option<String>) -> Result<Contents, Error> {
+        let (folder, mut contents) = (format!("{LOGS}/{escaped}"), Contents::default());
+        let unknown = |path: &str| {
+            Error::Metadata(format!(
+                "no archiver gives a folder the name {path}: undo its renaming, or move it out of the archive"
+            ))
+        };
+        if name.is_none() && !names::is_cut(escaped) {
+            return Err(unknown(&folder));
+        }
+        let ids = self.folders(&folder, &mut contents.ignored).await?;
+        let name = match name {
+            None => self.whole_name(escaped, &ids).await?,
+            name => name,
+        };
+        for id in ids {
+            let path = format!("{folder}/{id}");
+            match names::parse_folder_id(&id) {
+                Some((cluster, id)) => {
+                    contents.logs.extend(name.clone().map(|name| LogIdentity { name, cluster, id }))
+                }
+                None => contents.unreadable.push((path.clone(), unknown(&path))),
+            }
+        }
+        Ok(contents)
+    }
+
+    /// Returns the name of a log from one of its objects. Returns none if it has no object.
+    async fn whole_name(&self, escaped: &str, ids: &[String]) -> Result<Option<String>, Error> {
+        let mut corrupt = None;
+        for folder in ids.iter().map(|id| format!("{LOGS}/{escaped}/{id}")) {
+            let objects = Pages::new(self, folder.clone(), SAMPLES).next_objects().await?;
+            for object in objects.unwrap_or_default().into_iter().take(SAMPLES) {
+                let path = format!("{folder}/{object}");
+                match self.requests.get(&path).await?.and_then(object::log_name) {
+                    Some(name) if names::escape(&name) == escaped => return Ok(Some(name)),
+                    _ => {
+                        corrupt =
+                            Some(self.unusable(&path, "is corrupt: it lacks the name of its log"))
+                    }
+                }
+            }
+        }
+        corrupt.map_or(Ok(None), Err)
+    }
+
+    /// Returns the names of the folders in a folder, and notes the paths of its files.
+    async fn folders(&self, folder: &str, files: &mut Vec<String>) -> Result<Vec<String>, Error> {
+        let (mut pages, mut folders) =
+            (Pages::new(self, folder.to_owned(), LARGE_PAGE), Vec::new());
+        while let Some(page) = pages.next().await? {
+            for Entry { name, bytes } in page.into_iter().filter(|entry| !entry.is_hidden()) {
+                match bytes {
+                    None => folders.push(name),
+                    Some(_) => files.push(format!("{folder}/{name}")),
+                }
+            }
+        }
+        Ok(folders)
+    }
+}

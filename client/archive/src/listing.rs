@@ -1,0 +1,239 @@
+//! Lists the folder of a log, which can have millions of objects.
+//!
+//! A read needs a [window](Listing::window) around its position. Names sort by position, so a few pages find that,
+//! however long the history is. An [`Outline`] takes all pages, but keeps only the ranges that their objects cover.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use futures::stream::{self, Stream, TryStreamExt};
+use inkfast::Error;
+use inkfast::internal::LogIdentity;
+
+use crate::Archive;
+use crate::bucket::Entry;
+use crate::index::Index;
+use crate::names::{self, EpochStart, ObjectName};
+use crate::object::OBJECT_RECORDS_MAX;
+
+/// The entries on a page of S3.
+const PAGE: usize = 1000;
+/// The entries on a page of an outline. A directory is read in full for each page.
+pub(crate) const LARGE_PAGE: usize = 100_000;
+/// A folder with up to this many objects is listed once, as a whole.
+const SMALL_FOLDER: usize = 3000;
+/// How many objects an outline keeps of each end, in case some are unusable.
+pub(crate) const SAMPLES: usize = 8;
+
+/// The beginning of a folder's listing.
+#[derive(Debug)]
+pub(crate) struct Listing {
+    archive: Archive,
+    log: LogIdentity,
+    starts: Vec<EpochStart>,
+    pub(crate) first: Vec<ObjectName>,
+    /// Whether these are all objects.
+    is_whole: bool,
+}
+
+/// A summary of a whole folder.
+#[derive(Clone, Debug)]
+pub struct Outline {
+    /// The positions that its objects have.
+    pub index: Index,
+    /// The number of objects.
+    pub objects: usize,
+    /// Their size.
+    pub bytes: u64,
+    /// The number of entries that are neither objects nor hidden, and the name of the first one.
+    pub ignored: Option<(usize, String)>,
+    pub(crate) first: Vec<ObjectName>,
+    pub(crate) last: VecDeque<ObjectName>,
+}
+
+/// The pages of a folder that follow a key.
+pub(crate) struct Pages {
+    archive: Archive,
+    folder: String,
+    after: String,
+    limit: usize,
+}
+
+impl Listing {
+    pub(crate) async fn open(archive: &Archive, log: &LogIdentity) -> Result<Self, Error> {
+        // The marker has the shorter deadline, so it shows an archive that hangs.
+        archive.id().await?;
+        let (mut pages, mut first, mut starts) =
+            (Pages::of(archive, log, PAGE), Vec::new(), Vec::new());
+        let is_whole = loop {
+            let Some(page) = pages.next().await? else { break true };
+            starts.extend(page.iter().filter_map(|entry| EpochStart::parse(&entry.name)));
+            first.extend(page.iter().filter_map(object));
+            if first.len() > SMALL_FOLDER {
+                break false;
+            }
+        };
+        Ok(Self { archive: archive.clone(), log: log.clone(), starts, first, is_whole })
+    }
+
+    /// Returns an index that knows what the folder has at a position, and the later one before which that holds.
+    pub(crate) async fn window(&self, position: u64) -> Result<(Index, u64), Error> {
+        let index = |objects| Index::new(self.log.clone(), objects, self.starts.clone());
+        let listed_end =
+            self.first.last().filter(|_| !self.is_whole).map_or(u64::MAX, |it| it.first);
+        if position < listed_end || self.is_whole {
+            return Ok((index(self.first.clone()), listed_end));
+        }
+        let (mut objects, end) = self.around(listed_end, position).await?;
+        if !objects.iter().any(|it| (it.first..it.end).contains(&position)) {
+            // Objects may overlap, so a long one can have the position although many others begin after it.
+            let mut pages = self.pages_from(position.saturating_sub(OBJECT_RECORDS_MAX));
+            let listed = objects.first().map_or(position, |it| it.first);
+            while let Some(page) = pages.next_objects().await?.filter(|it| it[0].first <= listed) {
+                objects.extend(
+                    page.into_iter().filter(|it| it.first <= listed).max_by_key(|it| it.end),
+                );
+            }
+        }
+        // The first object tells a hole from the beginning of the archive.
+        objects.push(self.first[0].clone());
+        Ok((index(objects), end))
+    }
+
+    /// Returns the last objects that begin at or before a position and the next ones, and the position before which no
+    /// later one begins. An object begins at `low`, which is at most `position`.
+    async fn around(&self, mut low: u64, position: u64) -> Result<(Vec<ObjectName>, u64), Error> {
+        // No object begins from `high` up to the position. The search goes back in growing steps, and then bisects.
+        let (mut high, mut step) = (position.saturating_add(1), PAGE as u64 / 2);
+        loop {
+            let probe = high.saturating_sub(step).max(low + (high - low) / 2);
+            let mut pages = self.pages_from(probe);
+            let mut objects = pages.next_objects().await?.unwrap_or_default();
+            // If the object at `low` has expired, nothing is before the position any more.
+            if objects.first().is_none_or(|it| position < it.first) && low < probe {
+                (high, step) = (probe, step.saturating_mul(16));
+                continue;
+            }
+            // Objects with one beginning may fill pages.
+            for page in 0.. {
+                match objects.last().map(|last| last.first) {
+                    Some(last) if position < last => return Ok((objects, last)),
+                    Some(last) if page > 0 && last > probe => {
+                        (low, high) = (last, high.max(last + 1));
+                        break;
+                    }
+                    _ => match pages.next_objects().await? {
+                        Some(next) => objects.extend(next),
+                        None => return Ok((objects, u64::MAX)),
+                    },
+                }
+            }
+        }
+    }
+
+    fn pages_from(&self, position: u64) -> Pages {
+        Pages { after: ObjectName::prefix(position), ..Pages::of(&self.archive, &self.log, PAGE) }
+    }
+}
+
+#[doc(hidden)]
+impl Archive {
+    /// Lists a whole folder, in constant memory.
+    pub async fn outline(&self, log: &LogIdentity) -> Result<Outline, Error> {
+        self.id().await?;
+        let (mut pages, mut starts) = (Pages::of(self, log, LARGE_PAGE), Vec::new());
+        let mut outline = Outline::of(Index::new(log.clone(), Vec::new(), Vec::new()));
+        // Adjacent objects of an epoch count as one. The map has the last of these for each epoch.
+        let (mut ranges, mut open) = (Vec::new(), BTreeMap::<u64, ObjectName>::new());
+        while let Some(page) = pages.next().await? {
+            for entry in page {
+                match (object(&entry), EpochStart::parse(&entry.name)) {
+                    (Some(object), _) => {
+                        outline.count(&object, entry.bytes.unwrap_or(0));
+                        match open.get_mut(&object.epoch).filter(|range| object.first <= range.end)
+                        {
+                            Some(range) => range.end = range.end.max(object.end),
+                            None => ranges.extend(open.insert(object.epoch, object)),
+                        }
+                    }
+                    (None, Some(start)) => starts.push(start),
+                    _ if entry.is_hidden() => {}
+                    _ => outline.ignored.get_or_insert((0, entry.name)).0 += 1,
+                }
+            }
+        }
+        ranges.extend(open.into_values());
+        Ok(Outline { index: Index::new(log.clone(), ranges, starts), ..outline })
+    }
+
+    /// Lists the objects of a folder.
+    pub fn objects(
+        &self,
+        log: &LogIdentity,
+    ) -> impl Stream<Item = Result<ObjectName, Error>> + use<> {
+        let next = async |mut pages: Pages| {
+            Ok::<_, Error>(
+                pages
+                    .next_objects()
+                    .await?
+                    .map(|page| (stream::iter(page.into_iter().map(Ok)), pages)),
+            )
+        };
+        stream::try_unfold(Pages::of(self, log, LARGE_PAGE), next).try_flatten()
+    }
+}
+
+impl Outline {
+    pub(crate) const fn of(index: Index) -> Self {
+        Self {
+            index,
+            objects: 0,
+            bytes: 0,
+            ignored: None,
+            first: Vec::new(),
+            last: VecDeque::new(),
+        }
+    }
+
+    pub(crate) fn count(&mut self, object: &ObjectName, bytes: u64) {
+        (self.objects, self.bytes) = (self.objects + 1, self.bytes.saturating_add(bytes));
+        self.first.extend((self.first.len() < SAMPLES).then(|| object.clone()));
+        self.last.truncate(SAMPLES - 1);
+        self.last.push_front(object.clone());
+    }
+}
+
+impl Pages {
+    pub(crate) fn new(archive: &Archive, folder: String, limit: usize) -> Self {
+        Self { archive: archive.clone(), folder, after: String::new(), limit }
+    }
+
+    fn of(archive: &Archive, log: &LogIdentity, limit: usize) -> Self {
+        Self::new(archive, names::folder(log), limit)
+    }
+
+    /// Returns the next page. Only an empty one ends a listing, because a server may cut one short without saying so.
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<Entry>>, Error> {
+        let page = self.archive.list(&self.folder, &self.after, self.limit).await?;
+        let Some(last) = page.last() else { return Ok(None) };
+        self.after = last.key();
+        Ok(Some(page))
+    }
+
+    /// Returns the objects of the next page that has any.
+    pub(crate) async fn next_objects(&mut self) -> Result<Option<Vec<ObjectName>>, Error> {
+        while let Some(page) = self.next().await? {
+            let objects = Vec::from_iter(page.iter().filter_map(object));
+            if !objects.is_empty() {
+                return Ok(Some(objects));
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn object(entry: &Entry) -> Option<ObjectName> {
+    entry.bytes.and_then(|_| ObjectName::parse(&entry.name))
+}
+
+#[cfg(test)]
+mod tests;

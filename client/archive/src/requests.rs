@@ -1,0 +1,224 @@
+//! Sends the requests of an archive to its bucket, and repeats those that fail.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use inkfast::Error;
+use inkfast_wire::Backoff;
+use inkfast_wire::sync::Mutex;
+use tokio::time::{Instant, timeout};
+
+use crate::bucket::{Bucket, BucketError, Entry};
+use crate::names::MARKER;
+use crate::object::OBJECT_BYTES_MAX;
+
+/// How long a local bucket may take for an object, and for a page of a listing, which reads the whole directory.
+const OBJECT_TIMEOUT: Duration = Duration::from_secs(60);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a request to a remote bucket is repeated if the caller has to decide on a longer wait.
+const BRIEF_PATIENCE: Duration = Duration::from_secs(1);
+/// How long a command waits while no request of the failing kind succeeds.
+pub const PATIENCE: Duration = Duration::from_secs(600);
+/// How often it says that it waits.
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
+const BACKOFF: Backoff = Backoff::from_millis(100, 5000);
+
+/// Tells the user why a command waits.
+pub(crate) type OnWait = Arc<dyn Fn(&Error) + Send + Sync>;
+
+pub(crate) struct Requests {
+    pub(crate) bucket: Arc<dyn Bucket>,
+    pub(crate) url: Arc<str>,
+    /// None unless requests are repeated for [`PATIENCE`].
+    on_wait: Option<OnWait>,
+    /// Whether the marker was found. Until then, a bucket that cannot be reached is taken for a mistake.
+    has_begun: AtomicBool,
+    /// Since when the requests of each kind have failed. A full bucket still serves reads.
+    outages: Mutex<[Option<Outage>; 4]>,
+}
+
+#[derive(Clone, Copy)]
+enum Kind {
+    Marker,
+    Get,
+    Put,
+    List,
+}
+
+#[derive(Clone, Copy)]
+struct Outage {
+    since: Instant,
+    reported_at: Option<Instant>,
+}
+
+impl Requests {
+    pub(crate) fn new(bucket: Arc<dyn Bucket>, url: Arc<str>, on_wait: Option<OnWait>) -> Self {
+        Self { bucket, url, on_wait, has_begun: AtomicBool::new(false), outages: Mutex::default() }
+    }
+
+    pub(crate) async fn create(&self) -> Result<(), Error> {
+        self.repeat(Kind::Put, "create it", || self.bucket.create()).await
+    }
+
+    pub(crate) async fn put(&self, path: &str, bytes: Bytes) -> Result<(), Error> {
+        self.repeat(Kind::Put, &format!("write {path}"), || self.bucket.put(path, bytes.clone()))
+            .await
+    }
+
+    /// Returns the marker. A command that has found it once waits for it to come back.
+    pub(crate) async fn marker(&self) -> Result<Option<Bytes>, Error> {
+        let get = || async {
+            match self.bucket.get(MARKER, OBJECT_BYTES_MAX).await? {
+                None if self.on_wait.is_some() && self.has_begun.load(Ordering::Relaxed) => {
+                    Err(unmounted())
+                }
+                found => Ok(found),
+            }
+        };
+        let found = self.repeat(Kind::Marker, "read its marker", get).await?;
+        self.has_begun.fetch_or(found.is_some(), Ordering::Relaxed);
+        Ok(found)
+    }
+
+    pub(crate) async fn get(&self, path: &str) -> Result<Option<Bytes>, Error> {
+        let get = || async {
+            let found = self.bucket.get(path, OBJECT_BYTES_MAX).await?;
+            self.check_mounted(found.is_none()).await.map(|()| found)
+        };
+        self.repeat(Kind::Get, &format!("read {path}"), get).await
+    }
+
+    /// Returns the next entries of a folder. There are none at its end.
+    pub(crate) async fn list(
+        &self,
+        folder: &str,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<Entry>, Error> {
+        let list = || async {
+            let entries = self.bucket.list(folder, after, limit).await?;
+            self.check_mounted(entries.is_empty()).await.map(|()| entries)
+        };
+        self.repeat(Kind::List, &format!("list {folder}"), list).await
+    }
+
+    /// Fails if a request has found nothing only because the directory is not mounted.
+    async fn check_mounted(&self, has_nothing: bool) -> Result<(), BucketError> {
+        let may_be_unmounted = has_nothing && !self.bucket.is_remote();
+        match may_be_unmounted && self.bucket.get(MARKER, OBJECT_BYTES_MAX).await?.is_none() {
+            true => Err(unmounted()),
+            false => Ok(()),
+        }
+    }
+
+    async fn repeat<T, F: Future<Output = Result<T, BucketError>>>(
+        &self,
+        kind: Kind,
+        what: &str,
+        request: impl Fn() -> F,
+    ) -> Result<T, Error> {
+        let (began, mut backoff) = (Instant::now(), BACKOFF);
+        let text = |why| format!("the archive {}: cannot {what}: {why}", self.url);
+        loop {
+            let (why, has_responded) = match self.attempt(kind, request()).await {
+                Ok(response) => {
+                    self.outages.lock()[kind as usize] = None;
+                    return Ok(response);
+                }
+                Err(BucketError::Refused(why)) => return Err(Error::Invalid(text(why))),
+                Err(BucketError::Unavailable(why)) => (why, false),
+                Err(BucketError::Busy(why)) => (why, true),
+            };
+            let error = Error::ArchiveUnavailable(text(why));
+            let is_brief = self.bucket.is_remote() && began.elapsed() < BRIEF_PATIENCE;
+            let is_right_place = has_responded || self.has_begun.load(Ordering::Relaxed);
+            if !(is_brief || is_right_place && self.keeps_waiting(kind, &error)) {
+                return Err(error);
+            }
+            backoff.wait().await;
+        }
+    }
+
+    async fn attempt<T>(
+        &self,
+        kind: Kind,
+        request: impl Future<Output = Result<T, BucketError>>,
+    ) -> Result<T, BucketError> {
+        let deadline = match kind {
+            _ if self.bucket.is_remote() => return request.await,
+            Kind::List => PAGE_TIMEOUT,
+            _ => OBJECT_TIMEOUT,
+        };
+        let timed_out = |_| Err(BucketError::Unavailable(format!("timed out after {deadline:?}")));
+        timeout(deadline, request).await.unwrap_or_else(timed_out)
+    }
+
+    /// Notes a failure, and returns whether a command has patience left. Now and then, it says that it waits.
+    fn keeps_waiting(&self, kind: Kind, error: &Error) -> bool {
+        let Some(on_wait) = &self.on_wait else { return false };
+        let (now, mut outages) = (Instant::now(), self.outages.lock());
+        let outage = outages[kind as usize].get_or_insert(Outage { since: now, reported_at: None });
+        let keeps_waiting = now - outage.since < PATIENCE;
+        if keeps_waiting && outage.reported_at.is_none_or(|at| now - at >= REPORT_INTERVAL) {
+            outage.reported_at = Some(now);
+            drop(outages);
+            on_wait(error);
+        }
+        keeps_waiting
+    }
+}
+
+fn unmounted() -> BucketError {
+    BucketError::Unavailable("the marker has disappeared; is the directory mounted?".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use async_trait::async_trait;
+
+    use super::*;
+
+    /// Has a marker, and fails to read an object until a time.
+    struct Failing(Instant);
+
+    #[async_trait]
+    impl Bucket for Failing {
+        async fn put(&self, _: &str, _: Bytes) -> Result<(), BucketError> {
+            Err(BucketError::Busy("slow down".to_owned()))
+        }
+
+        async fn get(&self, path: &str, _: usize) -> Result<Option<Bytes>, BucketError> {
+            let is_up = path == MARKER || Instant::now() >= self.0;
+            is_up
+                .then(|| Some(Bytes::new()))
+                .ok_or_else(|| BucketError::Unavailable("refused".to_owned()))
+        }
+
+        async fn list(&self, _: &str, _: &str, _: usize) -> Result<Vec<Entry>, BucketError> {
+            Err(BucketError::Refused("denied".to_owned()))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_command_that_has_found_its_archive_waits_and_only_once_for_all_requests() {
+        let (began, reports) = (Instant::now(), Arc::new(Mutex::new(0)));
+        let counted = Arc::clone(&reports);
+        let on_wait: OnWait = Arc::new(move |_| *counted.lock() += 1);
+        let requests =
+            Requests::new(Arc::new(Failing(began + PATIENCE / 2)), "url".into(), Some(on_wait));
+        assert!(requests.get("object").await.unwrap_err().is_retryable());
+        requests.marker().await.unwrap();
+        assert!(!requests.list("logs", "", 1).await.unwrap_err().is_retryable());
+        assert_eq!((began.elapsed(), *reports.lock()), (Duration::ZERO, 0));
+
+        requests.get("object").await.unwrap();
+        assert!((8..=11).contains(&*reports.lock()));
+        for _ in 0..3 {
+            requests.put("object", Bytes::new()).await.unwrap_err();
+            requests.marker().await.unwrap();
+        }
+        assert!((PATIENCE * 3 / 2..PATIENCE * 2).contains(&began.elapsed()));
+    }
+}

@@ -1,0 +1,80 @@
+//! Converts between the positions and the times of archived records.
+//!
+//! A restored record has the time of its restore, so the oldest origin that has a position decides its time.
+
+use std::ops::Range;
+use std::time::SystemTime;
+
+use futures::stream::TryStreamExt;
+use inkfast::Error;
+use inkfast::internal::LogIdentity;
+
+use crate::Archive;
+use crate::lineage::Lineage;
+
+impl Lineage {
+    /// Returns the original time of a log's record. Returns `None` if the archive has no usable one at the position.
+    pub async fn time_at(
+        &self,
+        archive: &Archive,
+        (log, is_newest): (&LogIdentity, bool),
+        position: u64,
+    ) -> Result<Option<SystemTime>, Error> {
+        for (log, is_newest, _) in self.oldest_first(log, is_newest).filter(|it| position < it.2) {
+            match self
+                .source(&log, is_newest)
+                .read(archive, position..position + 1)
+                .try_next()
+                .await
+            {
+                Ok(Some(records)) => return Ok(records.first().map(|record| record.time)),
+                Err(error) if error.is_retryable() => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the position of a log's first record whose original time is at or after a time, or else the log's end.
+    pub async fn position_at(
+        &self,
+        archive: &Archive,
+        (log, is_newest): (&LogIdentity, bool),
+        time: SystemTime,
+    ) -> Result<u64, Error> {
+        let mut low = 0;
+        for (log, is_newest, end) in self.oldest_first(log, is_newest) {
+            let (index, source) = (self.index(&log, is_newest), self.source(&log, is_newest));
+            let Range { end: mut high, .. } = index.positions();
+            let mut found = None;
+            high = high.min(end);
+            while low < high {
+                let middle = low + (high - low) / 2;
+                let Some(position) = index.next_record(middle).filter(|it| *it < high) else {
+                    high = middle;
+                    continue;
+                };
+                let batch = source.read(archive, position..position + 1).try_next().await?;
+                match batch.iter().flatten().any(|record| record.time >= time) {
+                    true => (found, high) = (Some(position), middle),
+                    false => low = position + 1,
+                }
+            }
+            if let Some(position) = found {
+                return Ok(position);
+            }
+        }
+        Ok(low)
+    }
+
+    /// Returns a log's origins and then the log. Each has whether its later history counts, and its end in the log.
+    fn oldest_first(
+        &self,
+        log: &LogIdentity,
+        is_newest: bool,
+    ) -> impl Iterator<Item = (LogIdentity, bool, u64)> + use<> {
+        let mut chain = vec![(log.clone(), is_newest, u64::MAX)];
+        chain.extend(self.origins(log).map(|it| (it.log, is_newest || it.is_newest, it.end)));
+        chain.into_iter().rev()
+    }
+}

@@ -1,0 +1,84 @@
+//! The options that choose archived records by their times.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use futures::future::OptionFuture;
+use inkfast::config::parse_duration;
+use inkfast::internal::LogIdentity;
+use inkfast_archive::Archive;
+use inkfast_archive::internal::Lineage;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use super::with_advice;
+use crate::error::CommandError;
+
+#[derive(clap::Args)]
+pub(super) struct PeriodArgs {
+    /// Begins with the first record at or after this time: '2026-12-30 21:55' in UTC, a time of RFC 3339, or an age such
+    /// as 2h
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    since: Option<SystemTime>,
+    /// Ends before the first record at or after this time
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    pub(super) until: Option<SystemTime>,
+}
+
+impl PeriodArgs {
+    pub(super) fn is_given(&self) -> bool {
+        self.since.or(self.until).is_some()
+    }
+
+    /// Returns the positions at the two times. The lineage must have been listed in full.
+    pub(super) async fn positions(
+        &self,
+        archive: &Archive,
+        lineage: &Lineage,
+        log: (&LogIdentity, bool),
+    ) -> Result<(Option<u64>, Option<u64>), CommandError> {
+        if self.since.zip(self.until).is_some_and(|(since, until)| since > until) {
+            return Err(CommandError::Usage("--since is later than --until: swap them".to_owned()));
+        }
+        let find = async |time: Option<SystemTime>| {
+            let found =
+                OptionFuture::from(time.map(|time| lineage.position_at(archive, log, time)));
+            found.await.transpose().map_err(with_advice)
+        };
+        Ok((find(self.since).await?, find(self.until).await?))
+    }
+}
+
+/// Parses a date with an optional time and offset, or an age. A bare number is refused, because it may be a position.
+fn parse_time(text: &str) -> Result<SystemTime, String> {
+    let text = text.trim().trim_end_matches(" UTC");
+    if let Some(age) = parse_duration(text).ok().filter(|_| text.parse::<u64>().is_err()) {
+        return Ok(SystemTime::now().checked_sub(age).unwrap_or(UNIX_EPOCH));
+    }
+    let complete =
+        |rest| OffsetDateTime::parse(&(text.replacen(' ', "T", 1) + rest), &Rfc3339).ok();
+    ["", "Z", ":00Z", "T00:00:00Z"].into_iter().find_map(complete).map(SystemTime::from).ok_or_else(|| {
+        "use a date and time in UTC such as '2026-12-30 21:55', a time such as 2026-12-30T22:55:00+01:00, or an age \
+         such as 2h"
+            .to_owned()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::output::to_unix_ms;
+
+    #[test]
+    fn a_time_is_in_utc_unless_it_has_an_offset() {
+        let seconds = |text| parse_time(text).map(|time| to_unix_ms(time) / 1000).ok();
+        for text in [
+            "1970-01-02",
+            "1970-01-02 00:00",
+            "1970-01-02 00:00:00 UTC",
+            "1970-01-02T01:00:00+01:00",
+        ] {
+            assert_eq!(seconds(text), Some(86_400), "{text}");
+        }
+        assert_eq!(["86400", "21:55", "1970-13-01"].map(seconds), [None; 3]);
+    }
+}

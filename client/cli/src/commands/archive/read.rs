@@ -1,0 +1,95 @@
+//! `inkfast archive read`.
+
+use futures::stream::TryStreamExt;
+use inkfast::Error;
+use inkfast::internal::LogIdentity;
+use inkfast_archive::Archive;
+use inkfast_archive::internal::{Lineage, Outline};
+
+use super::period::PeriodArgs;
+use super::{HistoryArgs, UrlArg, with_advice};
+use crate::commands::log::check_range;
+use crate::commands::log::print::{FormatArgs, Printer};
+use crate::error::CommandError;
+use crate::output::note;
+
+#[derive(clap::Args)]
+pub(crate) struct ReadArgs {
+    #[command(flatten)]
+    archive: UrlArg,
+    /// The name of the log
+    name: String,
+    #[command(flatten)]
+    history: HistoryArgs,
+    /// The first position to print [default: the oldest archived record]
+    #[arg(long, value_name = "N", conflicts_with = "since")]
+    from: Option<u64>,
+    /// The last position to print [default: the newest archived record]
+    #[arg(long, value_name = "M", conflicts_with = "until")]
+    to: Option<u64>,
+    #[command(flatten)]
+    period: PeriodArgs,
+    /// The maximum number of records to print
+    #[arg(short = 'n', long, value_name = "N")]
+    limit: Option<u64>,
+    #[command(flatten)]
+    format: FormatArgs,
+}
+
+impl ReadArgs {
+    pub(super) async fn run(self) -> Result<(), CommandError> {
+        check_range(self.from, self.to)?;
+        let (archive, is_newest) = (self.archive.open()?, self.history.newest);
+        let (lineage, log) =
+            self.history.choose(&archive, &self.name, self.period.is_given()).await?;
+        let (since, until) = self.period.positions(&archive, &lineage, (&log, is_newest)).await?;
+        let from =
+            self.from.or(since).unwrap_or_else(|| lineage.outline(&log).index.positions().start);
+        let end = self.to.map(|to| to.saturating_add(1)).or(until).unwrap_or(u64::MAX);
+        let limited_end = end.min(from.saturating_add(self.limit.unwrap_or(u64::MAX)));
+        let mut batches = lineage.source(&log, is_newest).read(&archive, from..limited_end);
+        let (mut printer, mut has_printed) = (Printer::new(&self.format), false);
+        loop {
+            match batches.try_next().await {
+                Ok(Some(batch)) => batch.iter().try_for_each(|record| printer.print(record))?,
+                // No object follows.
+                Ok(None)
+                | Err(Error::Lost { to: u64::MAX, .. } | Error::Trimmed { first: u64::MAX, .. }) => {
+                    break;
+                }
+                Err(error) => return Err(with_advice(error)),
+            }
+            has_printed = true;
+        }
+        printer.flush()?;
+        match has_printed || self.limit == Some(0) {
+            true => Ok(()),
+            false => explain_nothing(&archive, &log, is_newest).await,
+        }
+    }
+}
+
+/// Says what the archive has of a log. Fails if that is only files which are no objects.
+async fn explain_nothing(
+    archive: &Archive,
+    log: &LogIdentity,
+    is_newest: bool,
+) -> Result<(), CommandError> {
+    let lineage = Lineage::read(archive, std::slice::from_ref(log)).await?;
+    let (name, all) = (&log.name, lineage.index(log, is_newest).positions());
+    match lineage.outline(log) {
+        Outline { objects: 0, ignored: Some((_, file)), .. } => {
+            return Err(CommandError::Failed(format!(
+                "the folder of log {name} has no object, but other files such as {file}: undo their renaming"
+            )));
+        }
+        _ if all.is_empty() => {
+            note(format_args!("warning: the archive has no object of log {name}"))
+        }
+        _ => note(format_args!(
+            "the archive has log {name} from position {} and before {}",
+            all.start, all.end
+        )),
+    }
+    Ok(())
+}

@@ -1,0 +1,89 @@
+//! What the commands say about times, about files that they do not understand, and about backups that have stopped.
+
+use std::fs;
+use std::time::{Duration, UNIX_EPOCH};
+
+use serde_json::Value;
+use time::OffsetDateTime;
+
+use super::{archived, assert_fails, assert_notes, assert_prints, json, run, write};
+use crate::harness::{Cluster, lines, wait_until};
+
+/// Returns the time of an archived record of the log `orders`, as an argument.
+fn time_of(cluster: &Cluster, position: u64) -> (u64, String) {
+    let line = format!("archive read ./bucket orders --from {position} -n 1 --json");
+    let record: Value = serde_json::from_slice(&run(cluster, &line).expect_success()).unwrap();
+    let time_ms = record["time_ms"].as_u64().unwrap();
+    let time = OffsetDateTime::from(UNIX_EPOCH + Duration::from_millis(time_ms));
+    let (hour, minute, second, ms) = time.to_hms_milli();
+    (time_ms, format!("{}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z", time.date()))
+}
+
+#[test]
+fn records_are_found_by_their_original_times() {
+    let (cluster, _) = archived();
+    let [first, since, until, last] =
+        [0, 100, 200, 299].map(|position| time_of(&cluster, position));
+    let listed = &json(&cluster, "archive list ./bucket")[0];
+    assert_eq!(
+        (&listed["first_time_ms"], &listed["last_time_ms"]),
+        (&json!(first.0), &json!(last.0))
+    );
+    run(&cluster, "log trim orders --before 200").expect_success();
+    let read = run(&cluster, "log read orders --since 1h --archive ./bucket");
+    let advice = read.stderr.split('`').nth(1).unwrap().strip_prefix("inkfast ").unwrap();
+    assert_prints(&cluster, advice, 0..200);
+    assert!(read.expect_success() == lines(200..300));
+
+    let period = format!("--since {} --until {}", since.1, until.1);
+    run(&cluster, "log delete orders --yes").expect_success();
+    let restored = json(&cluster, &format!("archive restore ./bucket orders {period}"));
+    assert_eq!((&restored["first"], &restored["next"]), (&json!(100), &json!(200)));
+    run(&cluster, "archive copy ./bucket orders").expect_success();
+    assert_prints(&cluster, &format!("archive read ./bucket orders {period}"), 100..200);
+    let listed = json(&cluster, "archive list ./bucket");
+    assert_eq!([&listed[0]["newest"], &listed[1]["newest"]], [false, true]);
+    assert_eq!(listed[1]["origin"], listed[0]["id"]);
+}
+
+#[test]
+fn what_is_not_understood_is_reported_and_ends_no_listing() {
+    let (cluster, objects) = archived();
+    assert_notes(&cluster, "archive copy ./bucket orders *-eu", "a * counts only at the end");
+    assert_notes(&cluster, "archive copy ./bucket orders --rate 64", "64 bytes per second");
+    let logs = cluster.home().join("bucket/logs");
+    let cut = logs.join(format!("{}=-{}", "a".repeat(180), "0".repeat(64)));
+    let cut = cut.join(objects[0].parent().unwrap().file_name().unwrap());
+    fs::create_dir_all(&cut).unwrap();
+    fs::write(cut.join(objects[0].file_name().unwrap()), "truncated").unwrap();
+    let listed = run(&cluster, "archive list ./bucket");
+    assert!(String::from_utf8_lossy(&listed.stdout).contains("orders"), "{listed}");
+    assert!(listed.expect_failure(1).contains("lacks the name of its log"));
+
+    fs::create_dir(logs.join("%3D41")).unwrap();
+    objects.iter().for_each(|object| fs::rename(object, object.with_extension("gz")).unwrap());
+    let checked = json(&cluster, "archive check ./bucket");
+    let kinds =
+        Vec::from_iter(checked["problems"].as_array().unwrap().iter().map(|it| &it["kind"]));
+    assert_eq!((kinds, &checked["ignored"]), (vec![&json!("unreadable"); 3], &json!(3)));
+    assert_fails(&cluster, "archive read ./bucket orders", "undo their renaming");
+}
+
+#[test]
+fn status_shows_how_far_the_archive_is_behind_and_names_a_cursor_that_was_left() {
+    let (cluster, _) = archived();
+    assert_eq!(json(&cluster, "status")["archive_lag_ms"], Value::Null);
+    (3..5).for_each(|n| write(&cluster, n * 100..n * 100 + 100));
+    assert!(json(&cluster, "status")["archive_lag_ms"].is_u64());
+
+    let left = json(&cluster, "log cursors orders")[0]["cursor"].as_str().unwrap().to_owned();
+    fs::remove_file(cluster.home().join("bucket/archive")).unwrap();
+    assert_notes(&cluster, "archive init ./bucket", "delete the cursor of the earlier id");
+    run(&cluster, "archive copy ./bucket orders").expect_success();
+    run(&cluster, "log retain orders --bytes 1B").expect_success();
+    wait_until("status names the cursor", || {
+        let warnings = json(&cluster, "status")["warnings"].to_string();
+        warnings.contains(&format!("inkfast log cursors LOG --delete {left}"))
+    });
+    run(&cluster, "status").expect_success();
+}
