@@ -17,7 +17,7 @@ use futures::future::{join_all, select};
 use inkfast_catalog::history::History;
 use inkfast_disk::{Executor, MinFree, Space};
 use inkfast_protocol::gate::AddSource;
-use inkfast_protocol::{LedgerId, Refusal};
+use inkfast_protocol::{LedgerId, LedgerIdentity, Refusal};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -166,21 +166,37 @@ impl LedgerDirectories {
 
     /// Returns the store of a ledger, to write there. Assigns one to a ledger that has none.
     ///
-    /// Refuses a ledger that may be in an unavailable directory.
-    pub(crate) async fn assign(&self, ledger: LedgerId) -> Result<LedgerStore, Refusal> {
-        if self.is_single() {
-            return Ok(self.ledger_store(0, None));
-        }
-        let assignment = self.0.assignments.lock().hold(ledger);
-        let number = *assignment.get_or_try_init(|| self.find_or_choose(ledger)).await?;
-        Ok(self.ledger_store(number, Some(assignment)))
+    /// Refuses a ledger that may be in an unavailable directory, or whose id another ledger has here.
+    pub(crate) async fn assign(
+        &self,
+        ledger: impl Into<LedgerIdentity>,
+    ) -> Result<LedgerStore, Refusal> {
+        let ledger = ledger.into();
+        let store = match self.is_single() {
+            true => self.ledger_store(0, None),
+            false => {
+                let assignment = self.0.assignments.lock().hold(ledger.id);
+                let number = *assignment.get_or_try_init(|| self.find_or_choose(ledger.id)).await?;
+                self.ledger_store(number, Some(assignment))
+            }
+        };
+        store.verify(ledger).await.map(|()| store)
     }
 
     /// Returns the store of a ledger, to read there. An unknown ledger has none: any healthy store
     /// can answer for it.
     ///
-    /// Refuses a ledger that may be in an unavailable directory.
-    pub(crate) async fn find(&self, ledger: LedgerId) -> Result<LedgerStore, Refusal> {
+    /// Refuses the same ledgers as [`assign`](Self::assign).
+    pub(crate) async fn find(
+        &self,
+        ledger: impl Into<LedgerIdentity>,
+    ) -> Result<LedgerStore, Refusal> {
+        let ledger = ledger.into();
+        let store = self.find_by_id(ledger.id).await?;
+        store.verify(ledger).await.map(|()| store)
+    }
+
+    async fn find_by_id(&self, ledger: LedgerId) -> Result<LedgerStore, Refusal> {
         if self.is_single() {
             return Ok(self.ledger_store(0, None));
         }

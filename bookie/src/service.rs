@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use inkfast_catalog::access::Right;
 use inkfast_protocol::messages::{Fence, FenceStatus, UnenforcedPolicy, kind};
-use inkfast_protocol::{EntryId, LedgerId, Refusal};
+use inkfast_protocol::{EntryId, LedgerIdentity, Refusal};
 use inkfast_wire::{Endpoint, Frame, FrameBatch, FrameSender, Peer, Role, Service, Stream};
 use prost::Message;
 use tokio::sync::watch;
@@ -170,12 +170,13 @@ impl BookieService {
 
     async fn fence(&self, request: &Frame) -> Result<FenceStatus, Refusal> {
         let request: Fence = decode(request)?;
-        let ledger = request.parse()?;
+        let identity = request.parse()?;
         // A deletion fences the writer, but reads no entry.
         let store = match request.fence {
-            true => self.fenced_store(ledger, &[Right::Write, Right::Delete]).await?,
-            false => self.store_for(ledger, &[Right::Read, Right::Delete]).await?,
+            true => self.fenced_store(identity, &[Right::Write, Right::Delete]).await?,
+            false => self.store_for(identity, &[Right::Read, Right::Delete]).await?,
         };
+        let ledger = identity.id;
         // Before the status, because a refill may end in between.
         let may_miss_entries = self.directories.may_miss_entries(ledger);
         // All entries before this one are confirmed, and the later ones were sent to the present disk.
@@ -197,7 +198,11 @@ impl BookieService {
     }
 
     /// Returns the store of a ledger, after fencing the ledger there if that is requested.
-    async fn store_to_read(&self, ledger: LedgerId, fence: bool) -> Result<LedgerStore, Refusal> {
+    async fn store_to_read(
+        &self,
+        ledger: LedgerIdentity,
+        fence: bool,
+    ) -> Result<LedgerStore, Refusal> {
         match fence {
             true => self.fenced_store(ledger, &[Right::Write]).await,
             false => self.store_for(ledger, &[Right::Read]).await,
@@ -205,20 +210,24 @@ impl BookieService {
     }
 
     /// Returns the store of a ledger if the client has one of these permissions.
-    async fn store_for(&self, ledger: LedgerId, rights: &[Right]) -> Result<LedgerStore, Refusal> {
-        self.access.check(ledger, rights).await?;
+    async fn store_for(
+        &self,
+        ledger: LedgerIdentity,
+        rights: &[Right],
+    ) -> Result<LedgerStore, Refusal> {
+        self.access.check(ledger.id, rights).await?;
         self.directories.find(ledger).await
     }
 
     /// Fences a ledger if the client has one of these permissions, and returns its store.
     async fn fenced_store(
         &self,
-        ledger: LedgerId,
+        ledger: LedgerIdentity,
         rights: &[Right],
     ) -> Result<LedgerStore, Refusal> {
-        self.access.check_change(ledger, rights, self.directories.knows(ledger)).await?;
+        self.access.check_change(ledger.id, rights, self.directories.knows(ledger.id)).await?;
         let store = self.directories.assign(ledger).await?;
-        store.fence(ledger).await?;
+        store.fence(ledger.id).await?;
         Ok(store)
     }
 }

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures::future::{BoxFuture, FutureExt};
 use inkfast_disk::{Disk, Executor, is_shortage};
 use inkfast_protocol::messages::Load;
-use inkfast_protocol::{EntryId, LedgerId, Refusal, WriterId};
+use inkfast_protocol::{EntryId, LedgerId, LedgerIdentity, Refusal};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use uuid::Uuid;
@@ -266,21 +266,16 @@ impl Store {
         if status.deleted { Err(Refusal::Deleted) } else { Ok(status) }
     }
 
-    /// Returns whether the store has entries of another ledger with this id than the one of this writer. A metastore
-    /// that was rolled back issues ids again.
-    pub(crate) async fn has_namesake(
-        &self,
-        ledger: LedgerId,
-        writer: WriterId,
-    ) -> Result<bool, Refusal> {
-        let is_other = match self.status(ledger).await {
-            Err(Refusal::Deleted) => false,
-            status => status?.writer.is_some_and(|stored| stored != writer),
-        };
-        if is_other {
-            tracing::error!(%ledger, "the metastore has issued a ledger id twice: keeping the entries");
+    /// Fails with [`OtherWriter`](Refusal::OtherWriter) if the store has another ledger with the same id. Every request
+    /// and deletion passes this, except for adds, whose writer the gate compares.
+    pub(crate) async fn verify(&self, ledger: LedgerIdentity) -> Result<(), Refusal> {
+        if ledger.creation.is_none() {
+            return Ok(());
         }
-        Ok(is_other)
+        match self.status(ledger.id).await {
+            Err(Refusal::Deleted) => Ok(()),
+            status => ledger.check(status?.writer),
+        }
     }
 
     /// Returns whether the store has records of a ledger. One whose first record was on its way to

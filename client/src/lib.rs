@@ -164,7 +164,7 @@ pub mod internal {
         AddEvent, Bookies, Connections, Registry, SendQueue, refusal, unreachable,
     };
     pub use crate::clock::unix_time_ms;
-    pub use crate::log::{Batches, Holders, LedgerSummary, LogIdentity, Origin, Segments};
+    pub use crate::log::{Batches, Branch, Holders, LedgerSummary, LogIdentity, Origin, Segments};
 }
 
 // Earlier releases exported these names at the crate root.

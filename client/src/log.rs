@@ -22,7 +22,7 @@ use crate::{Client, Error, Items};
 
 use operations::run;
 
-pub use archived::{ArchiveSource, Batches, LogIdentity, Origin};
+pub use archived::{ArchiveSource, Batches, Branch, LogIdentity, Origin};
 pub use batches::{BatchWriter, CommandAppend, CommandPosition};
 pub use campaign::Campaign;
 pub use consumer::{Consumer, Start};

@@ -80,7 +80,7 @@ async fn run(
     let known = metadata.read().await?;
     let mut recovery = Recovery::new(known.version, known.value.clone());
     let (sender, mut events) = mpsc::channel(QUEUE_MAX);
-    let streams = Streams::new(bookies.clone(), ledger, sender);
+    let streams = Streams::new(bookies.clone(), (&known.value).into(), sender);
     let mut driver = RecoveryDriver {
         metadata,
         known,
@@ -213,7 +213,13 @@ impl RecoveryDriver<'_> {
                 recovery.on_chosen(round, &chosen);
             }
             RecoveryAction::ReadMetadata => {
-                let read = self.metadata.read().await;
+                let writer = self.known.value.writer;
+                let read = self.metadata.read().await.and_then(|found| {
+                    match found.value.writer == writer {
+                        true => Ok(found),
+                        false => Err(Error::LedgerNotFound(ledger)),
+                    }
+                });
                 self.known = read.map_err(|error| match recovery.failing() {
                     Some(why) if error.is_metastore_unavailable() => {
                         Error::NotRecovered { ledger, why: why.clone() }
@@ -223,7 +229,10 @@ impl RecoveryDriver<'_> {
                 recovery.on_metadata(self.known.version, self.known.value.clone());
             }
             RecoveryAction::Cas { version, metadata } => {
-                self.metadata.check_deadline()?;
+                if let Err(Error::TimedOut { what }) = self.metadata.check_deadline() {
+                    let what = what + &self.metadata.catalog.explain_timeout().await;
+                    return Err(Error::TimedOut { what });
+                }
                 let incomplete = self.incomplete_bookies(recovery, &metadata);
                 let catalog = self.metadata.catalog;
                 let premise =

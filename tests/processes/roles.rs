@@ -80,12 +80,10 @@ fn a_metastore_member_may_read_from_a_bookie_but_not_add_or_fence() {
             response.unwrap().unwrap().unwrap()
         };
         let read = |fence| {
-            Frame::message(
-                kind::READ,
-                &Read { ledger, entries: vec![0], fence, accepts_runs: false },
-            )
+            Frame::message(kind::READ, &Read { ledger, entries: vec![0], fence, ..Read::default() })
         };
-        let status = |fence| Frame::message(kind::FENCE, &Fence { ledger, fence });
+        let status =
+            |fence| Frame::message(kind::FENCE, &Fence { ledger, fence, ..Fence::default() });
         let add = OpenSession { ledger, ..OpenSession::default() };
         for change in [read(true), status(true), Frame::message(kind::OPEN_SESSION, &add)] {
             let response = ask(change).await;

@@ -24,6 +24,7 @@ use crate::world::{LinkFaults, Machine, World, elapsed};
 
 mod moved_bookie;
 mod operator;
+mod refusals;
 mod servers;
 mod shape;
 
@@ -31,6 +32,7 @@ pub(crate) use operator::Shell;
 pub(crate) use shape::Shape;
 
 use operator::Command;
+use refusals::Refusal;
 use servers::{run_bookie, run_metastore};
 
 const PORT: u16 = 7000;
@@ -70,6 +72,8 @@ pub(crate) struct Cluster {
     nodes: Vec<Node>,
     client_program: ClientProgram,
     failures: Vec<Failure>,
+    /// The `--round-trip` of the members, from their next start on.
+    round_trip: Option<Duration>,
     /// What the operator wants to do on the machines, once it has a shell.
     commands: Option<mpsc::Receiver<Command>>,
     /// What the operator has done, by kind.
@@ -81,6 +85,8 @@ pub(crate) struct Cluster {
 pub(crate) struct Failure {
     pub(crate) server: usize,
     pub(crate) why: String,
+    /// Set if the server has refused to start, for a cause that is present.
+    pub(crate) refusal: Option<Refusal>,
 }
 
 /// The process that a machine is for.
@@ -100,6 +106,10 @@ struct Node {
     start_at: Duration,
     /// Whether the operator keeps the process stopped, whatever else would start it.
     is_masked: bool,
+    /// Whether a member's link to another one was slow when its process started.
+    was_far: bool,
+    /// When the operator restarts the process with another setting.
+    restart_at: Option<Duration>,
     /// How often a process was started.
     starts: u64,
     /// Whether a bookie has `--rejoin-empty` with its own address.
@@ -126,6 +136,7 @@ impl Cluster {
             nodes: Vec::new(),
             client_program,
             failures: Vec::new(),
+            round_trip: None,
             commands: None,
             operations: BTreeMap::new(),
         };
@@ -161,6 +172,7 @@ impl Cluster {
     fn step(&mut self) {
         self.run_commands();
         for index in 0..self.nodes.len() {
+            self.restart_if_due(index);
             let node = &self.nodes[index];
             if node.is_wanted
                 && !node.is_masked
@@ -176,7 +188,11 @@ impl Cluster {
             node.start_at = elapsed() + RESTART_PAUSE;
             if let Err(why) = end {
                 tracing::error!(why, "process failed");
-                self.failures.push(Failure { server: index, why });
+                self.failures.push(Failure {
+                    server: index,
+                    refusal: self.refusal(index, &why),
+                    why,
+                });
             }
         }
     }
@@ -242,7 +258,13 @@ impl Cluster {
         match self.nodes[index].role {
             Role::Metastore => {
                 let config = self.metastore_config(index);
-                self.world.machines[index].start(run_metastore(config, self.guard, stopped));
+                self.nodes[index].was_far = self.is_far(index);
+                let options = inkfast_metastore_server::Options {
+                    guard: Some(self.guard),
+                    round_trip: self.round_trip,
+                    ..Default::default()
+                };
+                self.world.machines[index].start(run_metastore(config, options, stopped));
             }
             Role::Bookie => {
                 let is_serving = Arc::<AtomicBool>::default();
@@ -316,6 +338,8 @@ impl Cluster {
             is_wanted: true,
             start_at: elapsed(),
             is_masked: false,
+            was_far: false,
+            restart_at: None,
             starts: 0,
             rejoins: false,
             is_rolled_back: false,

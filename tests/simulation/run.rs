@@ -269,8 +269,10 @@ impl Run {
         if !self.oracle.violations().is_empty() {
             return false;
         }
-        for Failure { server, why } in self.cluster.take_failures() {
-            if !self.may_fail.contains(&server) {
+        for Failure { server, why, refusal } in self.cluster.take_failures() {
+            if let Some(refusal) = refusal {
+                self.cluster.follow_advice(server, refusal);
+            } else if !self.may_fail.contains(&server) {
                 let name = &self.cluster.machine(server).name;
                 self.oracle.violation(format!("{name} has ended by itself: {why}"));
             }

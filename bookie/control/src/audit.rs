@@ -198,14 +198,16 @@ impl<'a> Audit<'a> {
 
     async fn ask_one(&self, bookie: BookieId) -> (Response, Vec<ReplicaProgress>) {
         let pending = self.ledgers.values().filter(|audited| audited.pending.contains(&bookie));
-        let replicas: Vec<_> = pending.map(|audited| audited.metadata.replica(bookie)).collect();
+        let replicas: Vec<_> = pending
+            .map(|it| ReplicaSpans::new(&it.metadata.replica(bookie), it.metadata.writer))
+            .collect();
         let mut replicas = replicas.into_iter().peekable();
         let mut progress = Vec::new();
         loop {
             let (mut request, mut spans) = (CheckReplicas::default(), 0);
             while let Some(replica) = replicas.next_if(|_| spans < REQUEST_SPANS_MAX) {
                 spans += replica.spans.len();
-                request.replicas.push(ReplicaSpans::new(&replica));
+                request.replicas.push(replica);
             }
             let request = Frame::message(kind::CHECK_REPLICAS, &request);
             match self

@@ -6,7 +6,9 @@ use futures::future::join_all;
 use inkfast::Client;
 use inkfast::placement::Rule;
 use inkfast_protocol::messages::{ENDS_MAX, Ends, GetEnds, LedgerEnd, kind};
-use inkfast_protocol::{BookieId, Fragment, LedgerId, LedgerMetadata, Places, Replication};
+use inkfast_protocol::{
+    BookieId, Fragment, LedgerId, LedgerMetadata, Places, Replication, WriterId,
+};
 use inkfast_wire::Frame;
 use parking_lot::Mutex;
 
@@ -14,6 +16,7 @@ use parking_lot::Mutex;
 #[derive(Clone, Debug)]
 pub struct OpenLedger {
     pub(crate) id: LedgerId,
+    writer: WriterId,
     pub(crate) rule: Rule,
     /// The fragment that may still grow.
     pub(crate) fragment: Fragment,
@@ -54,6 +57,7 @@ impl OpenLedger {
     pub fn of(ledger: &LedgerMetadata) -> Option<Self> {
         ledger.entry_count().is_none().then(|| Self {
             id: ledger.ledger,
+            writer: ledger.writer,
             rule: Rule::of(ledger),
             fragment: ledger.last_fragment().clone(),
         })
@@ -92,7 +96,7 @@ impl<'a> EndQuery<'a> {
                 let (first, others) =
                     ledger.fragment.ensemble.split_at(fewest_places(ledger.rule.replication));
                 for bookie in if is_first_round { first } else { others } {
-                    asked.entry(*bookie).or_default().push(ledger.id.get());
+                    asked.entry(*bookie).or_default().push(ledger);
                 }
             }
             let asking: Vec<_> = asked.iter().map(|(bookie, ids)| self.ask(*bookie, ids)).collect();
@@ -104,14 +108,16 @@ impl<'a> EndQuery<'a> {
     }
 
     /// Returns what a bookie reports until its first failure. It omits the ledgers that the client may not read.
-    async fn ask(&self, bookie: BookieId, ledgers: &[u64]) -> Vec<LedgerEnd> {
+    async fn ask(&self, bookie: BookieId, ledgers: &[&OpenLedger]) -> Vec<LedgerEnd> {
         let connections = self.client.bookies().connections();
         let mut ends = Vec::new();
         for ledgers in ledgers.chunks(ENDS_MAX) {
             if self.skipped.lock().contains(&bookie) {
                 break;
             }
-            let request = Frame::message(kind::GET_ENDS, &GetEnds { ledgers: ledgers.to_vec() });
+            let (ledgers, creations) =
+                ledgers.iter().map(|it| (it.id.get(), it.writer.0.as_bytes().to_vec())).unzip();
+            let request = Frame::message(kind::GET_ENDS, &GetEnds { ledgers, creations });
             match connections.call::<Ends>(bookie, request, kind::ENDS).await {
                 Ok(found) => ends.extend(found.ends),
                 Err(_) => drop(self.skipped.lock().insert(bookie)),

@@ -161,7 +161,7 @@ impl Runner {
     fn housekeeping(&self, command: &Command) -> Vec<String> {
         let has = |flag| positional(command).any(|it| it == flag);
         let mut log = self.cluster.log(first(command));
-        log.restored = has("restored");
+        log.restored = has("restored").then_some(inkfast_protocol::log::RestoreCause::UncertainEnd);
         log.deleting = has("deleting");
         let policy = option::<u64>(command, "age")
             .map(|age| LogRetention { age_ms: Some(age * 1000), ..Default::default() });

@@ -178,7 +178,7 @@ async fn roll(
     let Some(log) = catalog.log(name).await?.filter(|log| {
         let log = &log.value;
         log.last().ledger == ledger
-            && !log.restored
+            && log.restored.is_none()
             && !log.deleting
             && log.segments.len() < WARNING_SEGMENTS
     }) else {

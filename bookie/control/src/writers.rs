@@ -26,7 +26,7 @@ pub(crate) async fn find(
     let witnesses =
         ensemble.filter(|bookie| ledger.state == LedgerState::Open && is_witness(*bookie));
     let asking: Vec<_> = witnesses
-        .map(|bookie| connections.status(bookie, ledger.ledger, false, deadline))
+        .map(|bookie| connections.status(bookie, ledger.into(), false, deadline))
         .collect();
     judge(ledger, &join_all(asking).await)
 }

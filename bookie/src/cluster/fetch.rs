@@ -92,7 +92,7 @@ impl Fetcher {
     /// Returns the request for a session that stores the ledger's description with an entry, as its writer does. A
     /// restore of the metastore needs that.
     async fn session(&self, ledger: &LedgerMetadata, entry: EntryId) -> Result<OpenSession, Error> {
-        let plain = OpenSession { ledger: ledger.ledger.get(), ..OpenSession::default() };
+        let plain = OpenSession::of_recovery(ledger.into());
         // A bookie keeps only its first description. That of an open ledger must not displace a later fragment.
         let fragment = match ledger.entry_count() {
             Some(_) => ledger.fragment_of(entry),
@@ -111,8 +111,7 @@ impl Fetcher {
         let label = Some(LedgerLabel::new(ledger, link));
         let fragment =
             FragmentDescriptor { label, ..FragmentDescriptor::new(ledger.replication, fragment) };
-        let original_writer = Some(ledger.writer.0.as_bytes().to_vec());
-        Ok(OpenSession { original_writer, fragment: Some(fragment), ..plain })
+        Ok(OpenSession { fragment: Some(fragment), ..plain })
     }
 
     /// Returns the link of a segment, unless it was deleted.
@@ -132,19 +131,11 @@ impl Fetcher {
 
 /// Returns the next range of a span that a store has to fetch, and moves the span's beginning past it. Only entries
 /// whose loss an admin has accepted are left out.
-///
-/// Fails if the store has another ledger with the same id, whose entries would otherwise count as this one's.
 pub(super) async fn next_missing(
     store: &Store,
     ledger: &LedgerMetadata,
     span: &mut Span,
 ) -> Result<Option<RangeInclusive<EntryId>>, Error> {
-    let id = ledger.ledger;
-    if store.has_namesake(id, ledger.writer).await.map_err(|it| not_examined(id, &it))? {
-        return Err(Error::Invalid(format!(
-            "it stores another ledger with the id {id}, from a metastore that was rolled back: use another bookie"
-        )));
-    }
     let lost = ledger.lost_entries();
     let entries_max = RANGE_BYTES / range_bytes(ledger, &(span.first..=span.first)).max(1);
     let due = span.entries(ledger.replication, span.first);
@@ -178,26 +169,4 @@ pub(super) fn range_bytes(ledger: &LedgerMetadata, range: &RangeInclusive<EntryI
 
 pub(super) fn not_examined(ledger: LedgerId, refusal: &Refusal) -> Error {
     Error::Invalid(format!("cannot check the replica of ledger {ledger}: {refusal}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use inkfast_protocol::{Replication, WriterId};
-    use uuid::Uuid;
-
-    use super::*;
-    use crate::cluster::garbage_collection::tests::collect_beside;
-
-    #[tokio::test(start_paused = true)]
-    async fn the_entries_of_another_ledger_with_the_same_id_are_no_replica() {
-        let [stored, other] = [7, 8].map(|id| WriterId(Uuid::from_u128(id)));
-        let (_, directories, ledger) = collect_beside(Some(stored)).await;
-        for (writer, expected) in [(stored, Some(None)), (other, None)] {
-            let single = Replication::new(1, 1, 1).unwrap();
-            let metadata = LedgerMetadata::new(ledger, writer, single, vec![BookieId(Uuid::nil())]);
-            let mut span = Span { first: EntryId::FIRST, end: EntryId::new(1), place: 0 };
-            let missing = next_missing(&directories.store(0), &metadata, &mut span).await;
-            assert_eq!(missing.ok(), expected);
-        }
-    }
 }

@@ -15,7 +15,7 @@ use inkfast_catalog::subscription::Update;
 use inkfast_catalog::watch::DeletedLedger;
 use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_metastore::{TRANSACTION_OPERATIONS_MAX, Version};
-use inkfast_protocol::{BookieId, LedgerId, Refusal};
+use inkfast_protocol::{BookieId, LedgerId, LedgerIdentity, Refusal};
 use inkfast_wire::Backoff;
 use tokio::time::{Instant, timeout};
 
@@ -193,10 +193,11 @@ impl Collector {
 
     /// Returns whether a store's records are certainly not those of another ledger with the same id.
     async fn is_same(&self, store: &Store, deleted: &DeletedLedger) -> (LedgerId, bool) {
-        let asked = timeout(RESPONSE_TIMEOUT, store.has_namesake(deleted.ledger, deleted.writer));
-        let has_namesake = asked.await.ok().and_then(Result::ok);
-        self.has_skipped_store.fetch_or(has_namesake.is_none(), Ordering::Relaxed);
-        (deleted.ledger, has_namesake == Some(false))
+        let ledger = LedgerIdentity { id: deleted.ledger, creation: Some(deleted.writer) };
+        let verified = timeout(RESPONSE_TIMEOUT, store.verify(ledger)).await;
+        let has_responded = matches!(verified, Ok(Ok(()) | Err(Refusal::OtherWriter)));
+        self.has_skipped_store.fetch_or(!has_responded, Ordering::Relaxed);
+        (deleted.ledger, verified == Ok(Ok(())))
     }
 
     /// Returns whether the bookie certainly has no record of a ledger, not even its tombstone.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use inkfast::Error;
 use inkfast_catalog::Catalog;
-use inkfast_catalog::history::{History, Mark};
+use inkfast_catalog::history::{History, Mark, ROLLED_BACK};
 use inkfast_disk::{Disk, Executor};
 use inkfast_metastore::Metastore;
 use inkfast_protocol::Refusal;
@@ -21,9 +21,6 @@ use tokio::time::timeout;
 use crate::directories::mirror_file;
 use crate::directories::numbers::{FOLLOWED_ROLLBACK, REFUSED_ROLLBACK};
 
-/// Why a bookie refuses the metastore.
-pub(crate) const ROLLED_BACK: &str = "the metastore was rolled back, and lacks changes that a bookie has seen: stop \
-    all members, and run `inkfast metastore recover`";
 /// How long a probe waits for the metastore.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -12,7 +12,7 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast_catalog::Catalog;
 use inkfast_catalog::erasure::Verdict;
 use inkfast_catalog::subscription::Update;
-use inkfast_protocol::{BookieId, LedgerId};
+use inkfast_protocol::{BookieId, LedgerId, Refusal};
 use inkfast_wire::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -180,8 +180,9 @@ impl Removal {
                 Verdict::Wait => return Ok(Some((ledger, None))),
                 Verdict::Erase(erasure) => erasure,
             };
-            if store.has_namesake(ledger, erasure.ledger.writer).await? {
-                return Ok(None);
+            match store.verify((&*erasure.ledger).into()).await {
+                Err(Refusal::OtherWriter) => return Ok(None),
+                verified => verified?,
             }
             let Some(claim) = claims.claim(ledger) else { return Ok(Some((ledger, None))) };
             let guards = (claim, writers.refuse_repairs(ledger));

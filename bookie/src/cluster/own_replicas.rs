@@ -71,7 +71,14 @@ impl OwnReplicas {
         let Some(mut record) = catalog.replica_record(self.bookie, ledger).await? else {
             return Ok(Completion::Final);
         };
-        let store = self.store(ledger).await?;
+        let store = match self.directories.find(&known.value).await {
+            // The mark lets a repair move the replica to another bookie.
+            Err(refusal @ Refusal::OtherWriter) => {
+                catalog.mark_replica(self.bookie, ledger).await?;
+                return Err(not_examined(ledger, &refusal));
+            }
+            found => found.map_err(|refusal| not_examined(ledger, &refusal))?,
+        };
         let refill_end = known.value.refill_end(self.bookie, self.writers.resumes_at(ledger));
         let end = end.max(refill_end.unwrap_or_else(|| known.value.last_fragment().first));
         let awaits_end = refill_end.is_none() && store.limbo().contains(ledger);
@@ -193,7 +200,7 @@ impl OwnReplicas {
         let Some(known) = self.client.catalog().existing_ledger(ledger).await? else {
             return Ok(());
         };
-        let status = self.store(ledger).await?.status(ledger).await;
+        let status = self.store(&known).await?.status(ledger).await;
         let confirmed = status.ok().and_then(|status| status.last_add_confirmed);
         let lost = known.value.lost_entries();
         for span in known.value.replica(self.bookie).spans {
@@ -228,8 +235,9 @@ impl OwnReplicas {
         corrupt
     }
 
-    pub(super) async fn store(&self, ledger: LedgerId) -> Result<LedgerStore, Error> {
-        self.directories.find(ledger).await.map_err(|refusal| not_examined(ledger, &refusal))
+    pub(super) async fn store(&self, known: &VersionedLedger) -> Result<LedgerStore, Error> {
+        let found = self.directories.find(&known.value).await;
+        found.map_err(|refusal| not_examined(known.value.ledger, &refusal))
     }
 
     /// Copies entries of one fragment from the other bookies.

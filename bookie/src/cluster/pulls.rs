@@ -189,7 +189,7 @@ impl OwnReplicas {
     async fn fetch_moves(&self, known: &VersionedLedger, intent: &Intent) -> Result<(), Error> {
         for planned in own_moves(intent, self.bookie) {
             let Some(mut span) = planned.span(&known.value) else { continue };
-            let store = self.store(known.value.ledger).await?;
+            let store = self.store(known).await?;
             let mut has_room = planned.bytes <= self.directories.room_bytes();
             while let Some(range) = next_missing(&store, &known.value, &mut span).await? {
                 // A pull that resumes has taken some of its room already.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use inkfast::internal::unix_time_ms;
 use inkfast::placement::Site;
+use inkfast_catalog::history::ROLLED_BACK;
 use inkfast_catalog::processes::Registered as Outcome;
 use inkfast_catalog::{Catalog, Cookie, Registration};
 use inkfast_disk::Space;
@@ -17,7 +18,6 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 use uuid::Uuid;
 
-use super::history::ROLLED_BACK;
 use super::stale_directories::replaced;
 use crate::Error;
 use crate::directories::LedgerDirectories;

@@ -164,8 +164,9 @@ pub(crate) fn format(
     identity: &DirectoryIdentity,
 ) -> Result<(), Error> {
     check_empty(disk, dir)?;
+    let advice = "make the disk writable, with some free space, and start the bookie again";
     journal::create(disk, identity.journal)
-        .map_err(|error| Error::directory(dir, error.to_string()))?;
+        .map_err(|error| Error::directory(dir, format!("{error}; {advice}")))?;
     write(disk, dir, identity)
 }
 

@@ -1,11 +1,12 @@
 //! Reports how far the bookie has each of many ledgers.
 
 use std::future::ready;
+use std::iter::repeat;
 
 use futures::stream::{self, StreamExt};
 use inkfast_catalog::access::Right;
 use inkfast_protocol::messages::{ENDS_MAX, Ends, GetEnds};
-use inkfast_protocol::{LedgerId, Refusal};
+use inkfast_protocol::{LedgerIdentity, Refusal};
 use inkfast_wire::Frame;
 
 use super::{BookieService, bad_request, decode};
@@ -15,17 +16,20 @@ const LOOKUPS_MAX: usize = 64;
 
 impl BookieService {
     pub(super) async fn ends(&self, request: &Frame) -> Result<Ends, Refusal> {
-        let GetEnds { ledgers } = decode(request)?;
+        let GetEnds { ledgers, creations } = decode(request)?;
         if ledgers.len() > ENDS_MAX {
             return Err(bad_request(format!("expected at most {ENDS_MAX} ledgers")));
         }
-        let find = |ledger| async move {
-            Some((self.store_for(ledger, &[Right::Read]).await.ok()?.number(), ledger))
+        // The store compares the creations of all its ledgers in one query.
+        let find = |ledger: LedgerIdentity| async move {
+            Some((self.store_for(ledger.id.into(), &[Right::Read]).await.ok()?.number(), ledger))
         };
+        let ledgers = ledgers.into_iter().zip(creations.into_iter().chain(repeat(Vec::new())));
+        let ledgers =
+            ledgers.filter_map(|(id, creation)| LedgerIdentity::parse(id, &creation).ok());
         // The end of an incomplete replica would be too low.
-        let ledgers = ledgers.into_iter().filter_map(LedgerId::new);
         let finding: Vec<_> =
-            ledgers.filter(|id| !self.directories.may_miss_entries(*id)).map(find).collect();
+            ledgers.filter(|it| !self.directories.may_miss_entries(it.id)).map(find).collect();
         let mut found: Vec<_> =
             stream::iter(finding).buffer_unordered(LOOKUPS_MAX).filter_map(ready).collect().await;
         found.sort_unstable();

@@ -1,7 +1,7 @@
 //! Read streams, on which a client asks for entries by their ids.
 
 use inkfast_protocol::messages::{Read, kind};
-use inkfast_protocol::{EntryId, LedgerId, Refusal};
+use inkfast_protocol::{EntryId, LedgerIdentity, Refusal};
 use inkfast_wire::{Frame, FrameBatch, FrameReceiver, Stream};
 use prost::Message;
 
@@ -52,7 +52,7 @@ impl BookieService {
             while !runs.is_empty() {
                 let encode = |part, frames: &mut _| encode(part, frames, options);
                 outbox
-                    .read((store, ledger, options), &mut runs, FrameBatch::default(), encode)
+                    .read((store, ledger.id, options), &mut runs, FrameBatch::default(), encode)
                     .await;
             }
             if request.is_none() {
@@ -62,17 +62,17 @@ impl BookieService {
         Ok(Ok(()))
     }
 
-    async fn locate(&self, ledger: LedgerId, request: Read) -> Result<LocatedRead, Refusal> {
+    async fn locate(&self, ledger: LedgerIdentity, request: Read) -> Result<LocatedRead, Refusal> {
         let store = self.store_to_read(ledger, request.fence).await?;
         let entries = request.entries.into_iter().map(EntryId::new).collect();
-        let runs = into_runs(store.locate(ledger, entries).await?);
+        let runs = into_runs(store.locate(ledger.id, entries).await?);
         // Only a recovery fences a ledger with its reads.
         let options = ReadOptions { is_urgent: request.fence, keeps_runs: request.accepts_runs };
         Ok(LocatedRead { store, runs, options })
     }
 }
 
-fn parse(request: &Frame) -> Result<(LedgerId, Read), Refusal> {
+fn parse(request: &Frame) -> Result<(LedgerIdentity, Read), Refusal> {
     if request.kind != kind::READ {
         return Err(bad_request("a read stream accepts only read requests"));
     }
@@ -86,12 +86,15 @@ fn extend(
     read: &mut Read,
     receiver: &mut FrameReceiver,
 ) -> Result<Option<Frame>, inkfast_wire::Error> {
-    let options = |read: &Read| (read.ledger, read.fence, read.accepts_runs);
+    let is_like = |one: &Read, next: &Read| {
+        (one.ledger, one.fence, one.accepts_runs) == (next.ledger, next.fence, next.accepts_runs)
+            && one.creation == next.creation
+    };
     while read.entries.len() < LOCATED_MAX
         && let Some(frame) = receiver.next_buffered()?
     {
         match parse(&frame) {
-            Ok((_, next)) if options(&next) == options(read) => read.entries.extend(next.entries),
+            Ok((_, next)) if is_like(read, &next) => read.entries.extend(next.entries),
             _ => return Ok(Some(frame)),
         }
     }

@@ -21,12 +21,11 @@ impl BookieService {
         let deadline = Instant::now() + COMPARISON_TIME;
         let mut replicas = Vec::new();
         for replica in request.replicas {
-            let replica = replica.parse()?;
+            let (ledger, replica) = replica.parse()?;
             let is_in_limbo =
                 self.directories.stores().any(|it| it.limbo().contains(replica.ledger));
-            let compared = async {
-                self.directories.find(replica.ledger).await?.progress(&replica, deadline).await
-            };
+            let compared =
+                async { self.directories.find(ledger).await?.progress(&replica, deadline).await };
             if let Ok(progress) = compared.await {
                 replicas.push(ReplicaProgress::new(replica.ledger, progress, is_in_limbo));
             }

@@ -5,7 +5,7 @@ use std::mem;
 
 use inkfast_catalog::access::Right;
 use inkfast_protocol::messages::{Missing, OpenTail, decode_number, encode_number, kind};
-use inkfast_protocol::{EntryId, LedgerId, Refusal};
+use inkfast_protocol::{EntryId, LedgerIdentity, Refusal};
 use inkfast_wire::{Frame, FrameBatch, FrameReceiver, Stream, expect_burst};
 use prost::Message;
 use tokio::sync::watch;
@@ -23,7 +23,7 @@ const NOTICE_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 /// The state of one tail: one stripe of a ledger, and how far it was pushed.
 struct Tail {
-    ledger: LedgerId,
+    ledger: LedgerIdentity,
     /// The distance between two entries of the stripe.
     stripes: u64,
     /// The next entry to be pushed.
@@ -84,7 +84,7 @@ impl BookieService {
                     Some(frame) => tail.on_credit(&frame),
                     None => return Ok(Ok(())),
                 },
-                () = rules.next() => self.access.check(tail.ledger, &[Right::Read]).await,
+                () = rules.next() => self.access.check(tail.ledger.id, &[Right::Read]).await,
             };
             if continued.is_err() {
                 return Ok(continued);
@@ -97,12 +97,12 @@ impl BookieService {
         &self,
         tail: &Tail,
     ) -> Result<(LedgerStore, Option<watch::Receiver<Progress>>), Refusal> {
-        self.access.check(tail.ledger, &[Right::Read]).await?;
+        self.access.check(tail.ledger.id, &[Right::Read]).await?;
         if tail.end.is_some() {
             return Ok((self.directories.find(tail.ledger).await?, None));
         }
         let store = self.directories.assign(tail.ledger).await?;
-        let progress = store.follow(tail.ledger).await?;
+        let progress = store.follow(tail.ledger.id).await?;
         Ok((store, Some(progress)))
     }
 }
@@ -165,11 +165,13 @@ impl Tail {
         progress: Progress,
         outbox: &Outbox<'_>,
     ) -> Result<(), Refusal> {
+        // The first entry may arrive after the request.
+        self.ledger.check(progress.writer)?;
         let mut frames = FrameBatch::default();
         self.report_confirmed(progress, &mut frames);
         while let Some(due) = self.due(progress) {
-            let located = store.locate_range(self.ledger, due).await?;
-            let (source, mut runs) = ((store, self.ledger, self.options), &located[..]);
+            let located = store.locate_range(self.ledger.id, due).await?;
+            let (source, mut runs) = ((store, self.ledger.id, self.options), &located[..]);
             while !runs.is_empty() && self.credit() > 0 {
                 let encode = |part, frames: &mut _| self.encode(part, frames);
                 outbox.read(source, &mut runs, mem::take(&mut frames), encode).await;

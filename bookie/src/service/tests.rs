@@ -169,7 +169,7 @@ impl Pair {
 }
 
 fn read(entries: Vec<u64>) -> Frame {
-    Frame::message(kind::READ, &Read { ledger: LEDGER, entries, fence: false, accepts_runs: false })
+    Frame::message(kind::READ, &Read { ledger: LEDGER, entries, fence: false, ..Read::default() })
 }
 
 fn tail() -> Frame {

@@ -109,6 +109,7 @@ impl DurableLedger {
             Record::Tombstone => stored.state_segments.extend(segments),
             _ if stored.deleted => return,
             Record::Writer { id, fragment } => {
+                stored.writer.take_if(|(first, described)| first == id && described.is_empty());
                 stored.writer.get_or_insert_with(|| (*id, fragment.clone()));
                 stored.state_segments.extend(segments);
             }
@@ -150,6 +151,7 @@ impl Ledger {
             Gate::deleted()
         } else {
             Gate::new(*fenced, writer.as_ref().map(|(id, _)| *id), *last_add_confirmed)
+                .lacking_fragment(writer.as_ref().is_some_and(|(_, fragment)| fragment.is_empty()))
         };
         Self {
             gate,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use inkfast_protocol::{EntryId, LedgerId};
+use inkfast_protocol::{EntryId, LedgerId, WriterId};
 use tokio::sync::watch;
 
 use super::ledgers::{Ledger, Ledgers};
@@ -15,6 +15,8 @@ pub(crate) struct Progress {
     pub(crate) confirmed: Option<EntryId>,
     /// The highest entry on disk. Entries below it may be missing here.
     pub(crate) durable: Option<EntryId>,
+    /// The writer of the entries.
+    pub(crate) writer: Option<WriterId>,
 }
 
 /// Channels to the followers of ledgers.
@@ -65,7 +67,8 @@ impl Followers {
 }
 
 fn progress(ledger: &Ledger) -> Progress {
-    Progress { confirmed: ledger.gate.last_add_confirmed(), durable: ledger.last() }
+    let (confirmed, writer) = (ledger.gate.last_add_confirmed(), ledger.gate.writer());
+    Progress { confirmed, durable: ledger.last(), writer }
 }
 
 #[cfg(test)]

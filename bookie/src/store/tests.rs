@@ -234,6 +234,26 @@ async fn first_writer_survives_a_power_loss() {
 }
 
 #[tokio::test]
+async fn a_recovery_stores_the_creation_and_leaves_room_for_the_fragment() {
+    let replica = |id, fragment: &'static [u8]| {
+        Arc::new(AddSource::Replica {
+            id: WriterId(Uuid::from_u128(id)),
+            fragment: fragment.into(),
+        })
+    };
+    let world = World::new().await;
+    world.add(&replica(1, b""), &entry(7, 0, "a")).await.unwrap();
+    let world = world.crash().await;
+    let other = LedgerIdentity { id: ledger(7), creation: Some(WriterId(Uuid::from_u128(2))) };
+    assert_eq!(world.store.verify(other).await, Err(Refusal::OtherWriter));
+    assert_eq!(world.add(&replica(2, b""), &entry(7, 1, "b")).await, Err(Refusal::OtherWriter));
+    // This is a descriptor with an ensemble size of 3.
+    world.add(&replica(1, &[8, 3]), &entry(7, 1, "b")).await.unwrap();
+    let holdings = world.crash().await.store.holdings(None).await.unwrap();
+    assert_eq!(holdings[0].fragment.as_ref().map(|it| it.ensemble_size), Some(3));
+}
+
+#[tokio::test]
 async fn adds_admitted_before_a_fence_are_readable_once_it_is_answered() {
     let world = World::new().await;
     let mut started = Vec::new();

@@ -10,6 +10,7 @@ use std::{fmt, mem};
 
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast::{Client, Error, Role};
+use inkfast_catalog::history::ROLLED_BACK;
 use inkfast_metastore::Version;
 use inkfast_protocol::log::check_name;
 use inkfast_wire::sync::Mutex;
@@ -132,6 +133,9 @@ impl Archiver {
         report: &(dyn Fn(Copied<'_>) + Sync),
     ) -> Result<Pass, Error> {
         let archive = self.archive.id().await?;
+        if self.client.catalog().history().await?.is_rolled_back {
+            return Err(Error::Invalid(ROLLED_BACK.to_owned()));
+        }
         let mut names: BTreeSet<_> = self.client.catalog().log_names().try_collect().await?;
         names.retain(|name| self.patterns.iter().any(|pattern| pattern.matches(name)));
         self.written.lock().retain(|name, _| names.contains(name));

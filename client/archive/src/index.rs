@@ -1,12 +1,12 @@
 //! The index of an archived log, which is a part or an outline of its folder's listing. It decides which objects a read takes, and does
 //! no I/O. It can also have objects of the log's [origins](crate::lineage).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
 use inkfast::Error;
-use inkfast::internal::LogIdentity;
+use inkfast::internal::{Branch, LogIdentity};
 use inkfast_protocol::log::GAP;
 
 use crate::names::{EpochStart, ObjectName};
@@ -76,9 +76,30 @@ impl Index {
         Self { log, starts, parts, divergences }
     }
 
-    /// Resolves all divergences: each epoch ends the lower ones.
-    #[must_use]
-    pub fn newest(mut self) -> Self {
+    /// Returns the later epochs that do not continue a branch, or `None` unless that is a side of the first divergence.
+    /// An epoch that would continue both histories counts as a rival.
+    fn rivals(&self, branch: Branch) -> Option<BTreeSet<u64>> {
+        let Branch::Of(chosen) = branch else { return Some(BTreeSet::new()) };
+        self.divergences.first().filter(|it| it.epochs.contains(&chosen))?;
+        let (mut rivals, mut other_ends, mut end) = (BTreeSet::new(), Vec::new(), 0);
+        for (epoch, positions) in epochs(&self.parts, &self.starts) {
+            let follows = |end: &u64| *end <= positions.start && is_gap(&(*end..positions.start));
+            if epoch == chosen || epoch > chosen && follows(&end) && !other_ends.iter().any(follows)
+            {
+                end = positions.end;
+            } else {
+                rivals.extend((epoch > chosen).then_some(epoch));
+                other_ends.push(positions.end);
+            }
+        }
+        Some(rivals)
+    }
+
+    /// Resolves all divergences, if a branch was chosen. Its rivals are left out, and each other epoch ends the lower ones.
+    pub(crate) fn resolve(mut self, branch: Option<Branch>) -> Self {
+        let Some(rivals) = branch.and_then(|it| self.rivals(it)) else { return self };
+        self.parts.retain(|part| !rivals.contains(&part.object.epoch));
+        self.starts.retain(|start| !rivals.contains(&start.epoch));
         let (mut ends, mut end) = (BTreeMap::new(), u64::MAX);
         for (epoch, positions) in epochs(&self.parts, &self.starts).into_iter().rev() {
             ends.insert(epoch, end);
@@ -149,6 +170,15 @@ impl Index {
     pub(crate) fn next_record(&self, position: u64) -> Option<u64> {
         let part = self.parts.iter().find(|part| position < part.positions.end)?;
         Some(part.positions.start.max(position))
+    }
+
+    /// Returns the position after the last record before this one.
+    pub fn end_before(&self, position: u64) -> Option<u64> {
+        self.parts
+            .iter()
+            .filter(|it| it.positions.start < position)
+            .map(|it| it.positions.end.min(position))
+            .max()
     }
 
     /// Returns the positions with two histories.
@@ -250,6 +280,22 @@ pub(crate) mod tests {
         assert_eq!(plan(&index, 25..26), "diverged 25..30 [2, 3]");
         assert_eq!(plan(&index, 0..10), "0..10@1");
         assert_eq!(plan(&index, 35..40), "35..40@3");
-        assert_eq!(plan(&index.newest(), 0..40), "0..10@1, 10..15@3, lost 15..35");
+        assert_eq!(plan(&taking(&index, Branch::Newest), 0..40), "0..10@1, 10..15@3, lost 15..35");
+    }
+
+    fn taking(index: &Index, branch: Branch) -> Index {
+        index.clone().resolve(Some(branch))
+    }
+
+    #[test]
+    fn an_epoch_chooses_the_history_that_continues_it() {
+        // The epochs 8 and 11 are of one history, and 7 and 9 of the other. Both would be continued by 12.
+        let both =
+            index(&[(0, 10, 5), (10, 15, 7), (10, 20, 8), (15, 30, 9), (20, 30, 11), (30, 40, 12)]);
+        let read = |epoch| plan(&taking(&both, Branch::Of(epoch)), 0..30);
+        assert_eq!(read(7), "0..10@5, 10..15@7, 15..30@9");
+        assert_eq!(read(8), "0..10@5, 10..20@8, 20..30@11");
+        assert_eq!([5, 9, 11].map(read), ["0..10@5, diverged 10..15 [7, 8]"; 3]);
+        assert_eq!([7, 8].map(|it| taking(&both, Branch::Of(it)).positions().end), [30, 30]);
     }
 }

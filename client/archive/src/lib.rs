@@ -36,11 +36,10 @@ pub mod internal {
     pub use crate::bucket::{Bucket, BucketError, Entry, open_bucket};
     pub use crate::contents::Contents;
     pub use crate::index::{Divergence, Index};
-    pub use crate::lineage::Lineage;
+    pub use crate::lineage::{Lineage, Source};
     pub use crate::listing::Outline;
     pub use crate::names::{ObjectName, folder, folder_id};
     pub use crate::object::ObjectRecords;
-    pub use crate::reader::Source;
     pub use crate::recovery::{Outcome, Recovery, Selection, Summary, has_id};
     pub use crate::requests::PATIENCE;
     pub use crate::restore::{Restore, RestorePlan};

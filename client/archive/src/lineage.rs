@@ -8,14 +8,23 @@ use std::iter::successors;
 use std::time::SystemTime;
 
 use inkfast::Error;
-use inkfast::internal::{LogIdentity, Origin};
+use inkfast::internal::{Branch, LogIdentity, Origin};
 
 use crate::Archive;
 use crate::index::Index;
 use crate::listing::{Listing, Outline};
 use crate::names::ObjectName;
 use crate::object::ObjectRecords;
-use crate::reader::Source;
+
+/// Where the records of a log are.
+#[derive(Clone, Debug)]
+pub struct Source {
+    pub(crate) log: LogIdentity,
+    /// Which of two histories counts.
+    pub(crate) branch: Option<Branch>,
+    /// The nearest is first.
+    pub(crate) origins: Vec<Origin>,
+}
 
 /// Some archived logs, with all of their origins.
 #[derive(Debug, Default)]
@@ -31,6 +40,8 @@ struct Folder {
     origin: Option<Origin>,
     /// The Unix time of the last record in milliseconds, or 0 if that is unknown.
     time_ms: u64,
+    /// Why the bucket returns none of the last objects, so that the origin and the time are unknown.
+    refusal: Option<Error>,
 }
 
 impl Lineage {
@@ -52,8 +63,8 @@ impl Lineage {
     ) -> Result<Vec<Origin>, Error> {
         let mut lineage = Self::skim(archive, origin.clone().map(|it| it.log).as_slice()).await?;
         let outline = Outline::of(Index::new(log.clone(), Vec::new(), Vec::new()));
-        lineage.folders.insert(log.clone(), Folder { outline, origin, time_ms: 0 });
-        Ok(lineage.origins(log).collect())
+        lineage.folders.insert(log.clone(), Folder { outline, origin, time_ms: 0, refusal: None });
+        lineage.check_links().map(|()| lineage.origins(log).collect())
     }
 
     /// Reads a log unless it is known, and its origins. A backup has told `origin`, which counts unless the log's objects
@@ -84,23 +95,43 @@ impl Lineage {
         mut next: Option<LogIdentity>,
     ) -> Result<(), Error> {
         while let Some(log) = next.filter(|log| !self.folders.contains_key(log)) {
-            let outline = match self.is_skimmed {
-                true => {
-                    let objects = Listing::open(archive, &log).await?.first;
-                    let mut outline =
-                        Outline::of(Index::new(log.clone(), objects.clone(), Vec::new()));
-                    objects.iter().for_each(|object| outline.count(object, 0));
-                    outline
-                }
+            let mut outline = match self.is_skimmed {
+                true => Listing::open(archive, &log).await?.into_outline(),
                 false => archive.outline(&log).await?,
             };
-            let last = first_usable(archive, &log, outline.last.iter().cloned().collect()).await?;
+            let mut last = first_usable(archive, &log, outline.last.clone().into()).await?;
+            // The oldest objects are the first to be frozen.
+            if last.is_err() && self.is_skimmed {
+                outline = archive.outline(&log).await?;
+                last = first_usable(archive, &log, outline.last.clone().into()).await?;
+            }
+            let refusal = last.as_ref().err().cloned();
+            let last = last.ok().flatten();
             let origin = last.as_ref().and_then(ObjectRecords::origin);
             next = origin.as_ref().map(|origin| origin.log.clone());
             let time_ms = last.map_or(0, |last| last.last_time_ms());
-            self.folders.insert(log, Folder { outline, origin, time_ms });
+            self.folders.insert(log, Folder { outline, origin, time_ms, refusal });
         }
         Ok(())
+    }
+
+    /// Fails if the bucket has refused the objects that say where one of the logs came from.
+    pub(crate) fn check_links(&self) -> Result<(), Error> {
+        self.folders.values().find_map(|it| it.refusal.clone()).map_or(Ok(()), Err)
+    }
+
+    /// Says what the folders have that could not be used.
+    pub fn warnings(&self) -> Vec<String> {
+        let of_folder = |(log, Folder { outline, refusal, .. }): (&LogIdentity, &Folder)| {
+            let refusal = refusal.as_ref().map(|why| {
+                format!("the origin and the times of log {} are unknown: {why}", log.name)
+            });
+            let ignored = outline.ignored.as_ref().map(|(count, file)| {
+                format!("the folder of log {} has files that are no objects ({count}), such as {file}, so records may be missing", log.name)
+            });
+            refusal.into_iter().chain(ignored)
+        };
+        self.folders.iter().flat_map(of_folder).collect()
     }
 
     /// Returns the outline of one of the logs, without its origins.
@@ -108,9 +139,9 @@ impl Lineage {
         &self.folders[log].outline
     }
 
-    /// Returns where the records of one of the logs are. With `is_newest`, the later of two histories counts.
-    pub fn source(&self, log: &LogIdentity, is_newest: bool) -> Source {
-        Source { log: log.clone(), is_newest, origins: self.origins(log).collect() }
+    /// Returns where the records of one of the logs are. `branch` chooses among two histories.
+    pub fn source(&self, log: &LogIdentity, branch: Option<Branch>) -> Source {
+        Source { log: log.clone(), branch, origins: self.origins(log).collect() }
     }
 
     /// Returns the time of the first record in a log's own folder, if that is known.
@@ -120,20 +151,17 @@ impl Lineage {
         log: &LogIdentity,
     ) -> Result<Option<SystemTime>, Error> {
         let first = first_usable(archive, log, self.outline(log).first.clone()).await?;
-        Ok(first.and_then(|mut records| records.next()).map(|record| record.time))
+        Ok(first.ok().flatten().and_then(|mut records| records.next()).map(|record| record.time))
     }
 
     /// Returns all archived records of one of the logs: its own, and those of its origins before the end of each link.
-    /// With `is_newest`, the later of two histories counts.
-    pub fn index(&self, log: &LogIdentity, mut is_newest: bool) -> Index {
-        let resolved = |log: &LogIdentity, is_newest: bool| match self.outline(log).index.clone() {
-            index if is_newest => index.newest(),
-            index => index,
-        };
-        let mut index = resolved(log, is_newest);
+    /// `branch` chooses among two histories.
+    pub fn index(&self, log: &LogIdentity, mut branch: Option<Branch>) -> Index {
+        let resolved = |log: &LogIdentity, branch| self.outline(log).index.clone().resolve(branch);
+        let mut index = resolved(log, branch);
         for origin in self.origins(log) {
-            is_newest |= origin.is_newest;
-            index.inherit(&resolved(&origin.log, is_newest), origin.end);
+            branch = origin.branch.or(branch);
+            index.inherit(&resolved(&origin.log, branch), origin.end);
         }
         index
     }
@@ -181,20 +209,23 @@ impl Lineage {
     }
 }
 
-/// Fetches the first of some objects that is usable. A read of the others reports them.
+/// Fetches the first of some objects that is usable. A read of the others reports them. The inner error is the bucket's
+/// refusal, if no object is usable.
 async fn first_usable(
     archive: &Archive,
     log: &LogIdentity,
     objects: Vec<ObjectName>,
-) -> Result<Option<ObjectRecords>, Error> {
+) -> Result<Result<Option<ObjectRecords>, Error>, Error> {
+    let mut outcome = Ok(None);
     for object in objects {
         match archive.fetch(log.clone(), object).await {
-            Ok(Ok(records)) => return Ok(Some(records)),
+            Ok(Ok(records)) => return Ok(Ok(Some(records))),
+            Ok(Err(_)) => {}
             Err(error) if error.is_retryable() => return Err(error),
-            _ => {}
+            Err(refusal) => outcome = Err(refusal),
         }
     }
-    Ok(None)
+    Ok(outcome)
 }
 
 #[cfg(test)]
@@ -217,8 +248,8 @@ pub(crate) mod tests {
         let folder = |&(id, (first, end), origin): &Sketch| {
             let mut index = index(Some((first, end, id)).filter(|_| first < end).as_slice());
             index.log = log(id);
-            let origin = origin.map(|(id, end)| Origin { log: log(id), end, is_newest: false });
-            (log(id), Folder { outline: Outline::of(index), origin, time_ms: id })
+            let origin = origin.map(|(id, end)| Origin { log: log(id), end, branch: None });
+            (log(id), Folder { outline: Outline::of(index), origin, time_ms: id, refusal: None })
         };
         Lineage { folders: logs.iter().map(folder).collect(), is_skimmed: false }
     }
@@ -231,7 +262,7 @@ pub(crate) mod tests {
             (30, (80, 90), Some((20, 70))),
             (40, (0, 0), Some((30, 35))),
         ]);
-        let read = |id| plan(&all.index(&log(id), false), 0..90);
+        let read = |id| plan(&all.index(&log(id), None), 0..90);
         assert_eq!(read(30), "0..30@10, 30..40@20, 40..60@10, lost 60..80");
         assert_eq!(read(40), format!("0..30@10, 30..35@20, lost 35..{}", u64::MAX));
     }

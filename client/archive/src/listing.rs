@@ -30,9 +30,10 @@ pub(crate) struct Listing {
     archive: Archive,
     log: LogIdentity,
     starts: Vec<EpochStart>,
-    pub(crate) first: Vec<ObjectName>,
-    /// Whether these are all objects.
-    is_whole: bool,
+    first: Vec<ObjectName>,
+    ignored: Option<(usize, String)>,
+    /// The later pages, unless these are all objects.
+    rest: Option<Pages>,
 }
 
 /// A summary of a whole folder.
@@ -51,6 +52,7 @@ pub struct Outline {
 }
 
 /// The pages of a folder that follow a key.
+#[derive(Debug)]
 pub(crate) struct Pages {
     archive: Archive,
     folder: String,
@@ -62,25 +64,46 @@ impl Listing {
     pub(crate) async fn open(archive: &Archive, log: &LogIdentity) -> Result<Self, Error> {
         // The marker has the shorter deadline, so it shows an archive that hangs.
         archive.id().await?;
-        let (mut pages, mut first, mut starts) =
-            (Pages::of(archive, log, PAGE), Vec::new(), Vec::new());
-        let is_whole = loop {
-            let Some(page) = pages.next().await? else { break true };
-            starts.extend(page.iter().filter_map(|entry| EpochStart::parse(&entry.name)));
-            first.extend(page.iter().filter_map(object));
-            if first.len() > SMALL_FOLDER {
-                break false;
-            }
-        };
-        Ok(Self { archive: archive.clone(), log: log.clone(), starts, first, is_whole })
+        let (rest, (starts, first, ignored)) =
+            (Some(Pages::of(archive, log, PAGE)), Default::default());
+        let mut listing =
+            Self { archive: archive.clone(), log: log.clone(), starts, first, ignored, rest };
+        listing.extend(SMALL_FOLDER).await.map(|()| listing)
+    }
+
+    /// Lists the rest of the folder too. A window misses the objects that only matter once others are left out.
+    pub(crate) async fn complete(&mut self) -> Result<(), Error> {
+        self.rest.iter_mut().for_each(|pages| pages.limit = LARGE_PAGE);
+        self.extend(usize::MAX).await
+    }
+
+    /// Lists pages until it has more than this many objects.
+    async fn extend(&mut self, objects_max: usize) -> Result<(), Error> {
+        while let Some(pages) = self.rest.as_mut().filter(|_| self.first.len() <= objects_max) {
+            let Some(page) = pages.next().await? else {
+                self.rest = None;
+                break;
+            };
+            self.first.extend(
+                page.into_iter().filter_map(|it| sort(it, &mut self.starts, &mut self.ignored)),
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns the outline of the objects that were listed.
+    pub(crate) fn into_outline(self) -> Outline {
+        let mut outline = Outline::of(Index::new(self.log, self.first.clone(), Vec::new()));
+        self.first.iter().for_each(|object| outline.count(object, 0));
+        Outline { ignored: self.ignored, ..outline }
     }
 
     /// Returns an index that knows what the folder has at a position, and the later one before which that holds.
     pub(crate) async fn window(&self, position: u64) -> Result<(Index, u64), Error> {
         let index = |objects| Index::new(self.log.clone(), objects, self.starts.clone());
         let listed_end =
-            self.first.last().filter(|_| !self.is_whole).map_or(u64::MAX, |it| it.first);
-        if position < listed_end || self.is_whole {
+            self.first.last().filter(|_| self.rest.is_some()).map_or(u64::MAX, |it| it.first);
+        if position < listed_end || self.rest.is_none() {
             return Ok((index(self.first.clone()), listed_end));
         }
         let (mut objects, end) = self.around(listed_end, position).await?;
@@ -146,18 +169,12 @@ impl Archive {
         let (mut ranges, mut open) = (Vec::new(), BTreeMap::<u64, ObjectName>::new());
         while let Some(page) = pages.next().await? {
             for entry in page {
-                match (object(&entry), EpochStart::parse(&entry.name)) {
-                    (Some(object), _) => {
-                        outline.count(&object, entry.bytes.unwrap_or(0));
-                        match open.get_mut(&object.epoch).filter(|range| object.first <= range.end)
-                        {
-                            Some(range) => range.end = range.end.max(object.end),
-                            None => ranges.extend(open.insert(object.epoch, object)),
-                        }
-                    }
-                    (None, Some(start)) => starts.push(start),
-                    _ if entry.is_hidden() => {}
-                    _ => outline.ignored.get_or_insert((0, entry.name)).0 += 1,
+                let bytes = entry.bytes.unwrap_or(0);
+                let Some(object) = sort(entry, &mut starts, &mut outline.ignored) else { continue };
+                outline.count(&object, bytes);
+                match open.get_mut(&object.epoch).filter(|range| object.first <= range.end) {
+                    Some(range) => range.end = range.end.max(object.end),
+                    None => ranges.extend(open.insert(object.epoch, object)),
                 }
             }
         }
@@ -229,6 +246,21 @@ impl Pages {
         }
         Ok(None)
     }
+}
+
+/// Returns the object that an entry is. Otherwise it notes the start of an epoch, or counts the entry as ignored.
+fn sort(
+    entry: Entry,
+    starts: &mut Vec<EpochStart>,
+    ignored: &mut Option<(usize, String)>,
+) -> Option<ObjectName> {
+    match (object(&entry), EpochStart::parse(&entry.name)) {
+        (Some(object), _) => return Some(object),
+        (None, Some(start)) => starts.push(start),
+        _ if entry.is_hidden() => {}
+        _ => ignored.get_or_insert((0, entry.name)).0 += 1,
+    }
+    None
 }
 
 fn object(entry: &Entry) -> Option<ObjectName> {

@@ -5,7 +5,7 @@ use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use inkfast::Record;
-use inkfast::internal::{LogIdentity, Origin};
+use inkfast::internal::{Branch, LogIdentity, Origin};
 use prost::Message;
 use uuid::Uuid;
 
@@ -99,12 +99,13 @@ impl ObjectBuilder {
             log_id: log.id,
             codec: codec.into(),
             payloads: payloads.into(),
-            origin: origin.map(|Origin { log, end, is_newest }| proto::Origin {
+            origin: origin.map(|Origin { log, end, branch }| proto::Origin {
                 log: log.name.clone(),
                 cluster: log.cluster.as_bytes().to_vec().into(),
                 log_id: log.id,
                 end: *end,
-                is_newest: *is_newest,
+                is_newest: *branch == Some(Branch::Newest),
+                epoch: branch.and_then(Branch::epoch),
             }),
             ..self.object
         };
@@ -162,10 +163,10 @@ impl ObjectRecords {
 
     /// Returns the log that the object's log was restored from.
     pub(crate) fn origin(&self) -> Option<Origin> {
-        let proto::Origin { log: name, cluster, log_id: id, end, is_newest } =
+        let proto::Origin { log: name, cluster, log_id: id, end, is_newest, epoch } =
             self.object.origin.clone()?;
         let log = LogIdentity { name, cluster: Uuid::from_slice(&cluster).ok()?, id };
-        Some(Origin { log, end, is_newest })
+        Some(Origin { log, end, branch: Branch::new(is_newest, epoch) })
     }
 
     /// Returns the Unix time of the last record in milliseconds.

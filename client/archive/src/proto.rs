@@ -64,6 +64,9 @@ pub struct Origin {
     /// Where the origin has two histories, the restore has taken the later one.
     #[prost(bool, tag = "5")]
     pub is_newest: bool,
+    /// It has taken the history of the writer with this epoch instead.
+    #[prost(uint64, optional, tag = "6")]
+    pub epoch: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

@@ -7,13 +7,13 @@ use std::vec;
 
 use futures::future::{BoxFuture, FutureExt, ok};
 use futures::stream::{self, StreamExt};
-use inkfast::internal::{Batches, LogIdentity, Origin};
+use inkfast::internal::{Batches, Branch, LogIdentity, Origin};
 use inkfast::{ArchiveSource, Error, Record};
 use tokio::task::JoinSet;
 
 use crate::Archive;
 use crate::index::{Index, Part, Plan};
-use crate::lineage::Lineage;
+use crate::lineage::{Lineage, Source};
 use crate::listing::Listing;
 use crate::names::ObjectName;
 
@@ -24,16 +24,6 @@ const BATCH_RECORDS_MAX: usize = 1024;
 type Records = Box<dyn Iterator<Item = Record> + Send>;
 /// The task that fetches one object. The inner error says why that is unusable.
 type Fetch = JoinSet<Result<Result<Records, Error>, Error>>;
-
-/// Where the records of a log are.
-#[derive(Clone, Debug)]
-pub struct Source {
-    pub(crate) log: LogIdentity,
-    /// Whether the later of two histories counts.
-    pub(crate) is_newest: bool,
-    /// The nearest is first.
-    pub(crate) origins: Vec<Origin>,
-}
 
 /// A read in progress.
 struct Reader {
@@ -61,28 +51,28 @@ impl ArchiveSource for Archive {
     ) -> Batches {
         let (archive, own) = (self.clone(), log.clone());
         let origins = async move { Lineage::origins_of(&archive, &own, origin.await?).await };
-        Reader::start(self, (log, false), origins.boxed(), positions)
+        Reader::start(self, (log, None), origins.boxed(), positions)
     }
 }
 
 impl Source {
     /// Yields every record of a range, or an error.
     pub fn read(&self, archive: &Archive, positions: Range<u64>) -> Batches {
-        let Self { log, is_newest, origins } = self.clone();
-        Reader::start(archive, (log, is_newest), ok(origins).boxed(), positions)
+        let Self { log, branch, origins } = self.clone();
+        Reader::start(archive, (log, branch), ok(origins).boxed(), positions)
     }
 }
 
 impl Reader {
     fn start(
         archive: &Archive,
-        (log, is_newest): (LogIdentity, bool),
+        (log, branch): (LogIdentity, Option<Branch>),
         origins: BoxFuture<'static, Result<Vec<Origin>, Error>>,
         positions: Range<u64>,
     ) -> Batches {
         let reader = Self {
             archive: archive.clone(),
-            folders: vec![(Origin { log, end: u64::MAX, is_newest }, None)],
+            folders: vec![(Origin { log, end: u64::MAX, branch }, None)],
             origins: Some(origins),
             rest: positions,
             records: Box::new(std::iter::empty()),
@@ -144,7 +134,7 @@ impl Reader {
     async fn window(&mut self) -> Result<(Index, u64), Error> {
         let (from, log) = (self.rest.start, self.folders[0].0.log.clone());
         let (mut all, mut known_end) = (Index::new(log, Vec::new(), Vec::new()), u64::MAX);
-        let mut is_newest = false;
+        let mut branch = None;
         for depth in 0.. {
             if let Some(origins) = self.origins.take_if(|_| depth > 0) {
                 self.folders.extend(origins.await?.into_iter().map(|origin| (origin, None)));
@@ -161,9 +151,12 @@ impl Reader {
                 Some(listing) => listing,
                 None => listing.insert(Listing::open(&self.archive, &origin.log).await?),
             };
+            branch = origin.branch.or(branch);
+            if branch.is_some() || !self.unusable.is_empty() {
+                listing.complete().await?;
+            }
             let (index, end) = listing.window(from.min(origin.end - 1)).await?;
-            is_newest |= origin.is_newest;
-            let mut index = if is_newest { index.newest() } else { index };
+            let mut index = index.resolve(branch);
             self.unusable.iter().for_each(|(object, _)| index.exclude(object));
             all.inherit(&index, origin.end);
             known_end = known_end.min(if end < origin.end { end } else { u64::MAX });

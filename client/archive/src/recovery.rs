@@ -16,7 +16,7 @@ use std::time::SystemTime;
 
 use futures::future::FutureExt;
 use futures::stream::{self, StreamExt};
-use inkfast::internal::LogIdentity;
+use inkfast::internal::{Branch, LogIdentity};
 use inkfast::{Client, Error, LogOptions};
 use inkfast_catalog::backup::Backup;
 
@@ -47,8 +47,8 @@ pub struct Selection {
     pub before: Option<u64>,
     /// The time of the first record not to restore.
     pub until: Option<SystemTime>,
-    /// Whether the later of two histories counts.
-    pub is_newest: bool,
+    /// Which of two histories counts.
+    pub branch: Option<Branch>,
     /// The replication and the placement, if they are not to be those of the backup.
     pub options: Option<LogOptions>,
 }

@@ -14,7 +14,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::stream::TryStreamExt;
-use inkfast::internal::unix_time_ms;
+use inkfast::internal::{Branch, unix_time_ms};
 use inkfast::{Client, Error, LedgerId, Log, LogWriter, Record};
 use inkfast_catalog::backup::SavedLog;
 use inkfast_catalog::logs::ChangeDetails;
@@ -215,8 +215,8 @@ impl Restore {
         };
         change.log = change.log.map(|log| match ending {
             Ending::Gap => LogMetadata { restoring, ..log },
-            Ending::NoGap => LogMetadata { restoring, restored: false, ..log },
-            Ending::Seal { .. } => LogMetadata { restoring, restored: false, ..log }.with_seal(),
+            Ending::NoGap => LogMetadata { restoring, restored: None, ..log },
+            Ending::Seal { .. } => LogMetadata { restoring, restored: None, ..log }.with_seal(),
         });
         let origin = Some(self.plan.link(end).to_stored(self.name()));
         self.commit(&change, ChangeDetails { origin, ..ChangeDetails::based_on(last) }).await
@@ -299,6 +299,13 @@ impl RestorePlan {
         let (origin, first) = (log.origin(known.id).await?, known.first());
         let (origin, mark) =
             origin.zip(known.restoring).ok_or_else(|| Error::LogDeleted(log.name().to_owned()))?;
+        if first < self.index.positions().start {
+            return Err(Error::Invalid(format!(
+                "log {} is an unfinished restore from position {first}, which the archive no longer has: delete it, and \
+                 repeat the command",
+                log.name()
+            )));
+        }
         self.continues(first, mark, &origin).then_some(()).ok_or_else(|| {
             Error::Invalid(format!(
                 "log {} exists, as an unfinished restore of other records: continue that with `inkfast archive restore \
@@ -306,7 +313,11 @@ impl RestorePlan {
                 log.name(),
                 origin.log.name,
                 folder_id(&origin.log),
-                if origin.is_newest { " --newest" } else { "" }
+                match origin.branch {
+                    None => String::new(),
+                    Some(Branch::Newest) => " --newest".to_owned(),
+                    Some(Branch::Of(epoch)) => format!(" --epoch {epoch}"),
+                }
             ))
         })
     }

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use futures::stream::TryStreamExt;
 use inkfast::Error;
-use inkfast::internal::LogIdentity;
+use inkfast::internal::{Branch, LogIdentity};
 
 use crate::Archive;
 use crate::lineage::Lineage;
@@ -17,16 +17,11 @@ impl Lineage {
     pub async fn time_at(
         &self,
         archive: &Archive,
-        (log, is_newest): (&LogIdentity, bool),
+        (log, branch): (&LogIdentity, Option<Branch>),
         position: u64,
     ) -> Result<Option<SystemTime>, Error> {
-        for (log, is_newest, _) in self.oldest_first(log, is_newest).filter(|it| position < it.2) {
-            match self
-                .source(&log, is_newest)
-                .read(archive, position..position + 1)
-                .try_next()
-                .await
-            {
+        for (log, branch, _) in self.oldest_first(log, branch).filter(|it| position < it.2) {
+            match self.source(&log, branch).read(archive, position..position + 1).try_next().await {
                 Ok(Some(records)) => return Ok(records.first().map(|record| record.time)),
                 Err(error) if error.is_retryable() => return Err(error),
                 _ => {}
@@ -39,12 +34,12 @@ impl Lineage {
     pub async fn position_at(
         &self,
         archive: &Archive,
-        (log, is_newest): (&LogIdentity, bool),
+        (log, branch): (&LogIdentity, Option<Branch>),
         time: SystemTime,
     ) -> Result<u64, Error> {
         let mut low = 0;
-        for (log, is_newest, end) in self.oldest_first(log, is_newest) {
-            let (index, source) = (self.index(&log, is_newest), self.source(&log, is_newest));
+        for (log, branch, end) in self.oldest_first(log, branch) {
+            let (index, source) = (self.index(&log, branch), self.source(&log, branch));
             let Range { end: mut high, .. } = index.positions();
             let mut found = None;
             high = high.min(end);
@@ -67,14 +62,14 @@ impl Lineage {
         Ok(low)
     }
 
-    /// Returns a log's origins and then the log. Each has whether its later history counts, and its end in the log.
+    /// Returns a log's origins and then the log. Each has which of its histories counts, and its end in the log.
     fn oldest_first(
         &self,
         log: &LogIdentity,
-        is_newest: bool,
-    ) -> impl Iterator<Item = (LogIdentity, bool, u64)> + use<> {
-        let mut chain = vec![(log.clone(), is_newest, u64::MAX)];
-        chain.extend(self.origins(log).map(|it| (it.log, is_newest || it.is_newest, it.end)));
+        branch: Option<Branch>,
+    ) -> impl Iterator<Item = (LogIdentity, Option<Branch>, u64)> + use<> {
+        let mut chain = vec![(log.clone(), branch, u64::MAX)];
+        chain.extend(self.origins(log).map(|it| (it.log, it.branch.or(branch), it.end)));
         chain.into_iter().rev()
     }
 }

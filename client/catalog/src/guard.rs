@@ -34,6 +34,7 @@ mod dependents;
 mod ledgers;
 mod logs;
 mod restoring;
+mod rollback;
 
 /// Lets clients and bookies make the transactions of the catalog, and no others.
 #[derive(Clone, Copy, Debug, Default)]
@@ -66,7 +67,8 @@ impl Guard for CatalogGuard {
         transaction: &Transaction,
         read: &ReadKey<'_>,
     ) -> Result<Option<String>, StateError> {
-        restoring::defer(caller, transaction, read)
+        let stopped = rollback::defer(transaction, read)?;
+        stopped.map_or_else(|| restoring::defer(caller, transaction, read), |why| Ok(Some(why)))
     }
 
     fn defer_read(

@@ -7,8 +7,9 @@
 use inkfast_metastore::guard::ReadKey;
 use inkfast_metastore::state::StateError;
 use inkfast_metastore::{KeyValue, Transaction, Version};
-use inkfast_protocol::log::LogMetadata;
+use inkfast_protocol::log::{LogMetadata, RestoreCause};
 use prost::Message;
+use tokio::time::{Duration, timeout};
 
 use crate::proto::{Era, Eras};
 use crate::store::{at, provided, unless_conflict};
@@ -17,6 +18,11 @@ use crate::{Catalog, CatalogError, Key};
 
 /// The prefix of the keys that a [`History`] is made of. They are read at one revision.
 pub(crate) const PREFIX: &str = "restored/";
+/// Why nothing follows a metastore that was rolled back.
+pub const ROLLED_BACK: &str = "the metastore was rolled back, and lacks changes that a bookie has seen: stop all \
+    members, and run `inkfast metastore recover`";
+/// How long an operation that has timed out waits to learn why.
+const EXPLANATION_TIMEOUT: Duration = Duration::from_millis(300);
 /// How many eras are recorded.
 const ERAS_MAX: usize = 256;
 
@@ -89,9 +95,12 @@ impl History {
     /// Returns whether a log is still as a backup alone had it. Until its takeover, a recovery of the metastore may
     /// replace its last segment, and find its lost records.
     pub fn is_provisional(&self, log: &LogMetadata) -> bool {
-        log.restored
-            && self.backup_revision.is_some()
-            && log.last().ledger.get() < self.first_ledger
+        match log.restored {
+            Some(RestoreCause::Unknown) => {
+                self.backup_revision.is_some() && log.last().ledger.get() < self.first_ledger
+            }
+            cause => cause == Some(RestoreCause::BackupAlone),
+        }
     }
 
     /// Returns whether an era is among the recorded ones.
@@ -109,6 +118,14 @@ impl Catalog {
     /// Reads the history.
     pub async fn history(&self) -> Result<History, CatalogError> {
         Ok(self.history_at().await?.0)
+    }
+
+    /// Returns why a change has timed out, if that is a rollback. The text follows that of the timeout.
+    pub async fn explain_timeout(&self) -> String {
+        match timeout(EXPLANATION_TIMEOUT, self.history()).await {
+            Ok(Ok(history)) if history.is_rolled_back => format!(": {ROLLED_BACK}"),
+            _ => String::new(),
+        }
     }
 
     /// Records that the metastore was rolled back, if its history lacks a state. Then no bookie follows it, not even

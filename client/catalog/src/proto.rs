@@ -304,6 +304,9 @@ pub struct StoredOrigin {
     /// Where the origin has two histories, the restore has taken the later one.
     #[prost(bool, tag = "6")]
     pub is_newest: bool,
+    /// It has taken the history of the writer with this epoch instead.
+    #[prost(uint64, optional, tag = "7")]
+    pub epoch: ::core::option::Option<u64>,
 }
 /// The application's properties of a log.
 #[derive(Clone, PartialEq, ::prost::Message)]

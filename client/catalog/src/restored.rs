@@ -11,7 +11,7 @@ use std::future::ready;
 use futures::stream::TryStreamExt;
 use inkfast_metastore::state::{self, Answer, Command, Operation, RowsMut, StateError};
 use inkfast_metastore::{KeyValue, Scan, Transaction};
-use inkfast_protocol::log::LogMetadata;
+use inkfast_protocol::log::{LogMetadata, RestoreCause};
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, LedgerState};
 use uuid::Uuid;
 
@@ -37,7 +37,10 @@ pub fn fence_writers(rows: &mut impl RowsMut) -> Result<(), StateError> {
     // The last records of a log may be missing, so its next writer leaves a gap. A sealed log has got no more.
     rewrite(rows, Kind::Log, |found| {
         let log = LogMetadata::of(found)?;
-        Ok(Some(LogMetadata { restored: !log.sealed, ..log }.encode()?))
+        Ok(Some(
+            LogMetadata { restored: (!log.sealed).then_some(RestoreCause::BackupAlone), ..log }
+                .encode()?,
+        ))
     })
 }
 
@@ -155,7 +158,8 @@ impl Catalog {
             return Ok(missing);
         }
         // A log whose metadata cannot be decoded may be waiting too.
-        let is_taken_over = |found| ready(LogMetadata::of(&found).is_ok_and(|log| !log.restored));
+        let is_taken_over =
+            |found| ready(LogMetadata::of(&found).is_ok_and(|log| log.restored.is_none()));
         let is_over = self.entries(Kind::Log.prefix()).try_all(is_taken_over).await?;
         Ok(if is_over { BTreeSet::new() } else { missing })
     }
@@ -195,7 +199,9 @@ mod tests {
         commit(Key::FirstLedger, encode_number(ledger.ledger.get()).into()).await;
         commit(Key::Cookie(bookie), Bytes::new()).await;
         assert_eq!(catalog.missing_since_restore().await.unwrap(), lost);
-        for (restored, expected) in [(true, lost), (false, BTreeSet::new())] {
+        for (restored, expected) in
+            [(Some(RestoreCause::UncertainEnd), lost), (None, BTreeSet::new())]
+        {
             let log = LogMetadata { restored, ..LogMetadata::new(&ledger) };
             commit(Key::Log("orders".into()), log.encode().unwrap().into()).await;
             assert_eq!(catalog.blocking_since_restore().await.unwrap(), expected);
@@ -236,7 +242,10 @@ mod tests {
             assert_eq!(LedgerMetadata::of(&found).unwrap(), expected);
         }
         let log = state::get(&rows, "logs/orders:").unwrap().unwrap();
-        assert!(LogMetadata::decode(&log.value).unwrap().restored);
+        assert_eq!(
+            LogMetadata::decode(&log.value).unwrap().restored,
+            Some(RestoreCause::BackupAlone)
+        );
         let first = state::get(&rows, "restored/first-ledger").unwrap().unwrap().value;
         assert_eq!(first, encode_number(count));
         let next_id = Operation::NextSequence { name: LEDGER_IDS.to_owned(), count: 1 };

@@ -108,6 +108,20 @@ pub(crate) fn date(unix_time_ms: u64) -> String {
     }
 }
 
+/// Formats a time to the millisecond, as options accept it.
+pub(crate) fn exact_date(time: SystemTime) -> String {
+    let time_ms = to_unix_ms(time);
+    format!("{}:{:02}.{:03}Z", date(time_ms).replace(' ', "T"), time_ms / 1000 % 60, time_ms % 1000)
+}
+
+/// Quotes a word for a shell, if it needs that.
+pub(crate) fn quoted(word: &str) -> String {
+    match word.chars().all(|it| it.is_alphanumeric() || "-_./:".contains(it)) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', "'\\''")),
+    }
+}
+
 /// Formats a number of records, such as `1 record` or `2 records`.
 pub(crate) fn records(count: u64) -> String {
     format!("{count} record{}", if count == 1 { "" } else { "s" })

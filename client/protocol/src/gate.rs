@@ -23,6 +23,8 @@ pub struct Gate {
     tombstone: DurableFlag,
     /// The first writer whose add was admitted.
     writer: Option<WriterId>,
+    /// Whether its record has no fragment, so that a later one may add that.
+    lacks_fragment: bool,
     last_add_confirmed: Option<EntryId>,
     /// The admitted adds that are not on disk yet, in the order of the journal.
     in_flight: SmallQueue<InFlight>,
@@ -62,14 +64,14 @@ pub enum AddSource {
         /// which is stored with the writer's id.
         fragment: Bytes,
     },
-    /// A recovery. Its adds are admitted after a fence, and it never becomes the ledger's writer.
+    /// A recovery of release 0.1.4 or earlier, which names no writer. Its adds are admitted after a fence.
     Recovery,
-    /// A bookie that fetches its replica. It is admitted like a recovery, and leaves the record that the writer
-    /// would have left.
+    /// A recovery, or a bookie that fetches its replica. Its adds are admitted after a fence, and it leaves the record
+    /// that the writer would have left.
     Replica {
         /// The id of the ledger's writer.
         id: WriterId,
-        /// An encoded [`FragmentDescriptor`](crate::messages::FragmentDescriptor).
+        /// An encoded [`FragmentDescriptor`](crate::messages::FragmentDescriptor), or nothing.
         fragment: Bytes,
     },
 }
@@ -159,11 +161,18 @@ impl Gate {
             fence: if fenced { DurableFlag::Durable } else { DurableFlag::Unset },
             tombstone: DurableFlag::Unset,
             writer,
+            lacks_fragment: false,
             last_add_confirmed,
             in_flight: SmallQueue::new(),
             in_flight_max: None,
             actions: SmallQueue::new(),
         }
+    }
+
+    /// Sets whether the writer's record on disk has no fragment.
+    #[must_use]
+    pub fn lacking_fragment(self, lacks_fragment: bool) -> Self {
+        Self { lacks_fragment, ..self }
     }
 
     /// Creates the gate of a deleted ledger whose tombstone is durable.
@@ -186,8 +195,8 @@ impl Gate {
         if self.tombstone != DurableFlag::Unset {
             return self.refuse(request, Refusal::Deleted);
         }
-        if let AddSource::Writer { id, .. } = source {
-            if self.fence != DurableFlag::Unset {
+        if let AddSource::Writer { id, .. } | AddSource::Replica { id, .. } = source {
+            if self.fence != DurableFlag::Unset && source.is_writer() {
                 return self.refuse(request, Refusal::Fenced);
             }
             if self.writer.is_some_and(|first| first != *id) {
@@ -353,6 +362,11 @@ impl Gate {
         self.actions.pop_front()
     }
 
+    /// Returns the first writer whose add was admitted.
+    pub const fn writer(&self) -> Option<WriterId> {
+        self.writer
+    }
+
     /// Returns the highest last add confirmed that the writer has reported, explicitly or in an admitted add.
     pub const fn last_add_confirmed(&self) -> Option<EntryId> {
         self.last_add_confirmed
@@ -402,10 +416,10 @@ impl Gate {
 
     fn admit(&mut self, request: RequestId, source: &AddSource, batch: EntryBatch) {
         if let AddSource::Writer { id, fragment } | AddSource::Replica { id, fragment } = source
-            && self.writer.is_none()
+            && (self.writer.is_none() || self.lacks_fragment && !fragment.is_empty())
         {
             // The writer's record comes first, so that the journal has no entry of an unknown writer.
-            self.writer = Some(*id);
+            (self.writer, self.lacks_fragment) = (Some(*id), fragment.is_empty());
             let record = Record::Writer { id: *id, fragment: fragment.clone() };
             self.actions.push_back(GateAction::Write(record));
         }

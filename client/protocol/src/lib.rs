@@ -140,6 +140,7 @@ pub use entry::{
     ENTRY_BYTES_MAX, ENTRY_HEADER_BYTES, Entry, EntryBatch, EntryError, EntryHeader,
     PAYLOAD_BYTES_MAX, Run, RunBuilder, RunPart, RunSlice,
 };
+pub use identity::LedgerIdentity;
 pub use ids::{BookieId, EntryId, LedgerId, MetadataVersion, Tenure, Versioned, WriterId};
 pub use metadata::{ForcedEnd, Fragment, LedgerMetadata, LedgerState, MetadataError};
 pub use placement::{Group, Placement};
@@ -150,6 +151,7 @@ pub use small_queue::SmallQueue;
 pub mod admission;
 mod entry;
 pub mod gate;
+mod identity;
 mod ids;
 pub mod log;
 mod log_name;

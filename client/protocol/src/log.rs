@@ -43,7 +43,7 @@ pub use crate::log_name::{check_name, check_new_name};
 pub use deletion::Deletion;
 pub use ending::end_last_segment;
 pub use lookup::{Found, Lookup, Outcome};
-pub use metadata::{LogMetadata, Segment};
+pub use metadata::{LogMetadata, RestoreCause, Segment};
 pub use relink::{Link, Relinked, relink};
 pub use restoring::{Restoring, being_restored};
 pub use roll::Roll;

@@ -82,7 +82,7 @@
 
 use std::time::Duration;
 
-use crate::{LedgerId, Refusal};
+use crate::Refusal;
 
 use bytes::Bytes;
 
@@ -196,10 +196,6 @@ pub const fn encode_number(number: u64) -> [u8; 8] {
 /// short.
 pub fn decode_number(body: &[u8]) -> Option<u64> {
     u64_at(body, 0)
-}
-
-fn ledger(id: u64) -> Result<LedgerId, Refusal> {
-    LedgerId::new(id).ok_or_else(|| bad("ledger id out of range"))
 }
 
 fn bad(why: &str) -> Refusal {

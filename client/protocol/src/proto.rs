@@ -13,7 +13,7 @@ pub struct LogMetadata {
     /// The log is being deleted, and is already treated as deleted.
     #[prost(bool, tag = "4")]
     pub deleting: bool,
-    /// The metastore was restored from a backup since the last takeover. The last records may be missing.
+    /// The metastore or the log was restored since the last takeover. The last records may be missing.
     #[prost(bool, tag = "5")]
     pub restored: bool,
     /// Ordered by position. All ledgers but the last one are closed.
@@ -29,6 +29,12 @@ pub struct LogMetadata {
     /// unless it is locked.
     #[prost(message, optional, tag = "9")]
     pub restoring: ::core::option::Option<Restoring>,
+    /// Why `restored` is set. Releases up to 0.1.4 drop this field, which then reads as 0.
+    /// 1. a backup of the metastore was restored without the bookies
+    /// 2. a recovery of the metastore could not tell where the log ends
+    /// 3. the log was restored from an archive
+    #[prost(uint32, tag = "10")]
+    pub restore_cause: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Restoring {
@@ -80,8 +86,8 @@ pub struct OpenSession {
     /// it.
     #[prost(uint64, optional, tag = "5")]
     pub resumes_at: ::core::option::Option<u64>,
-    /// The id of the ledger's writer, if a bookie fetches its replica. The bookie stores it with the fragment, and
-    /// admits the session like that of a recovery.
+    /// The id of the ledger's writer, if a bookie fetches its replica or a recovery writes entries back. The bookie stores
+    /// it with the fragment, if there is one. It admits the session after a fence, but not to another writer's ledger.
     #[prost(bytes = "vec", optional, tag = "6")]
     pub original_writer: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
     /// The era of the metastore that created the ledger, or 0 if it is unknown. The bookie accepts the writer only if
@@ -180,9 +186,12 @@ pub struct Read {
     /// Whether the bookie may respond with runs. Earlier releases ignore this, and send single entries.
     #[prost(bool, tag = "4")]
     pub accepts_runs: bool,
+    /// The id of the ledger's writer. If it is set, the bookie refuses the request if it has another ledger with this id.
+    #[prost(bytes = "vec", tag = "5")]
+    pub creation: ::prost::alloc::vec::Vec<u8>,
 }
 /// Requests a ledger's status on the bookie. The bookie responds with FenceStatus or Refused.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Fence {
     /// The ledger's id.
     #[prost(uint64, tag = "1")]
@@ -190,6 +199,9 @@ pub struct Fence {
     /// Whether to fence the ledger first. From then on the bookie rejects the ledger's writer.
     #[prost(bool, tag = "2")]
     pub fence: bool,
+    /// The id of the ledger's writer. If it is set, the bookie refuses the request if it has another ledger with this id.
+    #[prost(bytes = "vec", tag = "3")]
+    pub creation: ::prost::alloc::vec::Vec<u8>,
 }
 /// A ledger's fence status and last add confirmed on one bookie.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -216,7 +228,7 @@ pub struct FenceStatus {
 }
 /// Subscribes to the entries of one stripe of a ledger: those between `from` and `to` with
 /// entry mod stripes = stripe. The bookie pushes each entry once it is confirmed.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OpenTail {
     /// The ledger's id.
     #[prost(uint64, tag = "1")]
@@ -243,6 +255,9 @@ pub struct OpenTail {
     /// is 0, and earlier releases never do.
     #[prost(uint32, tag = "8")]
     pub notice_interval_ms: u32,
+    /// The id of the ledger's writer. If it is set, the bookie refuses the request if it has another ledger with this id.
+    #[prost(bytes = "vec", tag = "9")]
+    pub creation: ::prost::alloc::vec::Vec<u8>,
 }
 /// Reports an entry of a tail that the bookie cannot push. The tail continues after it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -306,7 +321,7 @@ pub struct Holding {
     /// Whether the bookie knows that the ledger was deleted.
     #[prost(bool, tag = "2")]
     pub deleted: bool,
-    /// The id of the first writer. Omitted if the bookie received its entries only from a recovery or a repair.
+    /// The id of the first writer. Omitted if the bookie has only entries from a recovery or a repair of 0.1.4 or earlier.
     #[prost(bytes = "vec", optional, tag = "3")]
     pub writer: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
     /// The first fragment that the writer has sent.
@@ -413,6 +428,9 @@ pub struct ReplicaSpans {
     /// The fragments whose ensemble includes the bookie, in ascending order.
     #[prost(message, repeated, tag = "4")]
     pub spans: ::prost::alloc::vec::Vec<ReplicaSpan>,
+    /// The id of the ledger's writer. If it is set, the bookie does not examine another ledger with this id.
+    #[prost(bytes = "vec", tag = "5")]
+    pub creation: ::prost::alloc::vec::Vec<u8>,
 }
 /// A bookie's share of a fragment.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -562,6 +580,9 @@ pub struct GetEnds {
     /// The ids of at most 1000 ledgers.
     #[prost(uint64, repeated, tag = "1")]
     pub ledgers: ::prost::alloc::vec::Vec<u64>,
+    /// The ids of their writers, in the same order. The bookie omits a ledger if it has another one with that id.
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    pub creations: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
 /// Omits the ledgers that the bookie cannot report, or that the client may not read.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -20,7 +20,7 @@ pub enum Refusal {
     /// The ledger is fenced on the bookie: its writer must stop.
     #[error("the ledger is fenced")]
     Fenced,
-    /// The bookie has already accepted adds from another writer of the ledger.
+    /// The bookie has another ledger with this id, which a metastore that was rolled back has issued again.
     #[error("the ledger belongs to another writer")]
     OtherWriter,
     /// The bookie already has a different entry with this id, and keeps it.
@@ -54,7 +54,7 @@ impl Refusal {
     /// [`Absent`](Self::Absent), this does not say that it never had one.
     #[doc(hidden)]
     pub fn is_missing(&self) -> bool {
-        matches!(self, Self::Absent | Self::Corrupt(_))
+        matches!(self, Self::Absent | Self::Corrupt(_) | Self::OtherWriter)
             || [Self::in_limbo(), Self::moved()].contains(self)
     }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use inkfast_catalog::{Catalog, CatalogError, Registration};
 use inkfast_protocol::messages::{Fence, FenceStatus, GetLoad, Load, Refused, kind};
-use inkfast_protocol::{BookieId, EntryId, LedgerId, Refusal};
+use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerIdentity, Refusal};
 use inkfast_wire::sync::Mutex;
 use inkfast_wire::{Backoff, Connection, Endpoint, Frame, Remote, Role, Stream, Target, denied};
 use prost::Message;
@@ -167,7 +167,7 @@ impl Connections {
     pub(crate) async fn end_on(
         &self,
         bookie: BookieId,
-        ledger: LedgerId,
+        ledger: LedgerIdentity,
     ) -> Result<ReplicaEnd, Refusal> {
         let status = self.status(bookie, ledger, false, self.0.deadlines.add).await?;
         Ok(ReplicaEnd {
@@ -182,7 +182,7 @@ impl Connections {
     pub(crate) async fn fence(
         &self,
         bookie: BookieId,
-        ledger: LedgerId,
+        ledger: LedgerIdentity,
         deadline: Duration,
     ) -> Result<Option<EntryId>, Refusal> {
         last_add_confirmed(self.status(bookie, ledger, true, deadline).await?)
@@ -192,11 +192,12 @@ impl Connections {
     pub async fn status(
         &self,
         bookie: BookieId,
-        ledger: LedgerId,
+        ledger: LedgerIdentity,
         fence: bool,
         deadline: Duration,
     ) -> Result<FenceStatus, Refusal> {
-        let request = Frame::message(kind::FENCE, &Fence { ledger: ledger.get(), fence });
+        let request = Fence { ledger: ledger.id.get(), fence, creation: ledger.creation_bytes() };
+        let request = Frame::message(kind::FENCE, &request);
         let response = self.request(bookie, request, deadline).await?;
         if response.kind != kind::FENCE_STATUS {
             return Err(refusal(&response));
@@ -427,7 +428,7 @@ async fn probe(connections: Weak<Shared>, bookie: BookieId) {
         let Some(connections) = connections.upgrade().map(Connections) else { return };
         let registry = connections.registry().clone();
         let is_over = registry.registration(bookie).is_none() || {
-            let response = connections.end_on(bookie, ledger).await;
+            let response = connections.end_on(bookie, ledger.into()).await;
             matches!(response, Ok(_) | Err(Refusal::Deleted))
         };
         // Not held during the backoff, so that dropping the client stops the probe.

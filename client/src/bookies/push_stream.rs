@@ -118,7 +118,11 @@ pub(super) struct StripeDecoder {
 
 impl StripeDecoder {
     pub(super) fn new(request: &OpenTail) -> Result<Self, Refusal> {
-        Ok(Self { ledger: request.parse()?, next: request.from, stripes: request.stripes.into() })
+        Ok(Self {
+            ledger: request.parse()?.id,
+            next: request.from,
+            stripes: request.stripes.into(),
+        })
     }
 
     /// Decodes a frame and all frames that have arrived behind it.

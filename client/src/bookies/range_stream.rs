@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use inkfast_protocol::messages::{OpenTail, kind};
 use inkfast_protocol::reader::{Request, RequestId};
-use inkfast_protocol::{LedgerId, Refusal, RunSlice};
+use inkfast_protocol::{LedgerIdentity, Refusal, RunSlice};
 use inkfast_wire::sync::Mutex;
 use inkfast_wire::{Frame, FrameReceiver, Stream};
 use tokio::sync::{mpsc, watch};
@@ -35,7 +35,7 @@ pub(crate) enum RangeEvent {
 /// A request in progress.
 pub(crate) struct RangeStream {
     connections: Connections,
-    ledger: LedgerId,
+    ledger: LedgerIdentity,
     request: Request,
     /// How long the bookie may be silent before the request is late.
     hedging_delay: Duration,
@@ -62,7 +62,7 @@ struct Patience {
 impl RangeStream {
     pub(crate) fn new(
         connections: &Connections,
-        ledger: LedgerId,
+        ledger: LedgerIdentity,
         request: Request,
         hedging_delay: Duration,
         events: mpsc::Sender<(RequestId, RangeEvent)>,
@@ -105,7 +105,8 @@ impl RangeStream {
         let Request { bookie, from, to, stripes, credit, .. } = self.request;
         let number = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
         let open = OpenTail {
-            ledger: self.ledger.get(),
+            ledger: self.ledger.id.get(),
+            creation: self.ledger.creation_bytes(),
             from: from.get(),
             to: Some(to.get()),
             stripes: number(stripes),

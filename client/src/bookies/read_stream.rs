@@ -6,7 +6,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use inkfast_protocol::messages::{READ_ENTRIES_MAX, Read, decode_run, kind};
-use inkfast_protocol::{BookieId, Entry, EntryError, EntryId, LedgerId, Refusal, Run, RunSlice};
+use inkfast_protocol::{
+    BookieId, Entry, EntryError, EntryId, LedgerId, LedgerIdentity, Refusal, Run, RunSlice,
+};
 use inkfast_wire::{Frame, FrameReceiver, FrameSender};
 use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant};
@@ -17,7 +19,7 @@ use super::connections::{Connections, refusal, unreachable};
 #[derive(Clone, Copy)]
 pub(crate) struct ReadStream {
     pub(crate) bookie: BookieId,
-    pub(crate) ledger: LedgerId,
+    pub(crate) ledger: LedgerIdentity,
     /// Whether each read fences the ledger first.
     pub(crate) fence: bool,
     /// How long the bookie may leave requests without any response.
@@ -69,7 +71,7 @@ async fn serve(
     responses: &mpsc::Sender<Vec<ReadResponse>>,
 ) -> Result<(), Refusal> {
     let deadline = stream.deadline;
-    let opening = connections.open_reads(stream.bookie, stream.ledger.get());
+    let opening = connections.open_reads(stream.bookie, stream.ledger.id.get());
     let mut opened = connections.within(deadline, opening).await?;
     let mut received = Vec::new();
     let mut waiting_since = Instant::now();
@@ -113,8 +115,8 @@ async fn send(
 ) -> Result<(), Refusal> {
     for entries in entries.chunks(READ_ENTRIES_MAX) {
         let entries = entries.iter().map(|entry| entry.get()).collect();
-        let read =
-            Read { ledger: stream.ledger.get(), entries, fence: stream.fence, accepts_runs: true };
+        let (ledger, creation) = (stream.ledger.id.get(), stream.ledger.creation_bytes());
+        let read = Read { ledger, creation, entries, fence: stream.fence, accepts_runs: true };
         sender.send(&Frame::message(kind::READ, &read)).await.map_err(unreachable)?;
     }
     Ok(())
@@ -137,11 +139,11 @@ async fn receive(
             received.push(ReadResponse { entry, copy, is_unresponsive: false });
         };
         match frame.kind {
-            kind::RUN => split_run(stream.ledger, &frame.body, outstanding, respond)?,
+            kind::RUN => split_run(stream.ledger.id, &frame.body, outstanding, respond)?,
             kind::ENTRY | kind::REFUSED => {
                 let copy = match frame.kind {
                     kind::ENTRY => {
-                        Entry::decode_as(stream.ledger, entry, frame.body).map_err(corrupt)
+                        Entry::decode_as(stream.ledger.id, entry, frame.body).map_err(corrupt)
                     }
                     _ => Err(refusal(&frame)),
                 };

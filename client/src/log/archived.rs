@@ -48,8 +48,17 @@ pub struct Origin {
     pub log: LogIdentity,
     /// The two logs have the same records before this position. Later ones of the origin are not in the restored log.
     pub end: u64,
-    /// Whether the later one counts where the origin has two histories.
-    pub is_newest: bool,
+    /// Which one counts where the origin has two histories.
+    pub branch: Option<Branch>,
+}
+
+/// One of the two histories that a rollback or a restore of the metastore can leave in an archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Branch {
+    /// Each epoch ends the lower ones.
+    Newest,
+    /// The history of the writer with this epoch.
+    Of(u64),
 }
 
 /// A read from an archive in progress.
@@ -72,20 +81,33 @@ pub(super) struct GivenUp {
     pub(super) copied_end: u64,
 }
 
+impl Branch {
+    /// Returns the branch that two options or stored fields name, if any.
+    pub fn new(is_newest: bool, epoch: Option<u64>) -> Option<Self> {
+        epoch.map(Self::Of).or_else(|| is_newest.then_some(Self::Newest))
+    }
+
+    /// Returns the epoch that chooses the branch, if one does.
+    pub const fn epoch(self) -> Option<u64> {
+        if let Self::Of(epoch) = self { Some(epoch) } else { None }
+    }
+}
+
 impl Origin {
     /// Returns none if the stored origin is invalid.
     pub fn of_stored(
-        StoredOrigin { name, cluster, id, end, is_newest, .. }: StoredOrigin,
+        StoredOrigin { name, cluster, id, end, is_newest, epoch, .. }: StoredOrigin,
     ) -> Option<Self> {
         let log = LogIdentity { name, cluster: Uuid::from_slice(&cluster).ok()?, id };
-        Some(Self { log, end, is_newest })
+        Some(Self { log, end, branch: Branch::new(is_newest, epoch) })
     }
 
     /// Returns what is stored with the restored log of this name.
     pub fn to_stored(&self, log: &str) -> StoredOrigin {
-        let Self { log: LogIdentity { name, cluster, id }, end, is_newest } = self.clone();
+        let Self { log: LogIdentity { name, cluster, id }, end, branch } = self.clone();
         let cluster = cluster.as_bytes().to_vec().into();
-        StoredOrigin { log: log.to_owned(), name, cluster, id, end, is_newest }
+        let (is_newest, epoch) = (branch == Some(Branch::Newest), branch.and_then(Branch::epoch));
+        StoredOrigin { log: log.to_owned(), name, cluster, id, end, is_newest, epoch }
     }
 }
 

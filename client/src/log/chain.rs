@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use inkfast_protocol::log::{VersionedLedger, VersionedLog};
-use inkfast_protocol::{EntryId, LedgerId};
+use inkfast_protocol::log::{Segment, VersionedLedger, VersionedLog};
+use inkfast_protocol::{EntryId, LedgerId, LedgerIdentity};
 use inkfast_wire::sync::Mutex;
 
 use super::Log;
@@ -57,16 +57,16 @@ impl Chain {
         }
     }
 
-    /// Returns the reader of a ledger. Asks the metastore, unless what is known about the ledger suffices.
+    /// Returns the reader of a segment's ledger. Asks the metastore, unless what is known about the ledger suffices.
     pub(super) async fn ledger(
         &self,
-        ledger: LedgerId,
+        segment: &Segment,
         suffices: impl FnOnce(&LedgerReader) -> bool,
     ) -> Result<LedgerReader, Error> {
-        let cached = self.cache.lock().ledgers.get(&ledger).cloned();
-        match cached.filter(suffices) {
+        let cached = self.cache.lock().ledgers.get(&segment.ledger).cloned();
+        match cached.filter(|it| it.is_segment(&self.log.name, segment)).filter(suffices) {
             Some(reader) => Ok(reader),
-            None => Ok(self.note_ledger((self.log.client.catalog().ledger(ledger).await?, None))),
+            None => Ok(self.note_ledger((read_segment(&self.log, segment).await?, None))),
         }
     }
 
@@ -75,13 +75,13 @@ impl Chain {
         &self,
         (ledger, confirmed): (VersionedLedger, Option<EntryId>),
     ) -> LedgerReader {
-        let ledgers = &mut self.cache.lock().ledgers;
-        let reader = ledgers
-            .entry(ledger.value.ledger)
-            .or_insert_with(|| self.log.client.reader(ledger.clone()))
-            .clone();
-        reader.note_metadata(ledger);
+        let (ledgers, identity) =
+            (&mut self.cache.lock().ledgers, LedgerIdentity::from(&ledger.value));
+        let known = ledgers.remove(&identity.id).filter(|it| it.identity() == identity);
+        let known = known.filter(|it| it.note_metadata(ledger.clone()).is_ok());
+        let reader = known.unwrap_or_else(|| self.log.client.reader(ledger));
         reader.note_confirmed(confirmed);
+        ledgers.insert(identity.id, reader.clone());
         if ledgers.len() > LEDGERS_MAX {
             ledgers.pop_first();
         }
@@ -91,4 +91,10 @@ impl Chain {
     pub(super) fn forget_ledger(&self, ledger: LedgerId) {
         self.cache.lock().ledgers.remove(&ledger);
     }
+}
+
+/// Reads the metadata of a segment's ledger. After a rollback of the metastore, another ledger may have its id.
+pub(super) async fn read_segment(log: &Log, segment: &Segment) -> Result<VersionedLedger, Error> {
+    let found = Some(log.client.catalog().ledger(segment.ledger).await?);
+    found.filter(|it| segment.is(&log.name, &it.value)).ok_or(Error::LedgerNotFound(segment.ledger))
 }

@@ -107,6 +107,9 @@ async fn carry_out<O: LogOperation>(
         may_be_changed |= matches!(response, Some(LogResponse::Committed(CasOutcome::Unknown)));
         if matches!(response, None | Some(LogResponse::Committed(CasOutcome::Unknown))) {
             if connections.clock().has_passed(begun_at, deadline) {
+                if obstacle.is_empty() {
+                    obstacle = log.client.catalog().explain_timeout().await;
+                }
                 let what = format!("changing log {} ({deadline:?}){obstacle}; try again", log.name);
                 return Err(Error::TimedOut { what });
             }

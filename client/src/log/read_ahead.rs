@@ -110,7 +110,7 @@ impl SegmentAhead {
 
 impl ClosedLedger {
     async fn find(chain: &Chain, segment: Segment) -> Option<Self> {
-        let reader = chain.ledger(segment.ledger, |known| known.known_count().1).await.ok()?;
+        let reader = chain.ledger(&segment, |known| known.known_count().1).await.ok()?;
         let LedgerState::Closed { last: Some(last), length } = reader.metadata().state else {
             return None;
         };

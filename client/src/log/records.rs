@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::Log;
 use super::archived::{ArchivedRecords, GivenUp};
-use super::chain::Chain;
+use super::chain::{Chain, read_segment};
 use super::read_ahead::ReadAhead;
 use super::record::Record;
 use crate::items::{RESUME_DELAY, bounds};
@@ -223,8 +223,9 @@ impl Scan {
             to => Ok(Readable::Ended(to)),
         };
         // A tail waits for the takeover, which leaves the gap.
-        let may_have_lost_end =
-            log.restored && end.is_some() && (log.is_locked() || position < segment.first + GAP);
+        let may_have_lost_end = log.restored.is_some()
+            && end.is_some()
+            && (log.is_locked() || position < segment.first + GAP);
         match (readable, log.segments.get(index + 1)) {
             (Ok(Readable::Entries(entries)), _) => {
                 self.segment = Some(OpenedSegment { segment, entries });
@@ -377,7 +378,7 @@ async fn entries(
 ) -> Result<Readable, Error> {
     let from = position - segment.first;
     let suffices = |reader: &LedgerReader| matches!(reader.known_count(), (count, is_closed) if is_closed || from < count);
-    let reader = chain.ledger(segment.ledger, suffices).await?;
+    let reader = chain.ledger(segment, suffices).await?;
     if end.is_some() && !suffices(&reader) {
         reader.search_end(suffices).await?;
     }
@@ -408,12 +409,12 @@ pub(super) async fn open_segment(
     known: &VersionedLog,
     segment: &Segment,
 ) -> Result<Option<LedgerReader>, Error> {
-    match log.client.open_ledger(segment.ledger).await {
+    match read_segment(log, segment).await {
         Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_))
             if log.metadata().await?.version == known.version =>
         {
             Ok(None)
         }
-        opened => opened.map(Some),
+        found => Ok(Some(log.client.reader(found?))),
     }
 }

@@ -41,11 +41,8 @@ impl Log {
         if log.value.is_locked() {
             return Err(Error::Restoring(self.name.to_string()));
         }
-        if log.value.restored {
-            let why = format!(
-                "log {} must be taken over first: it or the metastore was restored",
-                self.name
-            );
+        if let Some(cause) = log.value.restored {
+            let why = format!("log {} must be taken over first: {}", self.name, cause.describe());
             return Err(Error::Invalid(why));
         }
         if log.value.segments.len() >= ROLLED_SEGMENTS_MAX {

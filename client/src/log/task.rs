@@ -252,7 +252,7 @@ impl LogTask {
     async fn connect(&self, next: &LedgerMetadata, unwritable: &[UnwritableBookie]) {
         let connections = self.log.client.bookies().connections();
         let connect = |bookie: &BookieId| {
-            connections.status(*bookie, next.ledger, false, CONNECT_TIMEOUT).boxed()
+            connections.status(*bookie, next.into(), false, CONNECT_TIMEOUT).boxed()
         };
         let ensemble = next.last_fragment().ensemble.iter();
         let live = ensemble

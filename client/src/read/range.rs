@@ -96,7 +96,7 @@ async fn try_read(
             // An admin may have revoked the loss since the metadata was read.
             let newest = reader.catalog.ledger(ledger).await?;
             if newest.version > version && newest.value.lost_entries() != lost_entries {
-                reader.note_metadata(newest);
+                reader.note_metadata(newest)?;
                 continue;
             }
             return Err(Error::EntriesLost { ledger, from, to });
@@ -122,7 +122,7 @@ async fn try_read(
         let has_changed = *ensemble != metadata.fragment_of(lost.entry).ensemble
             || newest.value.lost_entries() != lost_entries;
         let is_newer = newest.version > version;
-        reader.note_metadata(newest);
+        reader.note_metadata(newest)?;
         if !(is_newer && has_changed) {
             return ended;
         }
@@ -216,7 +216,7 @@ impl<'a> RangeDriver<'a> {
 
     fn request(&mut self, request: Request) {
         let LedgerReader { connections, hedging_delay, .. } = self.reader;
-        let (ledger, events) = (self.reader.id(), self.event.clone());
+        let (ledger, events) = (self.reader.identity(), self.event.clone());
         let stream = RangeStream::new(connections, ledger, request, *hedging_delay, events);
         let task = self.tasks.spawn(stream.run());
         self.requests.insert(request.id, (request.bookie, request.from, task));

@@ -1,13 +1,16 @@
 //! The reader of a ledger: its metadata and its last add confirmed.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use inkfast_catalog::Catalog;
 use inkfast_catalog::access::{Right, Subject};
-use inkfast_protocol::log::VersionedLedger;
-use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, LedgerState, Places, Refusal};
+use inkfast_protocol::log::{Segment, VersionedLedger};
+use inkfast_protocol::{
+    BookieId, EntryId, LedgerId, LedgerIdentity, LedgerMetadata, LedgerState, Places, Refusal,
+};
 use inkfast_wire::sync::Mutex;
 use tokio::time::{Duration, sleep};
 
@@ -163,7 +166,7 @@ impl LedgerReader {
             if !is_written
                 || self
                     .connections
-                    .end_on(bookie, metadata.ledger)
+                    .end_on(bookie, (&metadata).into())
                     .await
                     .is_ok_and(|it| has_all(it.written))
             {
@@ -182,13 +185,28 @@ impl LedgerReader {
         self.known(|known| known.metadata.value.log.clone())
     }
 
-    /// Notes metadata that was read, unless newer metadata is known.
-    pub(crate) fn note_metadata(&self, metadata: VersionedLedger) {
-        self.known(|known| {
-            if metadata.version > known.metadata.version {
-                known.metadata = metadata;
+    pub(crate) fn identity(&self) -> LedgerIdentity {
+        self.known(|known| (&known.metadata.value).into())
+    }
+
+    /// Returns whether the ledger is this segment of a log.
+    pub(crate) fn is_segment(&self, log: &str, segment: &Segment) -> bool {
+        self.known(|known| segment.is(log, &known.metadata.value))
+    }
+
+    /// Notes metadata that was read, unless newer metadata is known. Fails if the metastore has given the id to another
+    /// ledger since, which it does after a rollback.
+    pub(crate) fn note_metadata(&self, found: VersionedLedger) -> Result<(), Error> {
+        self.known(|Known { metadata, .. }| match found.version.cmp(&metadata.version) {
+            Ordering::Less => Ok(()),
+            _ if found.value.writer != metadata.value.writer => {
+                Err(Error::LedgerNotFound(found.value.ledger))
             }
-        });
+            _ => {
+                *metadata = found;
+                Ok(())
+            }
+        })
     }
 
     /// Notes that an entry and every lower one are confirmed.
@@ -219,7 +237,7 @@ impl LedgerReader {
         let ledger = self.id();
         if !self.known_end().is_closed {
             match self.catalog.ledger(ledger).await {
-                Ok(metadata) => self.note_metadata(metadata),
+                Ok(metadata) => self.note_metadata(metadata)?,
                 // The last known metadata names the bookies.
                 Err(error) if error.is_metastore_unavailable() => {
                     tracing::warn!(log = self.log_name(), %ledger, %error, "failed to read metadata, using the cached version");
@@ -238,7 +256,7 @@ impl LedgerReader {
     pub(super) async fn read_last_confirmed(&self, metadata: &LedgerMetadata) -> Result<(), Error> {
         let fragment = metadata.last_fragment();
         let requests = fragment.ensemble.iter().enumerate().map(|(place, &bookie)| async move {
-            let response = self.connections.end_on(bookie, metadata.ledger).await;
+            let response = self.connections.end_on(bookie, metadata.into()).await;
             (place, bookie, response)
         });
         let mut requests: FuturesUnordered<_> = requests.collect();

@@ -191,7 +191,7 @@ impl TailDriver {
             }
             self.witness.choose_from(
                 self.tail.witnesses(),
-                (&self.reader.connections, self.ledger),
+                (&self.reader.connections, self.reader.identity()),
                 &self.event,
             );
             self.note_awaited();
@@ -222,6 +222,7 @@ impl TailDriver {
                     let number = |index: usize| u32::try_from(index).unwrap_or(u32::MAX);
                     let request = OpenTail {
                         ledger: ledger.get(),
+                        creation: self.reader.identity().creation_bytes(),
                         from: from.get(),
                         to: to.map(EntryId::get),
                         stripes: number(self.stripes.len()),
@@ -329,11 +330,19 @@ impl TailDriver {
         }
     }
 
+    /// Fails if metadata that the tail would adopt is that of another ledger with the same id.
+    fn own(&self, found: VersionedLedger) -> Result<VersionedLedger, Error> {
+        let is_other = Some(found.value.writer) != self.reader.identity().creation;
+        if is_other && found.version >= self.version {
+            return Err(Error::LedgerNotFound(self.ledger));
+        }
+        self.reader.note_metadata(found.clone()).map(|()| found)
+    }
+
     fn on_metadata(&mut self, read: Result<VersionedLedger, Error>) -> Result<(), Error> {
-        match read {
+        match read.and_then(|found| self.own(found)) {
             Ok(found) if found.version > self.version => {
                 self.version = found.version;
-                self.reader.note_metadata(found.clone());
                 self.tail.on_metadata(found.value);
             }
             Ok(_) => {}
@@ -348,7 +357,7 @@ impl TailDriver {
         match response {
             Response::Metadata(read) => {
                 self.is_reading_metadata = false;
-                match read {
+                match read.and_then(|found| self.own(found)) {
                     // The tail has to know that nothing has changed.
                     Ok(found) if found.version == self.version => {
                         self.tail.on_metadata(found.value);

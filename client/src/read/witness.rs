@@ -5,7 +5,7 @@
 
 use inkfast_protocol::messages::OpenTail;
 use inkfast_protocol::tail::StreamId;
-use inkfast_protocol::{BookieId, LedgerId};
+use inkfast_protocol::{BookieId, LedgerIdentity};
 use inkfast_wire::Backoff;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -30,7 +30,7 @@ impl Witness {
     pub(super) fn choose_from(
         &mut self,
         bookies: Vec<BookieId>,
-        (connections, ledger): (&Connections, LedgerId),
+        (connections, ledger): (&Connections, LedgerIdentity),
         events: &mpsc::Sender<PushEvents>,
     ) {
         if self.bookies == bookies {
@@ -41,7 +41,8 @@ impl Witness {
         self.task.spawn(async move {
             let (no_credit, mut backoff) = (watch::Sender::new(0), BACKOFF);
             for bookie in bookies.into_iter().cycle() {
-                let request = OpenTail { ledger: ledger.get(), stripes: 1, ..OpenTail::default() };
+                let (ledger, creation) = (ledger.id.get(), ledger.creation_bytes());
+                let request = OpenTail { ledger, creation, stripes: 1, ..OpenTail::default() };
                 let stream = PushStream { id: STREAM, bookie, request };
                 push_stream::run(
                     connections.clone(),

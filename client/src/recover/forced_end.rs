@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 
 use futures::future::join_all;
 use inkfast_catalog::Catalog;
-use inkfast_protocol::Refusal;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::lost::LostEntries;
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{BookieId, Entry, EntryId, ForcedEnd, LedgerId, LedgerState};
+use inkfast_protocol::{LedgerIdentity, Refusal};
 
 use super::losses;
 use crate::Error;
@@ -52,9 +52,10 @@ pub(crate) async fn examine(
             "ledger {ledger} is not in recovery: recover it first"
         )));
     }
-    let fragment = metadata.value.last_fragment().clone();
+    let (identity, fragment) = ((&metadata.value).into(), metadata.value.last_fragment().clone());
     let asked = fragment.ensemble.iter().map(|bookie| async {
-        let examine = |fence| examine_bookie(connections, *bookie, (ledger, fragment.first), fence);
+        let examine =
+            |fence| examine_bookie(connections, *bookie, (identity, fragment.first), fence);
         match examine(true).await {
             Ok(found) => (*bookie, Some(found), None),
             // A bookie that cannot store the fence may still serve its entries.
@@ -132,7 +133,7 @@ impl Remains {
 async fn examine_bookie(
     connections: &Connections,
     bookie: BookieId,
-    (ledger, first): (LedgerId, EntryId),
+    (ledger, first): (LedgerIdentity, EntryId),
     fence: bool,
 ) -> Result<(Option<EntryId>, Result<Option<Entry>, Refusal>), Refusal> {
     let status = connections.status(bookie, ledger, fence, connections.deadlines().add).await?;
@@ -153,7 +154,7 @@ async fn examine_bookie(
 async fn last_copy(
     connections: &Connections,
     bookie: BookieId,
-    ledger: LedgerId,
+    ledger: LedgerIdentity,
     entries: Vec<EntryId>,
 ) -> Result<Option<Entry>, Refusal> {
     let mut found = Ok(None);

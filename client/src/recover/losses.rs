@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use inkfast_protocol::lost::{Collector, LostEntries};
-use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, Refusal};
+use inkfast_protocol::{BookieId, EntryId, LedgerIdentity, LedgerMetadata, Refusal};
 use tokio::sync::mpsc;
 
 use crate::Error;
@@ -77,7 +77,7 @@ impl Search<'_> {
                 }
                 Err(refusal) => drop(self.silent.insert(bookie, refusal)),
             };
-            read(self.connections, bookie, ledger.ledger, asked, note).await;
+            read(self.connections, bookie, ledger.into(), asked, note).await;
         }
         match self.silent.values().find_map(denial) {
             Some(why) => Err(Error::PermissionDenied(why.to_owned())),
@@ -90,7 +90,7 @@ impl Search<'_> {
 pub(super) async fn read(
     connections: &Connections,
     bookie: BookieId,
-    ledger: LedgerId,
+    ledger: LedgerIdentity,
     entries: Vec<EntryId>,
     mut visit: impl FnMut(ReadResponse),
 ) {

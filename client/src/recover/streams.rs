@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 
 use inkfast_protocol::messages::OpenSession;
 use inkfast_protocol::recovery::Round;
-use inkfast_protocol::{BookieId, Entry, EntryId, LedgerId, Refusal, Tenure};
+use inkfast_protocol::{BookieId, Entry, EntryId, LedgerIdentity, Refusal, Tenure};
 use tokio::sync::mpsc;
 
 use super::QUEUE_MAX;
@@ -43,7 +43,7 @@ pub(super) struct WriteTarget {
 /// The streams to the bookies. They end when this is dropped.
 pub(super) struct Streams {
     pub(super) bookies: Bookies,
-    ledger: LedgerId,
+    ledger: LedgerIdentity,
     events: mpsc::Sender<Event>,
     /// The requests to each place of a round.
     reads: BTreeMap<(Round, usize), mpsc::Sender<Vec<EntryId>>>,
@@ -55,7 +55,11 @@ pub(super) struct Streams {
 }
 
 impl Streams {
-    pub(super) fn new(bookies: Bookies, ledger: LedgerId, events: mpsc::Sender<Event>) -> Self {
+    pub(super) fn new(
+        bookies: Bookies,
+        ledger: LedgerIdentity,
+        events: mpsc::Sender<Event>,
+    ) -> Self {
         let (reads, to_read, writes) = Default::default();
         Self { bookies, ledger, events, reads, to_read, writes, retries: 0 }
     }
@@ -130,7 +134,7 @@ impl Streams {
     pub(super) fn write(&mut self, target: WriteTarget, bookie: BookieId, entry: &Entry) {
         let queue = self.writes.entry(target).or_insert_with(|| {
             let events = self.events.clone();
-            let request = OpenSession { ledger: self.ledger.get(), ..OpenSession::default() };
+            let request = OpenSession::of_recovery(self.ledger);
             self.bookies.write_back(bookie, request, move |event| {
                 // The channel has room for as many events as there are entries under way.
                 let _ = events.try_send(match event {

@@ -111,7 +111,8 @@ impl Consensus {
         let state_machine_ended = state_machine.ended();
         let log = storage.log.clone();
         let raft = Raft::new(NodeId(id), config, network.clone(), log, state_machine);
-        let raft = network.clock.scope(raft).await.map_err(fatal)?;
+        let raft =
+            network.clock.scope(raft).await.map_err(|error| StateError(error.to_string()))?;
         network.attach(&raft);
         // The metrics list no members until the core has begun to work.
         raft.with_raft_state(|_| ()).await.map_err(fatal)?;
@@ -313,7 +314,7 @@ fn config(snapshot_entries: u64, timing: Timing) -> Result<openraft::Config, Sta
         // purge point back behind a requested purge that is delayed, and openraft asserts that this
         // does not happen.
         max_in_snapshot_log_to_keep: u64::MAX,
-        backoff: "20ms 50ms 100ms ..300ms".into(),
+        backoff: Some("20ms 50ms 100ms ..300ms".into()),
         // A restarted leader must be elected again. Its state may be older than its answers, and
         // followers may have entries that it sent but does not have on disk. In its old term, it
         // would use the log ids of those entries for others (openraft#2167).

@@ -5,6 +5,7 @@ use std::time::Duration;
 use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
 use webpki::{Cert, EndEntityCert, KeyUsage};
 
+use crate::crypto::crypto_provider;
 use crate::{
     CertificateState, PeerName, Role,
     algorithms::explain_unsupported_chain,
@@ -79,7 +80,7 @@ impl Chain<'_> {
     }
 
     fn path(self, usage: KeyUsage, time: UnixTime) -> Result<CertificationPath, webpki::Error> {
-        let provider = rustls::crypto::ring::default_provider();
+        let provider = crypto_provider();
         let algorithms = provider.signature_verification_algorithms.all;
         let anchors = self.authorities.iter().map(webpki::anchor_from_trusted_cert);
         let anchors: Vec<TrustAnchor<'_>> = anchors.collect::<Result<_, _>>()?;

@@ -10,6 +10,7 @@ use rustls::{
     server::WebPkiClientVerifier,
 };
 
+use crate::crypto::crypto_provider;
 use crate::{
     CertificateState, IdentityError, PeerName, Role,
     algorithms::{SUPPORTED_KEYS, explain_unsupported_key},
@@ -82,7 +83,7 @@ impl<'a> VerifiedChain<'a> {
 
     fn configure(self, key: PrivateKeyDer<'static>) -> Result<Credentials, rustls::Error> {
         let Self { name, state, roots, certificates: chain, .. } = self;
-        let mut provider = rustls::crypto::ring::default_provider();
+        let mut provider = crypto_provider();
         // Encryption is the largest cost of a read, and AES-128 takes a quarter less time than AES-256.
         let fastest = rustls::CipherSuite::TLS13_AES_128_GCM_SHA256;
         provider.cipher_suites.sort_by_key(|suite| suite.suite() != fastest);

@@ -234,7 +234,7 @@ fn a_member_writes_backups_on_a_schedule_and_keeps_the_last_ones() {
     let metrics = get(&http, "/metrics").1;
     assert!(metrics.contains("\ninkfast_backup_interval_seconds 1\n"), "{metrics}");
     assert!(metrics.contains("\ninkfast_backup_age_seconds "), "{metrics}");
-    let status = run(&cluster, &["status", "--wait", "1m", "--json"]);
+    let status = run(&cluster, &["status", "--wait", "1m", "--output", "json"]);
     assert!(
         status.contains("\"backup_age_ms\":") && !status.contains("\"backup_age_ms\":null"),
         "{status}"

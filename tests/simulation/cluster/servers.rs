@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use inkfast_bookie::Bookie;
-use inkfast_metastore::guard::Guard;
 use inkfast_metastore_server::{MetastoreServer, Options};
 use tokio::sync::oneshot;
 
@@ -13,10 +12,9 @@ use crate::world::ProcessEnd;
 /// Runs a metastore until it fails, or until it is asked to stop.
 pub(super) async fn run_metastore(
     config: inkfast_metastore_server::Config,
-    guard: &'static dyn Guard,
+    options: Options,
     mut stop: oneshot::Receiver<()>,
 ) -> ProcessEnd {
-    let options = Options { guard: Some(guard), ..Options::default() };
     let server = tokio::select! {
         started = MetastoreServer::start_with(config, options) => started.map_err(|error| error.to_string())?,
         Ok(()) = &mut stop => return Ok(()),

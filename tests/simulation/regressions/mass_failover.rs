@@ -221,8 +221,9 @@ fn takeovers_wait_for_slow_bookies_in_turn_and_make_way_for_others_if_those_are_
                 .for_each(|bookie| scenario.cluster.machine(bookie).pace = Pace::Suspended);
 
             let (client, began_at) = (scenario.client(second), elapsed());
-            let logs = (0..LOGS).map(|number| client.log(&format!("log-{number}")).take_over());
-            let hopeless = scenario.begin(second, join_all(logs));
+            let logs = Vec::from_iter((0..LOGS).map(|number| client.log(&format!("log-{number}"))));
+            let take_all = || join_all(logs.iter().map(|log| log.take_over()));
+            let hopeless = scenario.begin(second, take_all());
             scenario.run_for(6);
             let other = scenario.begin(second, client.log("other").take_over());
             let recovering = scenario.finish(scenario.begin(second, async move {
@@ -235,6 +236,16 @@ fn takeovers_wait_for_slow_bookies_in_turn_and_make_way_for_others_if_those_are_
             scenario.finish(other).unwrap();
             assert!(elapsed() - began_at < Duration::from_secs(15), "{:?}", elapsed() - began_at);
             let is_refused = |it: &Result<_, Error>| it.as_ref().is_err_and(Error::is_retryable);
+            let succeeded_at = elapsed();
+            assert!(scenario.finish(hopeless).iter().all(is_refused));
+            // A wait for a turn counts towards the deadline only since the last success.
+            assert!(
+                elapsed() - succeeded_at < Duration::from_secs(60),
+                "{:?}",
+                elapsed() - succeeded_at
+            );
+
+            let (began_at, hopeless) = (elapsed(), scenario.begin(second, take_all()));
             assert!(scenario.finish(hopeless).iter().all(is_refused));
             assert!(elapsed() - began_at < Duration::from_secs(62), "{:?}", elapsed() - began_at);
         },

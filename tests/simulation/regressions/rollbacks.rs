@@ -84,6 +84,44 @@ fn no_position_is_confirmed_twice() {
     });
 }
 
+/// The rolled-back metastore gives the next segment of the log the id of a ledger of `payroll`.
+#[test]
+fn a_log_serves_no_record_of_another_one() {
+    simulate("regressions::rollbacks::a_log_serves_no_record_of_another_one", || {
+        let (mut scenario, [client]) = Scenario::start(3);
+        write(&mut scenario, client, "one");
+        let copies = scenario.cluster.snapshot_metastore();
+        let payroll = scenario.as_admin(client, async |admin| {
+            let writer = admin.log("payroll").take_over().await.unwrap();
+            writer.append("salary").await.unwrap().await.unwrap();
+            writer.close().await.unwrap();
+            writer.epoch()
+        });
+        scenario.run_for(1);
+        bookies(&scenario).into_iter().for_each(|it| scenario.cut(METASTORE, it, true));
+        scenario.cluster.roll_back_metastore(copies);
+        let (writer, mut tail) =
+            call(&mut scenario, client, async |log| (log.take_over().await.unwrap(), log.tail(1)));
+        assert_eq!(writer.epoch(), payroll);
+        let next = scenario.begin(client, async move {
+            loop {
+                match tail.next().await.unwrap() {
+                    Err(error) if error.is_retryable() => {}
+                    next => break next.unwrap().bytes,
+                }
+            }
+        });
+        scenario.run_for(STEP_SECONDS);
+        bookies(&scenario).into_iter().for_each(|it| scenario.cut(METASTORE, it, false));
+        scenario.run_for(STEP_SECONDS);
+        let stopped = try_to_write(&mut scenario, client).unwrap_err();
+        assert!(stopped.is_retryable(), "{stopped}");
+        restore(&mut scenario);
+        write(&mut scenario, client, "two");
+        assert_eq!(scenario.finish(next), "two");
+    });
+}
+
 /// Lets a writer of a rolled-back metastore wait for a record at position 2, and restores the original history, which
 /// has a record with the same position and epoch. `is_trimmed` removes the first ledger of that epoch from it.
 fn assert_unknown_after_a_reissued_epoch(is_trimmed: bool) {
@@ -138,8 +176,10 @@ fn bookies_delete_nothing_for_a_rolled_back_metastore() {
     simulate("regressions::rollbacks::bookies_delete_nothing_for_a_rolled_back_metastore", || {
         let (mut scenario, [client]) = Scenario::start(3);
         let copies = write_past_a_copy(&mut scenario, client);
+        bookies(&scenario).into_iter().for_each(|it| scenario.cut(METASTORE, it, true));
         scenario.cluster.roll_back_metastore(copies);
         call(&mut scenario, client, async |log| log.delete().await).unwrap();
+        bookies(&scenario).into_iter().for_each(|it| scenario.cut(METASTORE, it, false));
         scenario.run_for(STEP_SECONDS);
         assert_recoverable(&mut scenario, client);
     });

@@ -47,8 +47,18 @@ fn an_undo_finds_the_replicas_of_a_striped_ledger() {
             }
             scenario.run_for(STEP_SECONDS);
         }
-        restore(&mut scenario);
-        assert_eq!(call(&mut scenario, client, read).unwrap(), *records);
+        scenario.cluster.destroy_metastore();
+        scenario.run_for(STEP_SECONDS);
+        let bookies =
+            scenario.cluster.shape.bookies().map(|it| scenario.cluster.address(it)).collect();
+        let request = Request { bookies, accepts_loss: true, ..Request::default() };
+        let (cluster, found) = survey_with(&mut scenario, request).unwrap();
+        assert!(found.plan.report().gaps.contains(LOG));
+        scenario.cluster.restore_metastore(cluster, found.first_number, found.plan);
+        scenario.run_for(STEP_SECONDS);
+        let found =
+            call(&mut scenario, client, async |log| log.read(0..4).try_collect::<Vec<_>>().await);
+        assert_eq!(Vec::from_iter(found.unwrap().into_iter().map(|it| it.bytes)), *records);
     });
 }
 
@@ -220,19 +230,19 @@ fn undo_with_an_old_mirror(case: Later) {
     assert_eq!(found.first_number, again.first_number, "the refused undo has fenced the bookie");
     scenario.cluster.unmask(later);
     scenario.run_for(STEP_SECONDS);
-    if case == Later::WritesNoMirrorAndIsDecommissioned {
+    if !matches!(case, Later::Restarts | Later::Joins) {
         return undo_with_a_gap(scenario, client);
     }
     restore(&mut scenario);
     assert_eq!(call(&mut scenario, client, read).unwrap(), ["one", "two"]);
 }
 
-/// A bookie without an earlier mirror may have a new disk. So its records return, but the log's end stays uncertain.
+/// The bookies are not those of the mirror. So their records return, but the log's end stays uncertain.
 fn undo_with_a_gap(mut scenario: Scenario, client: usize) {
     let bookies = [1, 2].map(|it| scenario.cluster.address(it)).into();
-    let request = Request { bookies, accepts_loss: true, ..Request::default() };
+    let request = Request { bookies, ..Request::default() };
     let (cluster, found) = survey_with(&mut scenario, request).unwrap();
-    assert_eq!(found.plan.report().uncertain_logs, [LOG]);
+    assert!(found.plan.report().gaps.contains(LOG));
     scenario.cluster.restore_metastore(cluster, found.first_number, found.plan);
     scenario.run_for(STEP_SECONDS);
     let second = call(&mut scenario, client, async |log| log.read(1..2).try_next().await);

@@ -45,13 +45,11 @@ async fn add(
         Remote::new(&endpoint, Target { role: Role::Bookie, instance: Some(bookie.0), addresses });
     let mut stream = remote.connection().await.ok()?.open_stream().await.ok()?;
     let open = OpenSession {
-        era: 0,
-        session: 0,
         ledger: known.ledger.get(),
         writer: Some(known.writer.0.as_bytes().to_vec()),
         fragment: Some(FragmentDescriptor::new(known.replication, known.last_fragment())),
         resumes_at: Some(entry.get()),
-        original_writer: None,
+        ..OpenSession::default()
     };
     let (ledger, last_add_confirmed) = (known.ledger, entry.previous());
     let header = EntryHeader { ledger, entry, last_add_confirmed, length: 0, written_at_ms: 0 };

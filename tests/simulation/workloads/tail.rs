@@ -42,7 +42,7 @@ pub(crate) async fn check(session: Session) {
             sleep(RETRY_PAUSE).await;
             race::write_and_close(&session, writer).await;
         };
-        join(writing, follow(&session, ledger)).await;
+        Box::pin(join(writing, follow(&session, ledger))).await;
     };
     join_all((0..MANY).map(|_| follow())).await;
 }

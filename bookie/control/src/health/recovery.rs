@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use inkfast::placement::Site;
 use inkfast_catalog::history::History;
 use inkfast_protocol::BookieId;
+use inkfast_protocol::log::RestoreCause;
 
 use super::finding::Finding;
 use crate::bookies::{Bookie, Bookies};
@@ -43,7 +44,10 @@ pub(super) fn of_missing(missing: &BTreeSet<BookieId>) -> Option<Finding> {
 pub(super) fn of_backup(bookies: &Bookies, logs: &Logs) -> Option<Finding> {
     bookies.iter().find(|bookie| bookie.has_set_aside)?;
     let mut waiting = Sample::default();
-    logs.iter().filter(|(_, log)| log.restored).for_each(|(name, _)| waiting.add_log(name));
+    let may_return = |cause| matches!(cause, RestoreCause::BackupAlone | RestoreCause::Unknown);
+    logs.iter()
+        .filter(|(_, log)| log.restored.is_some_and(may_return))
+        .for_each(|(name, _)| waiting.add_log(name));
     let known = match waiting.describe("log") {
         Some(logs) => format!(", and the later records of {logs} until each is taken over"),
         None => logs.iter().next().is_none().then(String::new)?,

@@ -3,80 +3,34 @@
 //! A restore destroys nothing. It completes only deletions that a tombstone or a later segment proves. It revises
 //! an earlier restore only if that has not asked the bookies.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use inkfast::placement::Rule;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_catalog::settings::StoredOptions;
-use inkfast_catalog::{CatalogError, Cookie, Key, Kind, restored};
-use inkfast_metastore::state::{RowsMut, StateError};
-use inkfast_protocol::log::{Link, LogMetadata, Relinked, relink};
-use inkfast_protocol::messages::Holding;
+use inkfast_catalog::{CatalogError, Key, Kind};
+use inkfast_protocol::log::{Link, LogMetadata, Relinked, RestoreCause, relink};
 use inkfast_protocol::rebuild::{Closing, End, follow_moves, label, rebuild, roll_forward};
 use inkfast_protocol::{BookieId, EntryId, ForcedEnd, LedgerId, LedgerMetadata, LedgerState};
 use prost::Message;
 
 use super::doubt::Doubt;
+use super::facts::Holdings;
 use super::fate::{self, Evidence, Fate};
 use super::relocation::Relocation;
 use super::report::{InForce, Report};
-use super::undo::{changed_acls, restored_from_backup, undo};
+use super::standing::{Bookies, Followed, Standing};
+use super::undo::Undo;
 
-mod check;
-mod histories;
-mod missing;
+mod finish;
 #[cfg(test)]
 mod tests;
 
 /// The namespace of the segments that belong to no log any more.
 pub const LOST_AND_FOUND: &str = "lost+found";
 
-/// What each bookie stores of a ledger.
-pub(super) type Holdings = BTreeMap<BookieId, Holding>;
-
-/// What the bookies have reported.
-#[derive(Debug, Default)]
-pub(super) struct Inventory {
-    /// The bookies that have responded.
-    pub(super) bookies: BTreeMap<BookieId, Witness>,
-    /// The given addresses that have not responded.
-    pub(super) silent_addresses: BTreeSet<String>,
-    /// The bookies that have responded, and failed later. They may still serve writers.
-    pub(super) failed: BTreeSet<BookieId>,
-    /// The silent bookies of another history.
-    pub(super) strangers: BTreeSet<BookieId>,
-    /// The bookies that have responded although they were decommissioned. Only an undo lets them take part.
-    pub(super) retired: BTreeSet<BookieId>,
-    /// Whether the snapshot is a mirror, which knows where the replicas are.
-    pub(super) has_mirror: bool,
-    /// Whether a bookie of the snapshot's history has refused a rolled-back metastore, and no foreign one has.
-    pub(super) is_original: bool,
-    /// Whether the bookies have fenced all writers, and list their entries. Otherwise the ledgers are left to
-    /// recoveries, and every log gets a gap.
-    pub(super) can_close: bool,
-    /// The ledgers.
-    pub(super) ledgers: BTreeMap<LedgerId, Holdings>,
-}
-
-/// A bookie that has responded.
-#[derive(Clone, Debug)]
-pub(super) struct Witness {
-    /// The name in its certificate.
-    pub(super) name: String,
-    /// The addresses at which it has responded.
-    pub(super) address: String,
-    /// Whether it has every entry that it has acknowledged.
-    pub(super) is_complete: bool,
-    /// Whether it lists the entries of a ledger.
-    pub(super) can_list: bool,
-    /// Whether it has followed another history, in which the same ids may name other ledgers.
-    pub(super) is_foreign: bool,
-    /// The revision of its oldest mirror, since when it has had its disk.
-    pub(super) oldest_mirror: Option<u64>,
-}
-
 /// The catalog of the new metastore.
+#[derive(Default)]
 pub struct Plan {
     /// Its keys, without those of `ledgers`.
     snapshot: Snapshot,
@@ -90,9 +44,9 @@ pub struct Plan {
     relocations: Vec<Relocation>,
     /// The lowest ledger id since the previous restore, if there was one.
     first_since_restore: Option<LedgerId>,
-    /// The logs for which that restore is undone, each with the ledger id from which its links count.
-    undone: BTreeMap<LedgerId, Option<LedgerId>>,
-    inventory: Inventory,
+    bookies: Bookies,
+    /// What they store.
+    stored: BTreeMap<LedgerId, Holdings>,
     report: Report,
     /// Whether the writers are fenced, and the operator has accepted any loss.
     may_be_written: bool,
@@ -102,64 +56,39 @@ pub struct Plan {
 type Links = BTreeMap<String, Vec<Link>>;
 
 impl Plan {
-    /// Rolls a snapshot forward. `set_aside` has the mirrors from before restores that have not asked the bookies,
-    /// the newest first. Afterwards, the [`relocations`](Self::relocations) and then the
+    /// Rolls a snapshot forward. Afterwards, the [`relocations`](Self::relocations) and then the
     /// [`closings`](Self::closings) are to be carried out.
     pub(super) fn new(
-        mut snapshot: Snapshot,
-        set_aside: &[Snapshot],
-        mut inventory: Inventory,
+        snapshot: Snapshot,
+        undo: &Undo<'_>,
+        bookies: Bookies,
+        stored: BTreeMap<LedgerId, Holdings>,
     ) -> Result<Self, CatalogError> {
-        let mut forked = inventory.forget_other_histories(&snapshot);
-        let is_deleted = |snapshot: &Snapshot, ledger| {
-            let mut holdings = inventory.ledgers.get(&ledger).into_iter().flatten();
-            snapshot.keys.contains_key(&Key::Deleted(ledger).to_string())
-                || holdings.any(|(_, holding)| holding.deleted)
-        };
-        // Replicas may have moved since the restore that is undone.
-        let before_undo = if set_aside.is_empty() { Snapshot::default() } else { snapshot.clone() };
-        let mut undone: BTreeMap<_, _> =
-            set_aside.iter().flat_map(|it| undo(&mut snapshot, it, is_deleted)).collect();
-        if !set_aside.is_empty() {
-            forked.append(&mut inventory.forget_other_histories(&snapshot));
-        }
-        for (name, log) in restored_from_backup(&snapshot) {
-            // No mirror may have been newer than the backup. The later segments return, but the end stays uncertain.
-            if let Entry::Vacant(entry) = undone.entry(log.id) {
-                entry.insert(Some(log.last().ledger));
-                forked.insert(name);
-            }
-        }
-        let mut plan = Self {
-            first_since_restore: snapshot.first_ledger_since_restore(),
-            snapshot,
-            ledgers: BTreeMap::new(),
-            unclosed: BTreeMap::new(),
-            ends: BTreeMap::new(),
-            relocations: Vec::new(),
-            undone,
-            inventory,
-            report: Report::default(),
-            may_be_written: false,
-        };
-        plan.report.changed_acls = changed_acls(&plan.snapshot, set_aside);
-        let foreign = plan.inventory.bookies.values().filter(|it| it.is_foreign);
-        plan.report.foreign_bookies = foreign.map(|it| it.address.clone()).collect();
-        plan.report.is_contested =
-            !plan.report.foreign_bookies.is_empty() && !plan.inventory.is_original;
+        let foreign = bookies.witnesses().filter(|it| it.1 == Followed::Other);
+        let foreign_bookies = Vec::from_iter(foreign.map(|it| it.0.address.clone()));
+        let is_contested = !foreign_bookies.is_empty() && !bookies.is_original;
+        let changed_acls = undo.changed_acls.clone();
+        let report = Report { foreign_bookies, is_contested, changed_acls, ..Report::default() };
+        let first_since_restore = snapshot.first_ledger_since_restore();
+        let mut plan =
+            Self { first_since_restore, snapshot, bookies, stored, report, ..Self::default() };
+        let forked = plan.forget_other_histories();
         plan.take_known_ledgers();
-        let (links, unlabelled) = plan.add_new_ledgers();
-        let mut logs = plan.relink_logs(links)?;
-        // Their next positions may have been confirmed, for example in another history.
-        for (_, log) in logs.iter_mut().filter(|(name, _)| forked.contains(name)) {
-            log.restored |= !log.sealed;
+        let (links, unlabelled) = plan.add_new_ledgers(undo);
+        let logs = plan.relink_logs(links, undo)?;
+        let ledgers = plan.ledgers.values().filter(|_| plan.bookies.has_mirror);
+        plan.relocations = ledgers.filter_map(|it| plan.relocation(it, &undo.catalogs)).collect();
+        let has_moved = plan.relocations.iter().any(|it| it.has_moved);
+        let is_as_before = undo.has_same_bookies && undo.emptied.is_empty() && !has_moved;
+        let doubt = plan.find_doubt();
+        plan.report.logs = logs.len();
+        for (name, log) in logs {
+            let keeps_gap = undo.logs.contains_key(&log.id)
+                && !(is_as_before && undo.mirrored.contains(&log.id));
+            let is_open = !plan.bookies.can_close || unlabelled > Some(log.last().ledger);
+            let may_have_more = keeps_gap || is_open || forked.contains(&name);
+            plan.put_log(name, log, may_have_more, &doubt)?;
         }
-        let doubt = plan.find_doubt(set_aside);
-        let doubt_of_undo = plan.find_doubt_of_undo(doubt.clone(), set_aside);
-        plan.put_logs(logs, unlabelled, &doubt, &doubt_of_undo)?;
-        let mirrors = Vec::from_iter(set_aside.iter().chain([&before_undo]));
-        let ledgers = plan.ledgers.values().filter(|_| plan.inventory.has_mirror);
-        plan.relocations = ledgers.filter_map(|it| plan.relocation(it, &mirrors)).collect();
         Ok(plan)
     }
 
@@ -175,7 +104,7 @@ impl Plan {
 
     /// Returns the ledgers that the bookies' entries have to close. The others are recovered later.
     pub(super) fn closings(&self) -> impl Iterator<Item = (LedgerId, Closing)> {
-        let open = self.inventory.can_close.then_some(End::Open);
+        let open = self.bookies.can_close.then_some(End::Open);
         self.unclosed.iter().filter_map(move |(id, known_from)| {
             let end = self.ends.get(id).copied().or(open)?;
             let metadata = self.ledgers.get(id)?.clone();
@@ -186,15 +115,20 @@ impl Plan {
     /// Returns what the bookies store of a ledger.
     pub(super) fn holdings(&self, ledger: LedgerId) -> &Holdings {
         static NONE: Holdings = BTreeMap::new();
-        self.inventory.ledgers.get(&ledger).unwrap_or(&NONE)
+        self.stored.get(&ledger).unwrap_or(&NONE)
+    }
+
+    /// Returns the bookies that can list the entries of a ledger, and have this one or a later one.
+    pub(super) fn holders(&self, ledger: LedgerId, entry: EntryId) -> Vec<BookieId> {
+        let holdings = self.holdings(ledger).iter().filter(|_| self.bookies.can_close);
+        holdings.filter(|it| it.1.last >= Some(entry.get())).map(|it| *it.0).collect()
     }
 
     /// Records the outcome of a closing.
     pub(super) fn set_closed(&mut self, mut closed: LedgerMetadata) {
         if self.report.uncertain_ledgers.contains(&closed.ledger) {
             let doubt = "too few bookies responded to a restore of the metastore".to_owned();
-            closed.forced_end =
-                Some(Box::new(ForcedEnd { by: "restore".to_owned(), at_ms: 0, doubt }));
+            closed.forced_end = Some(Box::new(ForcedEnd { by: "restore".into(), at_ms: 0, doubt }));
         }
         self.ledgers.insert(closed.ledger, closed);
     }
@@ -205,29 +139,25 @@ impl Plan {
         Report { ledgers: self.ledgers.len(), in_force, ..self.report.clone() }
     }
 
-    /// Writes the catalog to the empty state of a new metastore, and fences all earlier writers.
-    ///
-    /// # Panics
-    /// Panics if the plan is that of a dry run, or risks a loss that was not accepted.
-    pub fn write(self, rows: &mut impl RowsMut) -> Result<(), StateError> {
-        assert!(self.may_be_written, "the restore is a dry run, or its loss was not accepted");
-        let named = self.ledgers.values().flat_map(LedgerMetadata::bookies);
-        let named = named.chain(self.known_bookies());
-        // A bookie that is lost must be known, so that its ledgers are repaired.
-        let mut names: BTreeMap<_, _> =
-            named.map(|bookie| (bookie, Cookie::UNKNOWN_NAME.to_owned())).collect();
-        names.extend(self.inventory.bookies.into_iter().map(|(id, witness)| (id, witness.name)));
-        drop(self.inventory.ledgers);
-        let mut snapshot = self.snapshot;
-        for (bookie, name) in names {
-            let known = snapshot.keys.entry(Key::Cookie(bookie).into());
-            let cookie = Cookie { name, formatted_at_ms: 0 }.encode_to_vec();
-            let known = known.or_insert_with(|| cookie.clone().into());
-            if Cookie::decode(&known[..]).is_ok_and(|it| !it.has_name()) {
-                *known = cookie.into();
-            }
+    /// Drops the replicas whose writer is not that of the snapshot's ledger. Returns the logs that have records in
+    /// another history, so that their next positions may have been confirmed.
+    fn forget_other_histories(&mut self) -> BTreeSet<String> {
+        let mut forked = BTreeSet::new();
+        for (&id, holdings) in &mut self.stored {
+            let value = |key: Key| self.snapshot.keys.get(&key.to_string());
+            let known = value(Key::Ledger(id)).and_then(|it| LedgerMetadata::decode(it).ok());
+            let is_foreign = self.bookies.all_followed(Followed::Other, holdings.keys());
+            let own = known.map(|it| it.writer.0.as_bytes().to_vec());
+            let is_other = |writer: &Option<_>| writer.is_some() && *writer != own;
+            let others: Holdings = match own {
+                Some(_) => holdings.extract_if(.., |_, it| is_other(&it.writer)).collect(),
+                None if is_foreign && value(Key::Deleted(id)).is_none() => holdings.clone(),
+                None => continue,
+            };
+            let labels = others.values().filter_map(|it| it.fragment.as_ref()?.label.as_ref());
+            forked.extend(labels.filter_map(|it| Some(it.link(id)?.0.to_owned())));
         }
-        restored::write(snapshot, self.ledgers.into_values(), rows)
+        forked
     }
 
     /// Moves the snapshot's ledgers out of its keys, without those that were deleted since.
@@ -235,18 +165,16 @@ impl Plan {
         let known = self.snapshot.of_kind(Kind::Ledger);
         let known = known.filter_map(|(_, value)| LedgerMetadata::decode(value).ok());
         let known: Vec<_> = known.filter(|metadata| metadata.encode().is_ok()).collect();
-        let is_everyone_here =
-            self.absent_bookies().is_empty() && self.incomplete_bookies().count() == 0;
+        let is_everyone_here = self.bookies.standings.values().all(Standing::is_sure);
         for mut metadata in known {
-            let id = metadata.ledger;
+            let (id, known_from) = (metadata.ledger, metadata.last_fragment().first);
             let holdings = self.holdings(id);
-            let known_from = metadata.last_fragment().first;
             roll_forward(&mut metadata, holdings);
-            if !self.inventory.has_mirror {
+            if !self.bookies.has_mirror {
                 follow_moves(&mut metadata, holdings);
             }
             let fate = fate::decide(Evidence {
-                is_mirror: self.inventory.has_mirror,
+                is_mirror: self.bookies.has_mirror,
                 has_tombstone: self.has_tombstone(id),
                 precedes_restore: self.precedes_restore(id),
                 may_have_replica: self.may_have_replica(&metadata),
@@ -268,30 +196,19 @@ impl Plan {
         let versions = mirrors.iter().filter_map(|it| it.keys.get(&key.to_string()));
         let versions = versions.filter_map(|it| LedgerMetadata::decode(it).ok()).collect();
         let last = holdings.values().filter_map(|it| it.last).max().map(EntryId::new);
-        let count = match self.ends.get(&metadata.ledger) {
-            Some(End::Exactly(count)) => Some(*count),
-            _ => None,
+        let end = match (metadata.entry_count(), self.ends.get(&metadata.ledger)) {
+            (Some(count), _) | (None, Some(&End::Exactly(count))) => EntryId::new(count),
+            _ => EntryId::after(last),
         };
-        let end = match metadata.entry_count().or(count) {
-            Some(count) => EntryId::new(count),
-            None if self.inventory.can_close => EntryId::after(last),
-            // A recovery has to fence the last ensemble.
-            None => *self.unclosed.get(&metadata.ledger)?,
-        };
-        let is_sure = |bookie| {
-            self.snapshot.is_decommissioned(bookie)
-                || self.is_complete(bookie) && self.inventory.bookies[&bookie].can_list
-        };
+        let is_sure = |bookie| self.bookies.standing(bookie).is_sure();
         Relocation::if_needed(metadata, versions, end, holdings, is_sure)
     }
 
     /// Adds the ledgers that only the bookies know. Also returns the highest id of those without a label: a writer
     /// of an earlier release may have appended any of them to any log.
-    fn add_new_ledgers(&mut self) -> (Links, Option<LedgerId>) {
-        let mut links = Links::new();
-        let mut unlabelled = None;
-        let mut new = Vec::new();
-        for (id, holdings) in &self.inventory.ledgers {
+    fn add_new_ledgers(&mut self, undo: &Undo<'_>) -> (Links, Option<LedgerId>) {
+        let (mut links, mut unlabelled, mut new) = (Links::new(), None, Vec::new());
+        for (id, holdings) in &self.stored {
             let is_known = self.ledgers.contains_key(id) || self.has(Key::Ledger(*id));
             if is_known || self.is_deleted(*id) || holdings.values().all(|it| it.last.is_none()) {
                 continue;
@@ -299,12 +216,11 @@ impl Plan {
             let label = label(holdings);
             let link = label.map(|label| label.link(*id));
             // It is of another history, or an earlier restore has left it out and its log has continued without it.
-            // A readmitted bookie has missed the deletions since that restore.
-            let undone = link.flatten().and_then(|(_, link)| self.undone.get(&link.log));
+            let undone = link.flatten().and_then(|(_, link)| undo.logs.get(&link.log));
             let is_abandoned = Some(*id) < *undone.unwrap_or(&self.first_since_restore)
-                || self.inventory.is_foreign(holdings)
+                || self.bookies.all_followed(Followed::Other, holdings.keys())
                 || !self.precedes_restore(*id)
-                    && holdings.keys().all(|it| self.inventory.retired.contains(it));
+                    && self.bookies.all_followed(Followed::Partly, holdings.keys());
             match link {
                 _ if is_abandoned => {}
                 Some(Some((name, link))) => links.entry(name.to_owned()).or_default().push(link),
@@ -330,38 +246,29 @@ impl Plan {
     fn relink_logs(
         &mut self,
         mut links: Links,
+        undo: &Undo<'_>,
     ) -> Result<Vec<(String, LogMetadata)>, CatalogError> {
-        let mut known = BTreeMap::new();
-        let mut logs = Vec::new();
+        let (mut known, mut logs) = (BTreeMap::new(), Vec::new());
         for (key, value) in self.snapshot.of_kind(Kind::Log) {
             if let Key::Log(name) = key {
-                let log = LogMetadata::decode(value)?;
                 links.entry(name.clone()).or_default();
-                known.insert(name, log);
+                known.insert(name, LogMetadata::decode(value)?);
             }
         }
         for (name, links) in links {
             let known = known.remove(&name);
             let before = known.as_ref().map(|log| (log.id, log.last().ledger));
             let is_deleted = |id| self.is_deleted(id) || self.report.vanished_ledgers.contains(&id);
-            let Some(Relinked { log, ends, replaced, has_holes }) =
-                relink((known, self.snapshot.revision), links, is_deleted)
-            else {
-                continue;
-            };
+            let relinked = relink((known, self.snapshot.revision), links, is_deleted);
+            let Some(Relinked { log, ends, replaced, has_holes }) = relinked else { continue };
             match before.filter(|(id, _)| *id == log.id) {
                 None => self.report.new_logs.push(name.clone()),
-                Some((id, last))
-                    if last != log.last().ledger
-                        || self.undone.contains_key(&id) && !log.restored =>
-                {
+                Some((id, last)) if last != log.last().ledger || undo.mirrored.contains(&id) => {
                     self.report.rolled_forward.push(name.clone())
                 }
                 Some(_) => {}
             }
-            if has_holes {
-                self.report.gaps.insert(name.clone());
-            }
+            self.report.gaps.extend(has_holes.then(|| name.clone()));
             replaced.into_iter().for_each(|ledger| self.remove(ledger, true));
             self.ends.extend(ends);
             logs.push((name, log));
@@ -374,47 +281,66 @@ impl Plan {
     fn keep_orphans(&mut self, logs: &[(String, LogMetadata)]) {
         let linked = logs.iter().flat_map(|(_, log)| &log.segments).map(|segment| segment.ledger);
         let linked: BTreeSet<_> = linked.collect();
-        for orphan in
-            self.ledgers.values_mut().filter(|it| it.log.is_some() && !linked.contains(&it.ledger))
-        {
+        let segments = self.ledgers.values_mut().filter(|it| it.log.is_some());
+        for orphan in segments.filter(|it| !linked.contains(&it.ledger)) {
             self.snapshot.keys.remove(&Key::namespace_of(orphan).to_string());
             (orphan.log, orphan.namespace) = (None, LOST_AND_FOUND.to_owned());
             self.report.orphans.push(orphan.ledger);
         }
     }
 
-    /// Stores the logs. A log whose last records may be missing gets a gap at its next takeover.
-    fn put_logs(
-        &mut self,
-        logs: Vec<(String, LogMetadata)>,
-        unlabelled: Option<LedgerId>,
-        doubt: &Doubt,
-        doubt_of_undo: &Doubt,
-    ) -> Result<(), CatalogError> {
-        self.report.logs = logs.len();
-        for (name, mut log) in logs {
-            let last = self.ledgers.get(&log.last().ledger);
-            // Even after a closed segment, there may be another one that only the unsure bookies know.
-            let stored = self.snapshot.keys.get(&Key::Options(log.id).to_string());
-            let stored =
-                stored.and_then(|it| Rule::of_stored(&StoredOptions::decode(&it[..]).ok()?));
-            let mut rules = last.map(Rule::of).into_iter().chain(stored);
-            let doubt = if self.undone.contains_key(&log.id) { doubt_of_undo } else { doubt };
-            let may_miss_entries = !log.sealed
-                && (self.report.uncertain_ledgers.contains(&log.last().ledger)
-                    || rules.any(|rule| doubt.may_hide(rule, &[])));
-            if may_miss_entries && self.inventory.can_close && !log.deleting {
-                self.report.uncertain_logs.push(name.clone());
-            }
-            let is_uncertain = may_miss_entries
-                || !self.inventory.can_close
-                || unlabelled > Some(log.last().ledger);
-            log.restored |= is_uncertain && !log.sealed;
-            if (log.restored || last.is_none()) && !log.deleting {
-                self.report.gaps.insert(name.clone());
-            }
-            self.snapshot.keys.insert(Key::Log(name).into(), log.encode()?.into());
+    /// Finds the bookies that may hide entries, and the open ledgers that this concerns.
+    fn find_doubt(&mut self) -> Doubt {
+        let Self { bookies, report, ledgers, snapshot, .. } = self;
+        let open = self.unclosed.keys().filter(|id| !self.ends.contains_key(id));
+        let open = open.filter_map(|id| ledgers.get(id));
+        let mut members = BTreeSet::new();
+        for ledger in open.clone() {
+            // No log continues after an orphan, so its bookies that were given up do not count.
+            let is_orphan = report.orphans.contains(&ledger.ledger);
+            let ensemble = ledger.last_fragment().ensemble.iter();
+            members.extend(ensemble.filter(|id| !(is_orphan && snapshot.is_decommissioned(**id))));
         }
+        let named = ledgers.values().flat_map(LedgerMetadata::bookies).collect();
+        let doubt = bookies.doubt(snapshot, &named, &members);
+        let closed = open.filter(|_| bookies.can_close);
+        let hidden = closed.filter(|it| doubt.may_hide(Rule::of(it), &it.last_fragment().ensemble));
+        report.uncertain_ledgers = hidden.map(|it| it.ledger).collect();
+        let relevant = doubt.bookies.iter().filter(|(_, it)| it.was_registered || it.has_ledgers);
+        report.unsure_bookies = relevant.map(|(id, _)| (*id, snapshot.address_of(*id))).collect();
+        report.unsure_count = report.unsure_bookies.len() + doubt.unknown;
+        let is_anyone_down = doubt.bookies.keys().any(|id| !bookies.standing(*id).is_sure());
+        report.needs_all_bookies = !bookies.can_close && (is_anyone_down || doubt.unknown > 0);
+        doubt
+    }
+
+    /// Stores a log. If its last records may be missing, it gets a gap at its next takeover.
+    fn put_log(
+        &mut self,
+        name: String,
+        mut log: LogMetadata,
+        may_have_more: bool,
+        doubt: &Doubt,
+    ) -> Result<(), CatalogError> {
+        let last = self.ledgers.get(&log.last().ledger);
+        // Even after a closed segment, there may be another one that only the unsure bookies know.
+        let stored = self.snapshot.keys.get(&Key::Options(log.id).to_string());
+        let stored = stored.and_then(|it| Rule::of_stored(&StoredOptions::decode(&it[..]).ok()?));
+        let mut rules = last.map(Rule::of).into_iter().chain(stored);
+        let may_miss_entries = !log.sealed
+            && (self.report.uncertain_ledgers.contains(&log.last().ledger)
+                || rules.any(|rule| doubt.may_hide(rule, &[])));
+        if may_miss_entries && self.bookies.can_close && !log.deleting {
+            self.report.uncertain_logs.push(name.clone());
+        }
+        let is_uncertain = may_miss_entries || may_have_more && !log.sealed;
+        if log.restored.map_or(is_uncertain, |cause| cause == RestoreCause::BackupAlone) {
+            log.restored = Some(RestoreCause::UncertainEnd);
+        }
+        if (log.restored.is_some() || last.is_none()) && !log.deleting {
+            self.report.gaps.insert(name.clone());
+        }
+        self.snapshot.keys.insert(Key::Log(name).into(), log.encode()?.into());
         Ok(())
     }
 
@@ -430,12 +356,8 @@ impl Plan {
     fn remove(&mut self, id: LedgerId, is_deleted: bool) {
         let Some(metadata) = self.ledgers.remove(&id) else { return };
         self.unclosed.remove(&id);
-        for key in [Some(Key::namespace_of(&metadata)), metadata.request.map(Key::Request)]
-            .iter()
-            .flatten()
-        {
-            self.snapshot.keys.remove(&key.to_string());
-        }
+        let keys = [metadata.request.map(Key::Request), Some(Key::namespace_of(&metadata))];
+        keys.iter().flatten().for_each(|key| drop(self.snapshot.keys.remove(&key.to_string())));
         match metadata.encode() {
             Ok(value) if is_deleted => {
                 self.snapshot.keys.insert(Key::Deleted(id).into(), value);
@@ -462,17 +384,12 @@ impl Plan {
         Some(ledger) < self.first_since_restore
     }
 
-    /// Returns whether a bookie has responded, and has every entry that it has acknowledged.
-    fn is_complete(&self, bookie: BookieId) -> bool {
-        self.inventory.bookies.get(&bookie).is_some_and(|it| it.is_complete)
-    }
-
     /// Returns whether a bookie has entries of a ledger, or may have some that it has not reported.
     fn may_have_replica(&self, metadata: &LedgerMetadata) -> bool {
         let holdings = self.holdings(metadata.ledger);
         let is_unsure = |bookie: BookieId| {
             let has_tombstone = holdings.get(&bookie).is_some_and(|it| it.deleted);
-            !has_tombstone && !self.is_complete(bookie) && !self.snapshot.is_decommissioned(bookie)
+            !has_tombstone && !self.bookies.standing(bookie).is_sure()
         };
         holdings.values().any(|it| !it.deleted && it.last.is_some())
             || metadata.bookies().into_iter().any(is_unsure)

@@ -24,6 +24,8 @@ pub(super) struct Relocation {
     end: EntryId,
     /// The named bookies that may have entries which they do not list.
     unsure: BTreeSet<BookieId>,
+    /// Whether a replica is known to have moved since the metadata.
+    pub(super) has_moved: bool,
 }
 
 impl Relocation {
@@ -49,12 +51,20 @@ impl Relocation {
             fragment.ensemble.iter().any(|it| is_sure(*it) && !has_any(it))
                 && holdings.keys().any(|it| !fragment.ensemble.contains(it) && has_any(it))
         };
-        if versions.is_empty() && !metadata.fragments.iter().any(has_moved) {
+        // The fragment that a target has fetched still names the source.
+        let is_target = |id: &BookieId| {
+            let described = holdings.get(id).and_then(|it| it.fragment.as_ref()?.parse());
+            described.is_some_and(|it| !it.1.ensemble.contains(id))
+                && !metadata.bookies().contains(id)
+        };
+        let has_moved = metadata.fragments.iter().any(has_moved)
+            || versions.iter().any(|it| it.bookies().iter().any(is_target));
+        if versions.is_empty() && !has_moved {
             return None;
         }
         let named = versions.iter().chain([metadata]).flat_map(LedgerMetadata::bookies);
         let unsure = named.filter(|it| !is_sure(*it)).collect();
-        Some(Self { metadata: metadata.clone(), versions, end, unsure })
+        Some(Self { metadata: metadata.clone(), versions, end, unsure, has_moved })
     }
 
     pub(super) const fn ledger(&self) -> LedgerId {

@@ -49,7 +49,7 @@ pub(crate) fn decide(state: LogState<'_>) -> Vec<Action> {
     if log.deleting {
         return vec![Action::FinishDeletion { grace: GRACE_MIN }];
     }
-    if log.restored {
+    if log.restored.is_some() {
         // The policy and the cursors may be older than those that were in force.
         return Vec::new();
     }

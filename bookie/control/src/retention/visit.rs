@@ -75,8 +75,8 @@ impl Visit {
     ) -> Result<Findings, Error> {
         let known = &self.segments.log.value;
         let id = known.id;
-        let is_active = !known.deleting && !known.restored;
-        let obstacle = match self.policy.is_some() && known.restored {
+        let is_active = !known.deleting && known.restored.is_none();
+        let obstacle = match self.policy.is_some() && known.restored.is_some() {
             true => Some("the log has not been taken over since it or the metastore was restored"),
             false => (self.has_age_limit() && self.needs_clocks() && clocks.is_none())
                 .then_some("too few bookies report their clocks; restart those that are down"),
@@ -115,7 +115,7 @@ impl Visit {
         let policy = self.policy.as_ref().map(|stored| &stored.policy);
         let mut findings = Findings::default();
         let mut delete_before = log.first();
-        if let Some(policy) = policy.filter(|_| !log.deleting && !log.restored) {
+        if let Some(policy) = policy.filter(|_| !log.deleting && log.restored.is_none()) {
             // The cursors and the pause are read after the policy. The trim is conditional on the policy's version,
             // which a rewind of a cursor and a restore both change.
             let expiry = self.segments.expiry(&self.log, policy, clocks).await?;

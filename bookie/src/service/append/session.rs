@@ -7,9 +7,8 @@ use bytes::Bytes;
 use inkfast_protocol::gate::AddSource;
 use inkfast_protocol::messages::{FragmentDescriptor, OpenSession};
 use inkfast_protocol::prefetch::Footprint;
-use inkfast_protocol::{ENSEMBLE_MAX, EntryBatch, EntryId, LedgerId, Refusal, Run, WriterId};
+use inkfast_protocol::{ENSEMBLE_MAX, EntryBatch, EntryId, LedgerId, Refusal, Run};
 use prost::Message;
-use uuid::Uuid;
 
 use crate::directories::LedgerStore;
 use crate::service::bad_request;
@@ -70,10 +69,8 @@ pub(super) struct AddSession {
 
 impl AddSession {
     pub(super) fn new(open: &OpenSession) -> Result<Self, Refusal> {
-        let (ledger, writer) = open.parse()?;
-        let original =
-            open.original_writer.as_deref().and_then(|id| Uuid::from_slice(id).ok()).map(WriterId);
-        let source = match writer.or(original) {
+        let ledger = open.parse()?;
+        let source = match ledger.creation {
             None => AddSource::Recovery,
             Some(id) => {
                 let fragment = open.fragment.clone().unwrap_or_default();
@@ -90,14 +87,14 @@ impl AddSession {
                     return Err(bad_request("the ledger's label is too large"));
                 }
                 let fragment = FragmentDescriptor::encode_to_vec(&fragment).into();
-                match writer {
+                match open.writer {
                     Some(_) => AddSource::Writer { id, fragment },
                     None => AddSource::Replica { id, fragment },
                 }
             }
         };
         Ok(Self {
-            ledger,
+            ledger: ledger.id,
             source: Arc::new(source),
             resumes_at: open.resumes_at.map(|entry| EntryId::new(entry).min(EntryId::MAX)),
             _writer: None,

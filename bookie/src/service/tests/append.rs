@@ -174,7 +174,7 @@ async fn fence_of_a_read_survives_a_power_loss() {
     client.added(0, 0).await;
 
     let mut reads = client._pair.connection.open_stream().await.unwrap();
-    let read = Read { ledger: LEDGER, entries: vec![0], fence: true, accepts_runs: false };
+    let read = Read { ledger: LEDGER, entries: vec![0], fence: true, ..Read::default() };
     reads.sender.send(&Frame::message(kind::READ, &read)).await.unwrap();
     assert_eq!(reads.receiver.next().await.unwrap().unwrap().kind, kind::ENTRY);
     disk.lose_power_at(0);
@@ -200,7 +200,7 @@ async fn read_is_refused_if_its_fence_does_not_get_to_disk() {
     client.added(0, 0).await;
     disk.lose_power_at(0);
     let mut reads = client._pair.connection.open_stream().await.unwrap();
-    let read = Read { ledger: LEDGER, entries: vec![0], fence: true, accepts_runs: false };
+    let read = Read { ledger: LEDGER, entries: vec![0], fence: true, ..Read::default() };
     reads.sender.send(&Frame::message(kind::READ, &read)).await.unwrap();
     assert_eq!(reads.receiver.next().await.unwrap().unwrap().kind, kind::REFUSED);
 }

@@ -113,7 +113,7 @@ async fn entries_of_runs_are_read_in_any_order_from_memory_the_index_and_a_rebui
         let mut expected = vec![Ok(true); 10];
         (expected[4], expected[8]) = (Err(Refusal::Absent), Err(Refusal::Absent));
         assert_eq!(read, expected, "round {round}");
-        let end = world.store.ends(vec![ledger(7)]).await.unwrap().remove(0);
+        let end = world.store.ends(vec![ledger(7).into()]).await.unwrap().remove(0);
         assert_eq!((end.stored, end.length), (30, Some(3000)));
         if round == 1 {
             world.store.checkpoint().await.unwrap();

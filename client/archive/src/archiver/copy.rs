@@ -17,7 +17,7 @@ use inkfast::internal::{LogIdentity, Origin};
 use inkfast::{Error, LogReader, Records};
 use inkfast_catalog::cursors::archive_cursor;
 use inkfast_metastore::Version;
-use inkfast_protocol::log::{LogMetadata, VersionedLog};
+use inkfast_protocol::log::{LogMetadata, RestoreCause, VersionedLog};
 use inkfast_wire::sync::Mutex;
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
@@ -127,8 +127,12 @@ impl LogCopy<'_> {
         let identity = log.identity(known.value.id)?;
         self.check_archive(&identity, &mut progress).await?;
         let header = Header { log: identity, origin: log.origin(known.value.id).await? };
-        let is_provisional = known.value.restored
-            && self.archiver.client.catalog().history().await?.is_provisional(&known.value);
+        let is_provisional = match known.value.restored {
+            Some(RestoreCause::Unknown) => {
+                self.archiver.client.catalog().history().await?.is_provisional(&known.value)
+            }
+            cause => cause == Some(RestoreCause::BackupAlone),
+        };
         let certain_end = if is_provisional { end.min(known.value.last().first) } else { end };
         while progress.position < certain_end {
             let error = match self.copy(&reader, &header, &mut progress, certain_end).await {
@@ -342,7 +346,9 @@ fn after_error(
     match *error {
         Error::Lost { .. } if is_provisional => AfterError::Wait,
         // The recovery of a restored log's last segment may still find records in what is reported as a gap.
-        Error::Lost { to, .. } if log.restored && log.last().first < to => AfterError::Wait,
+        Error::Lost { to, .. } if log.restored.is_some() && log.last().first < to => {
+            AfterError::Wait
+        }
         Error::Lost { from, to, .. } if (from..to).contains(&position) => AfterError::SkipTo(to),
         Error::Trimmed { first, .. } if position < first => AfterError::SkipTo(first),
         _ => AfterError::Fail,
@@ -361,7 +367,7 @@ mod tests {
         let id = LedgerId::new(1).unwrap();
         let segments =
             vec![Segment { ledger: id, first: 50, epoch: id, gap: false, created_at_ms: 0 }];
-        let (deleting, restored, restoring, sealed) = (false, false, None, false);
+        let (deleting, restored, restoring, sealed) = (false, None, None, false);
         let mut log = LogMetadata {
             id,
             epoch: id,
@@ -381,7 +387,7 @@ mod tests {
             after_error(&log, false, 60, &Error::TimedOut { what: String::new() }),
             AfterError::Fail
         );
-        log.restored = true;
+        log.restored = Some(RestoreCause::UncertainEnd);
         assert_eq!(after_error(&log, false, 60, &lost(60, 50 + GAP)), AfterError::Wait);
         assert_eq!(after_error(&log, false, 40, &lost(40, 50)), AfterError::SkipTo(50));
         assert_eq!(after_error(&log, true, 40, &lost(40, 50)), AfterError::Wait);

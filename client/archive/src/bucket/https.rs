@@ -70,8 +70,7 @@ impl Https {
         if roots.is_empty() {
             return Err("the file has no certificate in PEM format (BEGIN CERTIFICATE)".into());
         }
-        let config =
-            ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let config = ClientConfig::builder_with_provider(Arc::new(inkfast_wire::crypto_provider()));
         Ok(Self(
             config
                 .with_safe_default_protocol_versions()?
@@ -125,11 +124,16 @@ impl HttpService for Service {
         };
         let body = download(body).await?;
         // `object_store` takes any XML or HTML for an empty listing.
-        let root = b"<ListBucketResult";
-        if !head.status.is_success() || is_listing && !body.windows(root.len()).any(|it| it == root)
-        {
+        let has = |text: &str| body.windows(text.len()).any(|it| it == text.as_bytes());
+        if !head.status.is_success() || is_listing && !has("<ListBucketResult") {
             let token = token.as_ref().and_then(|token| token.to_str().ok());
             return Err(failure(Rejection::new(head.status.as_u16(), &body, token)));
+        }
+        let continues = ["<NextContinuationToken>", "<Contents>", "<CommonPrefixes>"];
+        if is_listing && !continues.into_iter().any(has) && has("<IsTruncated>true") {
+            return Err(failure(std::io::Error::other(
+                "the server has cut a listing short, and does not say how it continues",
+            )));
         }
         // A proxy may have sent the body in chunks.
         head.headers.insert("content-length", body.len().into());

@@ -21,8 +21,12 @@ impl Rejection {
             let (_, rest) = body.split_once(&format!("<{name}>"))?;
             let (text, _) = rest.split_once(&format!("</{name}>"))?;
             let text = token.map_or_else(|| text.to_owned(), |token| text.replace(token, "..."));
-            let text =
-                text.replace("&quot;", "\"").replace("&apos;", "'").replace(char::is_control, " ");
+            let text = text
+                .replace("&quot;", "\"")
+                .replace("&apos;", "'")
+                .replace("&#39;", "'")
+                .replace("&#34;", "\"")
+                .replace(char::is_control, " ");
             Some(text.chars().take(MESSAGE_CHARS_MAX).collect())
         };
         let [code, message] = ["Code", "Message"].map(|name| element(name).unwrap_or_default());

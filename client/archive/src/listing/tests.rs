@@ -117,3 +117,14 @@ async fn a_window_shows_a_divergence_that_has_begun_far_before_it() {
         (30_010, 5000..30_000)
     );
 }
+
+#[tokio::test]
+async fn a_complete_listing_has_the_long_object_of_the_newest_history() {
+    let names = folder(objects(0..30_000, 1, 1).chain([(5000, 25_000, 2)]), &[]);
+    let mut listing =
+        Listing::open(&Archive::new(names, "names"), &crate::lineage::tests::log(1)).await.unwrap();
+    listing.complete().await.unwrap();
+    let newest =
+        listing.window(20_000).await.unwrap().0.resolve(Some(inkfast::internal::Branch::Newest));
+    assert_eq!(plan(&newest, 20_000..20_001), "20000..20001@2");
+}

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use inkfast::Error;
-use inkfast::internal::LogIdentity;
+use inkfast::internal::{Branch, LogIdentity};
 use inkfast_catalog::backup::{Backup, SavedLog};
 use inkfast_protocol::log::GAP;
 use uuid::Uuid;
@@ -80,23 +80,27 @@ impl Candidates<'_> {
         &self,
         log: &LogIdentity,
         before: Option<u64>,
-        is_newest: bool,
+        branch: Option<Branch>,
     ) -> Result<(RestorePlan, Option<SavedLog>), Error> {
         let (lineage, saved) = (self.lineage, self.settings_of(log));
-        let index = lineage.index(log, is_newest);
+        let index = lineage.index(log, branch);
         let end = index.positions().end.min(before.unwrap_or(u64::MAX));
         let own_first = lineage.outline(log).index.positions().start;
         let first =
             saved.as_ref().map_or(own_first, |(saved, shared)| saved.metadata.first().min(*shared));
         let first = first.max(index.after_last_hole(end).unwrap_or(0));
         let mut plan = match index.next_record(first).filter(|first| *first < end) {
-            Some(first) => RestorePlan::new(lineage, log, is_newest, (Some(first), before))?,
-            None if index.is_empty() => RestorePlan::empty(lineage, log, is_newest, first),
-            None => RestorePlan::empty(lineage, log, is_newest, end),
+            Some(first) => RestorePlan::new(lineage, log, branch, (Some(first), before))?,
+            None if index.is_empty() => RestorePlan::empty(lineage, log, branch, first),
+            None => RestorePlan::empty(lineage, log, branch, end),
         };
         if let Some((_, saved)) = self.saved {
             // The next writer of a restored log would have begun after a gap.
-            plan.avoid(saved.end().saturating_add(if saved.metadata.restored { GAP } else { 0 }));
+            plan.avoid(saved.end().saturating_add(if saved.metadata.restored.is_some() {
+                GAP
+            } else {
+                0
+            }));
             plan.avoid(saved.consumed_end);
         }
         let Some((saved, shared)) = saved else { return Ok((plan, None)) };

@@ -95,6 +95,9 @@ impl Planner<'_> {
             let lack = self.compare(live, &candidates, chosen).await?;
             return Ok(Some((Outcome::Present(lack), None)));
         }
+        if self.selection.id.is_none() && folders.len() > 1 {
+            lineage.check_links()?;
+        }
         let Some(source) = chosen? else { return Ok(Some((Outcome::Deleted, None))) };
         let (plan, saved) = self.plan_source(&candidates, &source).await?;
         let mut adds_policy = saved.as_ref().is_some_and(SavedLog::has_policy);
@@ -103,7 +106,7 @@ impl Planner<'_> {
             adds_policy &= self.client.catalog().retention(name, metadata.id).await?.is_none();
         }
         let last = plan.positions().end.saturating_sub(1);
-        let time = lineage.time_at(self.archive, (&source, self.selection.is_newest), last).await?;
+        let time = lineage.time_at(self.archive, (&source, self.selection.branch), last).await?;
         let is_elsewhere = saved.as_ref().is_some_and(|it| self.is_elsewhere(it));
         if is_elsewhere
             && !lineage.has_objects(&source)
@@ -228,11 +231,11 @@ impl Planner<'_> {
         candidates: &Candidates<'_>,
         source: &LogIdentity,
     ) -> Result<(RestorePlan, Option<SavedLog>), Error> {
-        let Selection { before, until, is_newest, .. } = *self.selection;
+        let Selection { before, until, branch, .. } = *self.selection;
         let position_at =
-            |time| candidates.lineage.position_at(self.archive, (source, is_newest), time);
+            |time| candidates.lineage.position_at(self.archive, (source, branch), time);
         let until = OptionFuture::from(until.map(position_at)).await.transpose()?;
-        candidates.plan(source, before.or(until), is_newest)
+        candidates.plan(source, before.or(until), branch)
     }
 }
 

@@ -3,12 +3,11 @@
 use std::ops::Range;
 
 use inkfast::Error;
-use inkfast::internal::{LogIdentity, Origin};
+use inkfast::internal::{Branch, LogIdentity, Origin};
 use inkfast_protocol::log::{GAP, Restoring};
 
 use crate::index::{Index, Plan, is_gap};
-use crate::lineage::Lineage;
-use crate::reader::Source;
+use crate::lineage::{Lineage, Source};
 
 /// Later writers add to the positions of a log.
 const POSITION_MAX: u64 = 1 << 62;
@@ -16,7 +15,7 @@ const POSITION_MAX: u64 = 1 << 62;
 /// What a restore copies.
 #[derive(Debug)]
 pub struct RestorePlan {
-    index: Index,
+    pub(super) index: Index,
     pub(crate) source: Source,
     /// The link of the new log. Until the restore ends, it ends at the first position.
     pub(crate) origin: Origin,
@@ -47,10 +46,10 @@ impl RestorePlan {
     pub fn new(
         lineage: &Lineage,
         log: &LogIdentity,
-        is_newest: bool,
+        branch: Option<Branch>,
         (from, before): (Option<u64>, Option<u64>),
     ) -> Result<Self, Error> {
-        let index = lineage.index(log, is_newest);
+        let index = lineage.index(log, branch);
         let all = index.positions();
         let first = from.unwrap_or_else(|| lineage.outline(log).index.positions().start);
         let before = before.unwrap_or(all.end).min(all.end);
@@ -73,23 +72,26 @@ impl RestorePlan {
                 None => break None,
             }
         };
-        Ok(Self { ranges, hole_end, ..Self::empty(lineage, log, is_newest, first) })
+        Ok(Self { ranges, hole_end, ..Self::empty(lineage, log, branch, first) })
     }
 
     /// Plans a log without records, which begins at a position and has the archived ones before that as its history.
-    pub(crate) fn empty(lineage: &Lineage, log: &LogIdentity, is_newest: bool, first: u64) -> Self {
+    pub(crate) fn empty(
+        lineage: &Lineage,
+        log: &LogIdentity,
+        branch: Option<Branch>,
+        first: u64,
+    ) -> Self {
         let origin = match lineage.origins(log).next() {
             // A folder without objects does not say where its log came from.
-            Some(origin) if !lineage.has_objects(log) => Origin {
-                end: origin.end.min(first),
-                is_newest: is_newest || origin.is_newest,
-                ..origin
-            },
-            _ => Origin { log: log.clone(), end: first, is_newest },
+            Some(origin) if !lineage.has_objects(log) => {
+                Origin { end: origin.end.min(first), branch: origin.branch.or(branch), ..origin }
+            }
+            _ => Origin { log: log.clone(), end: first, branch },
         };
         let mut plan = Self {
-            index: lineage.index(log, is_newest),
-            source: lineage.source(log, is_newest),
+            index: lineage.index(log, branch),
+            source: lineage.source(log, branch),
             origin,
             ranges: Vec::from_iter(Some(first..first)),
             hole_end: None,
@@ -138,7 +140,7 @@ impl RestorePlan {
     /// Returns whether this plan can continue a restore with this first position, mark and origin.
     pub(crate) fn continues(&self, first: u64, mark: Restoring, origin: &Origin) -> bool {
         let Range { start, end } = self.positions();
-        (first, &origin.log, origin.is_newest) == (start, &self.origin.log, self.origin.is_newest)
+        (first, &origin.log, origin.branch) == (start, &self.origin.log, self.origin.branch)
             && mark.end <= end
     }
 

@@ -1,7 +1,7 @@
 //! Changes of a log's metadata. The guard recognizes the operation, and checks the permission for it.
 
 use inkfast_metastore::state::StateError;
-use inkfast_protocol::log::{GAP, LOG_FORMAT_VERSION, LogMetadata, Segment};
+use inkfast_protocol::log::{GAP, LOG_FORMAT_VERSION, LogMetadata, RestoreCause, Segment};
 use inkfast_protocol::{LedgerId, LedgerMetadata, LedgerState};
 
 use super::{Change, Objection, written};
@@ -39,7 +39,7 @@ impl Change<'_> {
             LogChange::FinishDeletion => &[Right::Delete, Right::Write],
         };
         self.check_rights(rights, name)?;
-        let may_be_automatic = self.log(name)?.is_some_and(|log| !log.restored);
+        let may_be_automatic = self.log(name)?.is_some_and(|log| log.restored.is_none());
         Ok(match change {
             _ if self.is_client() => true,
             LogChange::Write | LogChange::Seal | LogChange::Delete => false,
@@ -73,8 +73,9 @@ impl Change<'_> {
             }
             (Some(before), Some(after)) => {
                 let is_trimmed = before.segments.ends_with(&after.segments)
-                    && (before.id, before.epoch, before.restored)
-                        == (after.id, after.epoch, after.restored)
+                    && (before.id, before.epoch) == (after.id, after.epoch)
+                    // Earlier releases drop the cause, and the mark of a restore.
+                    && [before.restored, before.restored.map(|_| RestoreCause::Unknown)].contains(&after.restored)
                     && [before.restoring, None].contains(&after.restoring);
                 match (before.deleting, after.deleting) {
                     (true, true) => is_trimmed.then_some(LogChange::FinishDeletion),
@@ -133,7 +134,7 @@ impl Change<'_> {
         let (last, next) = (before.last(), after.last());
         let kept = &after.segments[..after.segments.len() - 1];
         let is_same_log = before.id == after.id
-            && !after.restored
+            && after.restored.is_none()
             && after.restoring.is_none()
             && next.epoch == after.epoch
             && [before.epoch, next.ledger].contains(&after.epoch);
@@ -141,13 +142,14 @@ impl Change<'_> {
             return Ok(None);
         };
         if kept == &before.segments[..before.segments.len() - 1] {
-            let is_replaced = !before.restored && self.replaces_empty(last, next)?;
+            let is_replaced = before.restored.is_none() && self.replaces_empty(last, next)?;
             return Ok(is_replaced.then_some(LogChange::Write));
         }
         // A ledger that an admin has deleted has no records to hide.
         let closed = self.resulting::<LedgerMetadata>(&Key::Ledger(last.ledger))?;
         let count = closed.as_ref().map_or(Some(0), LedgerMetadata::entry_count);
-        let has_gap = before.restored || closed.is_none_or(|closed| closed.forced_end.is_some());
+        let has_gap =
+            before.restored.is_some() || closed.is_none_or(|closed| closed.forced_end.is_some());
         let distance = count.and_then(|count| count.checked_add(if has_gap { GAP } else { 0 }));
         let first = distance.and_then(|distance| last.first.checked_add(distance));
         if kept != before.segments || (first, has_gap) != (Some(next.first), next.gap) {

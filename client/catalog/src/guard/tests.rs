@@ -19,6 +19,7 @@ mod forgeries;
 mod keys;
 mod operations;
 mod restoring;
+mod rollback;
 
 /// Names of logs, each with a name that it could be mistaken for.
 const NAMES: [(&str, &str); 7] = [

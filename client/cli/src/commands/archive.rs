@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use inkfast::internal::LogIdentity;
+use inkfast::internal::{Branch, LogIdentity};
 use inkfast::{Client, Error};
 use inkfast_archive::Archive;
 use inkfast_archive::internal::{Contents, Lineage, PATIENCE, folder_id, has_id};
@@ -78,6 +78,9 @@ struct HistoryArgs {
     /// Takes the records of the latest writer, if a restore of the metastore has left two histories
     #[arg(long)]
     newest: bool,
+    /// Takes the history of the writer with this epoch instead: either one of the first divergence that `archive check` lists
+    #[arg(long, value_name = "N", conflicts_with = "newest")]
+    epoch: Option<u64>,
 }
 
 /// The result of `init`. The field names are part of the JSON output.
@@ -148,6 +151,10 @@ impl ArchiveOption {
 }
 
 impl HistoryArgs {
+    fn branch(&self) -> Option<Branch> {
+        Branch::new(self.newest, self.epoch)
+    }
+
     /// Returns the logs that have had a name, and the one with the id or else the one that descends from all others. Unless
     /// `needs_all`, it lists only the beginning of each folder.
     async fn choose(
@@ -169,6 +176,7 @@ impl HistoryArgs {
                     .await?
             }
         };
+        lineage.warnings().iter().for_each(|warning| note(format_args!("warning: {warning}")));
         let is_replaced = |log: &LogIdentity| {
             let replaces = |it| !lineage.has_objects(log) || lineage.descends_from(it, log);
             all.iter().filter(|it| lineage.has_objects(it)).any(replaces)
@@ -246,7 +254,11 @@ fn with_advice(error: Error) -> CommandError {
                 "the archive has no record of log {log} from position {from} and before {to}: continue with --from {to}"
             )
         }
-        Error::Diverged { .. } => format!("{error}: pass --newest to take the later one"),
+        Error::Diverged { .. } => {
+            format!(
+                "{error}: pass --newest to take the later one, or --epoch with a side of the first divergence that `inkfast archive check` lists"
+            )
+        }
         error => return error.into(),
     })
 }

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::archive::ArchiveOption;
 use crate::error::CommandError;
 use crate::input::confirm;
-use crate::output::{Format, Output, note, print_line, records, say_if_long};
+use crate::output::{Format, Output, exact_date, note, print_line, quoted, records, say_if_long};
 use cursors::archived_before;
 use print::{FormatArgs, Printer};
 use takeovers::TakeoversView;
@@ -277,17 +277,16 @@ impl SourceArgs {
                 Some(Ok(_)) => "has",
                 Some(Err(_)) => "may have",
             };
+            // A restored log may have no folder yet.
+            let origin = log.origin(known.id).await?.filter(|origin| first <= origin.end);
+            let source = origin.map_or_else(|| log.identity(known.id), |origin| Ok(origin.log))?;
             note(format_args!(
                 "warning: --since sees only the bookies, and the archive {has} earlier records of this period: read them \
-                 with `inkfast archive read {archive} {} --since {}s --to {}{}`",
-                log.name(),
-                since.as_secs().max(1),
+                 with `inkfast archive read --since {} --to {} --id {} -- {archive} {}`",
+                exact_date(time),
                 first - 1,
-                match log.origin(known.id).await? {
-                    // A restored log may have no folder yet.
-                    Some(_) => String::new(),
-                    None => format!(" --id {}", folder_id(&log.identity(known.id)?)),
-                }
+                folder_id(&source),
+                quoted(&source.name)
             ));
         }
         Ok(Some(first))

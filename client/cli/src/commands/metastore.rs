@@ -69,9 +69,9 @@ pub(crate) enum MetastoreCommand {
     /// sources are. The cluster keeps its id, all writers are fenced, and retention is paused. Prints the remaining
     /// steps. Needs the client configuration with admin.pem.
     Recover(restore::RecoverArgs),
-    /// Restores a lost metastore from a backup and the bookies, into the data directory of a new first member
+    /// Superseded by `recover`: restores a lost metastore from a backup, into the data directory of a new first member
     ///
-    /// Prefer `recover`, which this equals with --bookies. Without it, the command contacts nothing, and all changes
+    /// With --bookies, this equals `recover`. Without it, the command contacts nothing, and all changes
     /// after the backup are lost: every log gets a gap, ledgers that have moved since may be unreadable, and takeovers
     /// wait until each bookie has registered or is decommissioned. `recover` can undo that for each log until it is
     /// taken over. Do not restore one backup twice in this way, and check this machine's clock, which orders such
@@ -86,9 +86,9 @@ pub(crate) enum MetastoreCommand {
         #[command(flatten)]
         args: restore::RestoreArgs,
     },
-    /// Restores a lost metastore from the bookies alone, into the data directory of a new first member
+    /// Superseded by `recover`: restores a lost metastore from the bookies alone
     ///
-    /// Prefer `recover`, which this equals without a source. This command also works without admin.pem, but then
+    /// This equals `recover` without a source. This command also works without admin.pem, but then
     /// ACLs, policies and cursors are lost, and every log gets a gap.
     Rebuild {
         /// The addresses of bookies, separated by commas. List all of them if admin.pem is missing

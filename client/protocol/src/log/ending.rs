@@ -15,7 +15,7 @@ pub fn end_last_segment(
     time_ms: u64,
 ) -> Option<LogTransaction> {
     let VersionedLog { version, value: log } = log;
-    let may_grow = !log.deleting && !log.restored && log.segments.len() + 1 < SEGMENTS_MAX;
+    let may_grow = !log.deleting && log.restored.is_none() && log.segments.len() + 1 < SEGMENTS_MAX;
     if !may_grow || log.last().ledger != last.ledger || last.entry_count()? == 0 {
         return None;
     }

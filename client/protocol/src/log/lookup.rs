@@ -73,7 +73,7 @@ impl Lookup {
             return done(Outcome::InLog);
         }
         // A recovery of the metastore may find more records in the last segment of a restored log.
-        let is_provisional = log.restored && index + 1 == log.segments.len();
+        let is_provisional = log.restored.is_some() && index + 1 == log.segments.len();
         let absent = if is_provisional { Outcome::Undecided } else { Outcome::NotInLog };
         self.phase = Phase::ReadingLedger(version, segment, absent);
         LogStep::Request(LogRequest::ReadLedgers(vec![segment.ledger]))
@@ -144,6 +144,7 @@ mod tests {
             (true, 1, Outcome::Undecided),
             (false, 2, Outcome::Undecided),
         ] {
+            let restored = restored.then_some(crate::log::RestoreCause::BackupAlone);
             let log = LogMetadata { restored, ..LogMetadata::new(&ledger) };
             let mut lookup = Lookup::new(id(epoch), 0);
             let mut step = lookup.begin();

@@ -13,9 +13,8 @@ pub struct LogMetadata {
     pub epoch: LedgerId,
     /// Whether the log is being deleted. Such a log is already treated as deleted.
     pub deleting: bool,
-    /// Whether the metastore or the log was restored since the last takeover. If so, the latest records may be
-    /// missing.
-    pub restored: bool,
+    /// Set if the metastore or the log was restored since the last takeover. The latest records may then be missing.
+    pub restored: Option<RestoreCause>,
     /// The mark of a restore from an archive that has not ended.
     pub restoring: Option<Restoring>,
     /// Whether the log gets no more records. Its last ledger is closed.
@@ -24,6 +23,19 @@ pub struct LogMetadata {
     pub segments: Vec<Segment>,
     /// The minimum format version that a program must support to modify this metadata.
     pub modifiable_from: u32,
+}
+
+/// Why a log is marked as restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum RestoreCause {
+    /// A release that does not store the cause has written the metadata.
+    Unknown = 0,
+    /// A backup of the metastore was restored without the bookies. A recovery can still find the later records.
+    BackupAlone = 1,
+    /// A recovery of the metastore could not tell where the log ends.
+    UncertainEnd = 2,
+    /// The log was restored from an archive.
+    Archive = 3,
 }
 
 /// One ledger of a log. It ends where the next segment starts, unless that segment follows a gap.
@@ -41,6 +53,25 @@ pub struct Segment {
     pub created_at_ms: u64,
 }
 
+impl RestoreCause {
+    /// Says what has happened to the log.
+    pub const fn describe(self) -> &'static str {
+        match self {
+            Self::Unknown => "it or the metastore was restored",
+            Self::BackupAlone | Self::UncertainEnd => "the metastore was restored",
+            Self::Archive => "it was restored from an archive",
+        }
+    }
+}
+
+impl Segment {
+    /// Returns whether a ledger is this segment of a log, and no other one that was created with its id.
+    pub fn is(&self, log: &str, ledger: &LedgerMetadata) -> bool {
+        (ledger.ledger, ledger.log.as_deref(), ledger.created_at_ms)
+            == (self.ledger, Some(log), self.created_at_ms)
+    }
+}
+
 impl LogMetadata {
     /// Returns a new log with its first ledger.
     pub fn new(ledger: &LedgerMetadata) -> Self {
@@ -55,7 +86,7 @@ impl LogMetadata {
             id: ledger.ledger,
             epoch: ledger.ledger,
             deleting: false,
-            restored: false,
+            restored: None,
             restoring: None,
             sealed: false,
             segments: vec![first],
@@ -152,7 +183,7 @@ impl LogMetadata {
         log.segments.push(segment);
         log.epoch = epoch;
         log.restoring = self.restoring.filter(|mark| mark.is_locked);
-        log.restored = log.restoring.is_some();
+        log.restored = log.restoring.map(|_| RestoreCause::Archive);
         log
     }
 
@@ -166,7 +197,7 @@ impl LogMetadata {
 
     /// Returns whether confirmed records may be missing after those of the last ledger.
     pub fn has_uncertain_end(&self, closed: Option<&LedgerMetadata>) -> bool {
-        self.restored || closed.is_none_or(|closed| closed.forced_end.is_some())
+        self.restored.is_some() || closed.is_none_or(|closed| closed.forced_end.is_some())
     }
 
     /// Returns the first violated rule as an error.

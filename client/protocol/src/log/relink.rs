@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{GAP, LogMetadata, Segment, UNSEALED_VERSION};
+use super::{GAP, LogMetadata, RestoreCause, Segment, UNSEALED_VERSION};
 use crate::LedgerId;
 use crate::rebuild::End;
 
@@ -73,7 +73,7 @@ pub fn relink(
         id,
         epoch: id,
         deleting: false,
-        restored: false,
+        restored: None,
         restoring: None,
         sealed: false,
         segments: Vec::new(),
@@ -93,7 +93,7 @@ pub fn relink(
         // A restore writes no record at its end or later, and its log is not trimmed. The gap is for a longer plan.
         let has_ended =
             first < log.first() || last < log.last().ledger && mark.end <= log.last().first;
-        (log.restoring, log.restored) = ((!has_ended).then_some(mark), true);
+        (log.restoring, log.restored) = ((!has_ended).then_some(mark), Some(RestoreCause::Archive));
     }
     Some(relinked)
 }
@@ -127,7 +127,7 @@ impl Relinked {
             _ => self.has_holes |= is_hole,
         }
         segments.push(segment);
-        (self.log.epoch, self.log.restored) = (segment.epoch, false);
+        (self.log.epoch, self.log.restored) = (segment.epoch, None);
     }
 }
 

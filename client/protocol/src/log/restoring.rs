@@ -6,7 +6,7 @@
 //! A marked log is also [`restored`](LogMetadata::restored), which is all that releases up to 0.1.4 see. So their reads
 //! fail at its end too. They drop the mark if they change the log, which the metastore allows only without the lock, even to an admin.
 
-use super::{GAP, LedgerChange, LogMetadata, Segment, VersionedLedger};
+use super::{GAP, LedgerChange, LogMetadata, RestoreCause, Segment, VersionedLedger};
 use crate::{LedgerId, LedgerMetadata, LedgerState};
 
 /// The mark of an unfinished restore.
@@ -31,7 +31,11 @@ pub fn being_restored(name: &str) -> String {
 impl LogMetadata {
     /// Returns a marked log whose first record is at a position.
     pub fn to_restore(ledger: &LedgerMetadata, first: u64, mark: Restoring) -> Self {
-        let mut log = Self { restored: true, restoring: Some(mark), ..Self::new(ledger) };
+        let mut log = Self {
+            restored: Some(RestoreCause::Archive),
+            restoring: Some(mark),
+            ..Self::new(ledger)
+        };
         log.segments[0].first = first;
         log
     }

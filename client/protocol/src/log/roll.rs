@@ -131,5 +131,5 @@ impl LogOperation for Roll {
 
 /// Returns whether the log's writer may add a segment, which would follow its last record without a gap.
 fn may_continue(log: &LogMetadata) -> bool {
-    !log.deleting && (!log.restored || log.is_locked())
+    !log.deleting && (log.restored.is_none() || log.is_locked())
 }

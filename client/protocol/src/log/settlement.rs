@@ -65,7 +65,7 @@ impl Settlement {
             return LogStep::Done(Fates::UNKNOWN);
         }
         // The metastore was restored or rolled back, and its recovery may still bring the records back.
-        if log.restored || log.last().ledger < self.ledger {
+        if log.restored.is_some() || log.last().ledger < self.ledger {
             return LogStep::Done(Fates::UNKNOWN);
         }
         let ours = log.segments.iter().rposition(|segment| segment.epoch == self.epoch);

@@ -3,7 +3,7 @@
 
 use prost::Message;
 
-use super::{LOG_FORMAT_VERSION, LogMetadata, Restoring, Segment, UNSEALED_VERSION};
+use super::{LOG_FORMAT_VERSION, LogMetadata, RestoreCause, Restoring, Segment, UNSEALED_VERSION};
 use crate::proto;
 use crate::{LedgerId, MetadataError};
 
@@ -21,7 +21,8 @@ pub(super) fn encode(log: &LogMetadata) -> Vec<u8> {
             id: log.id.get(),
             epoch: log.epoch.get(),
             deleting: log.deleting,
-            restored: log.restored,
+            restored: log.restored.is_some(),
+            restore_cause: log.restored.map_or(0, |cause| cause as u32),
             restoring: log.restoring.map(|Restoring { end, records, is_locked }| {
                 proto::Restoring { end, records, is_locked }
             }),
@@ -51,7 +52,12 @@ pub(super) fn decode(bytes: &[u8]) -> Result<LogMetadata, MetadataError> {
         id: ledger_id(stored.id)?,
         epoch: ledger_id(stored.epoch)?,
         deleting: stored.deleting,
-        restored: stored.restored,
+        restored: stored.restored.then_some(match stored.restore_cause {
+            1 => RestoreCause::BackupAlone,
+            2 => RestoreCause::UncertainEnd,
+            3 => RestoreCause::Archive,
+            _ => RestoreCause::Unknown,
+        }),
         restoring: stored.restoring.map(|proto::Restoring { end, records, is_locked }| Restoring {
             end,
             records,
@@ -92,7 +98,7 @@ mod tests {
             id,
             epoch: segments[9].epoch,
             deleting: true,
-            restored: true,
+            restored: Some(RestoreCause::Archive),
             restoring: Some(Restoring { end: 1 << 42, records: 1 << 41, is_locked: true }),
             sealed: true,
             segments,

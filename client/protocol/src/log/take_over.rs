@@ -93,7 +93,7 @@ impl TakeOver {
     }
 
     fn on_closed(&mut self, last: ClosedLog) -> LogStep<<Self as LogOperation>::Output> {
-        if last.0.value.restored {
+        if last.0.value.restored.is_some() {
             self.phase = Phase::Checking(last);
             return LogStep::Request(LogRequest::CheckBookies);
         }

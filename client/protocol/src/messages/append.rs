@@ -2,8 +2,8 @@
 
 use uuid::Uuid;
 
-use super::{FragmentDescriptor, OpenSession, bad, ledger, u64_at};
-use crate::{BookieId, EntryId, Fragment, LedgerId, Refusal, Replication, WriterId};
+use super::{FragmentDescriptor, OpenSession, bad, u64_at};
+use crate::{BookieId, EntryId, Fragment, LedgerIdentity, Refusal, Replication};
 
 /// The maximum number of concurrent add sessions per stream.
 pub const SESSIONS_MAX: usize = 1 << 16;
@@ -16,15 +16,18 @@ const ADDED_BYTES: usize = 20;
 const FLAG_FOLLOWED: u8 = 1;
 
 impl OpenSession {
-    /// Returns the ledger and writer ids, or a refusal if either is invalid.
-    pub fn parse(&self) -> Result<(LedgerId, Option<WriterId>), Refusal> {
-        let writer = match &self.writer {
-            None => None,
-            Some(bytes) => Some(WriterId(
-                Uuid::from_slice(bytes).map_err(|_| bad("the writer id is not a UUID"))?,
-            )),
-        };
-        Ok((ledger(self.ledger)?, writer))
+    /// Returns the request of a session that adds entries in place of a ledger's writer.
+    pub fn of_recovery(ledger: LedgerIdentity) -> Self {
+        let original_writer = ledger.creation.map(|_| ledger.creation_bytes());
+        Self { ledger: ledger.id.get(), original_writer, ..Self::default() }
+    }
+
+    /// Returns the ledger, or a refusal if the request is invalid.
+    pub fn parse(&self) -> Result<LedgerIdentity, Refusal> {
+        match self.writer.as_ref().or(self.original_writer.as_ref()) {
+            Some(writer) if writer.is_empty() => Err(bad("the writer id is not a UUID")),
+            writer => LedgerIdentity::parse(self.ledger, writer.map_or(&[], Vec::as_slice)),
+        }
     }
 }
 

@@ -1,25 +1,25 @@
 //! The messages of read streams and fences.
 
-use super::{Fence, Read, bad, ledger};
-use crate::{LedgerId, Refusal};
+use super::{Fence, Read, bad};
+use crate::{LedgerIdentity, Refusal};
 
 /// The maximum number of entries per [`Read`].
 pub const READ_ENTRIES_MAX: usize = 1024;
 
 impl Read {
-    /// Returns the ledger id, or a refusal if the request is invalid.
-    pub fn parse(&self) -> Result<LedgerId, Refusal> {
+    /// Returns the ledger, or a refusal if the request is invalid.
+    pub fn parse(&self) -> Result<LedgerIdentity, Refusal> {
         if self.entries.is_empty() || self.entries.len() > READ_ENTRIES_MAX {
             return Err(bad(&format!("a read must request 1 to {READ_ENTRIES_MAX} entries")));
         }
-        ledger(self.ledger)
+        LedgerIdentity::parse(self.ledger, &self.creation)
     }
 }
 
 impl Fence {
-    /// Returns the ledger id, or a refusal if it is out of range.
-    pub fn parse(&self) -> Result<LedgerId, Refusal> {
-        ledger(self.ledger)
+    /// Returns the ledger, or a refusal if the request is invalid.
+    pub fn parse(&self) -> Result<LedgerIdentity, Refusal> {
+        LedgerIdentity::parse(self.ledger, &self.creation)
     }
 }
 

@@ -1,12 +1,12 @@
 //! The messages that check how complete a bookie's replicas are.
 
-use super::{ReplicaProgress, ReplicaSpan, ReplicaSpans, bad, ledger};
+use super::{ReplicaProgress, ReplicaSpan, ReplicaSpans, bad};
 use crate::replica::{Progress, Replica, Span};
-use crate::{EntryId, LedgerId, Refusal, Replication};
+use crate::{EntryId, LedgerId, LedgerIdentity, Refusal, Replication, WriterId};
 
 impl ReplicaSpans {
-    /// Creates the message for a replica.
-    pub fn new(replica: &Replica) -> Self {
+    /// Creates the message for a replica of a writer's ledger.
+    pub fn new(replica: &Replica, writer: WriterId) -> Self {
         let number = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
         let span = |span: &Span| ReplicaSpan {
             first: span.first.get(),
@@ -18,11 +18,12 @@ impl ReplicaSpans {
             ensemble_size: number(replica.replication.ensemble()),
             write_quorum: number(replica.replication.write_quorum()),
             spans: replica.spans.iter().map(span).collect(),
+            creation: writer.0.as_bytes().to_vec(),
         }
     }
 
-    /// Returns the replica, or a refusal if it is invalid.
-    pub fn parse(&self) -> Result<Replica, Refusal> {
+    /// Returns the ledger and the replica, or a refusal if it is invalid.
+    pub fn parse(&self) -> Result<(LedgerIdentity, Replica), Refusal> {
         let replication =
             Replication::new(self.ensemble_size as usize, self.write_quorum as usize, 1)
                 .map_err(Refusal::BadRequest)?;
@@ -33,7 +34,8 @@ impl ReplicaSpans {
             is_valid.then_some(span).ok_or_else(|| bad("replica span out of range"))
         };
         let spans = self.spans.iter().map(span).collect::<Result<_, _>>()?;
-        Ok(Replica { ledger: ledger(self.ledger)?, replication, spans })
+        let ledger = LedgerIdentity::parse(self.ledger, &self.creation)?;
+        Ok((ledger, Replica { ledger: ledger.id, replication, spans }))
     }
 }
 

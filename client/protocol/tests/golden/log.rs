@@ -349,6 +349,6 @@ fn describe(log: &LogMetadata) -> String {
     });
     let segments = segments.collect::<Vec<_>>().join(" ");
     let deleting = if log.deleting { ", deleting" } else { "" };
-    let restored = if log.restored { ", restored" } else { "" };
+    let restored = if log.restored.is_some() { ", restored" } else { "" };
     format!("[{segments}] epoch {}{deleting}{restored}", log.epoch)
 }

@@ -200,7 +200,7 @@ impl Store {
         let Some(Versioned { version, value: log }) = &mut self.log else { return };
         self.revision += 1;
         *version = MetadataVersion(self.revision);
-        log.restored = true;
+        log.restored = Some(inkfast_protocol::log::RestoreCause::BackupAlone);
         let last = log.last().ledger;
         if self.ledgers[&last].metadata.state == LedgerState::Open {
             self.set_state(last, LedgerState::InRecovery);

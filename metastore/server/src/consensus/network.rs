@@ -8,11 +8,10 @@ use bytes::Bytes;
 use inkfast_wire::Frame;
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::entry::RaftEntry;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::WatchReceiverOf;
@@ -31,7 +30,7 @@ use super::transport::{
 };
 use crate::proto::{self, SnapshotChunk};
 use crate::raft::clock::Clock;
-use crate::raft::codec::Coded;
+use crate::raft::codec::{Coded, decode_appended};
 use crate::raft::timing::Timing;
 use crate::raft::types::{Address, Entry, NodeId, Types, Vote, entry_bytes};
 use crate::storage::log::Log;
@@ -54,8 +53,6 @@ pub(crate) struct Network {
     slowdown: Arc<Slowdown>,
     /// The state of this member, once Raft has started.
     metrics: Arc<OnceLock<WatchReceiverOf<Types, RaftMetrics<Types>>>>,
-    /// The members with a request whose response time is being measured.
-    measured: Arc<Mutex<BTreeSet<NodeId>>>,
     /// The present addresses. openraft keeps a client as long as a member leads, and the address of
     /// its target may change meanwhile.
     addresses: Arc<Mutex<BTreeMap<NodeId, Address>>>,
@@ -75,7 +72,6 @@ impl Network {
             slowdown: Arc::new(Slowdown::new(clock.clone())),
             clock,
             metrics: Arc::default(),
-            measured: Arc::default(),
             addresses: Arc::default(),
             interrupted: Arc::default(),
             acknowledged: Acknowledged::default(),
@@ -152,9 +148,7 @@ impl PeerClient {
         }
     }
 
-    /// Sends a request that openraft gives up on after `limit` on the Raft clock.
-    ///
-    /// One request to each member at a time continues after that: its response time shows which
+    /// Sends a request whose response is due after `limit` on the Raft clock. Its response time shows which
     /// [slowdown](super::slowdown) is needed.
     async fn send_timed(
         &self,
@@ -162,25 +156,16 @@ impl PeerClient {
         body: Vec<u8>,
         limit: Duration,
     ) -> Result<Bytes, PeerError> {
-        let deadline = limit * SLOWDOWN_MAX;
-        if !self.network.measured.lock().insert(self.target) {
-            return self.send(kind, body, deadline).await;
-        }
-        let (client, started_at) = (self.clone(), Instant::now());
-        let measuring = tokio::spawn(async move {
-            let response = client.send(kind, body, deadline).await;
-            let Self { network, target } = client;
-            let voters = network.with_metrics(|it| it.membership_config.voter_ids().collect());
-            match voters.filter(|_| response.is_ok()) {
-                Some(voters) => {
-                    network.slowdown.note_response(target, started_at.elapsed(), limit, &voters);
-                }
-                None => network.slowdown.note_failure(target),
+        let (Self { network, target }, started_at) = (self, Instant::now());
+        let response = self.send(kind, body, limit * SLOWDOWN_MAX).await;
+        let voters = network.with_metrics(|it| it.membership_config.voter_ids().collect());
+        match voters.filter(|_| response.is_ok()) {
+            Some(voters) => {
+                network.slowdown.note_response(*target, started_at.elapsed(), limit, &voters);
             }
-            network.measured.lock().remove(&target);
-            response
-        });
-        measuring.await.map_err(|error| PeerError(error.to_string()))?
+            None => network.slowdown.note_failure(*target),
+        }
+        response
     }
 
     async fn request_vote(
@@ -238,10 +223,8 @@ impl RaftNetworkV2<Types> for PeerClient {
         &mut self,
         mut rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        let requested = rpc.entries.len();
-        let fitting = count_fitting(&rpc.entries);
-        rpc.entries.truncate(fitting);
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+        rpc.entries.truncate(count_fitting(&rpc.entries));
         let is_heartbeat = rpc.entries.is_empty();
         if !is_heartbeat && self.network.interrupted.lock().remove(&self.target) {
             return Err(
@@ -265,24 +248,8 @@ impl RaftNetworkV2<Types> for PeerClient {
             true => self.send_timed(KIND_APPEND, body, option.hard_ttl()).await?,
             false => self.send(KIND_APPEND, body, deadline).await?,
         };
-        let answer =
-            AppendEntriesResponse::decode(body).map_err(|error| PeerError(error.to_string()))?;
-        let last = rpc.entries.last().map(RaftEntry::log_id);
-        match &answer {
-            AppendEntriesResponse::Success => {
-                acknowledged.note(self.target, term, last.or(rpc.prev_log_id));
-            }
-            AppendEntriesResponse::PartialSuccess(last) => {
-                acknowledged.note(self.target, term, *last);
-            }
-            AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => {}
-        }
-        Ok(match answer {
-            AppendEntriesResponse::Success if fitting < requested => {
-                AppendEntriesResponse::PartialSuccess(last)
-            }
-            other => other,
-        })
+        let result = decode_appended(body, &rpc).map_err(|error| PeerError(error.to_string()))?;
+        Ok(result.inspect(|last| acknowledged.note(self.target, term, *last)))
     }
 
     async fn vote(

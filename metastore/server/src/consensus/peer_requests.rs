@@ -22,7 +22,7 @@ use super::transport::{
     KIND_TRANSFER, KIND_VOTE,
 };
 use crate::proto::{self, SnapshotChunk};
-use crate::raft::codec::Coded;
+use crate::raft::codec::{Coded, encode_appended};
 use crate::raft::landmarks::Landmark;
 use crate::raft::types::{SnapshotMeta, Vote};
 use crate::storage::snapshot::{IncomingSnapshot, SnapshotData};
@@ -122,10 +122,7 @@ pub(super) async fn answer(
 ) -> Frame {
     let Frame { kind, body } = request;
     let responded = match kind {
-        KIND_VOTE => match VoteRequest::decode(body) {
-            Ok(request) => encoded(raft.vote(request).await),
-            Err(error) => Err(error.to_string()),
-        },
+        KIND_VOTE => vote(raft, body).await,
         KIND_PRE_VOTE => match VoteRequest::decode(body) {
             Ok(request) => encoded(raft.pre_vote(request).await),
             Err(error) => Err(error.to_string()),
@@ -143,6 +140,16 @@ pub(super) async fn answer(
         Ok(body) => Frame { kind: KIND_DONE, body: body.into() },
         Err(why) => Frame { kind: KIND_REFUSED, body: why.into() },
     }
+}
+
+async fn vote(raft: &Raft, body: Bytes) -> Result<Vec<u8>, String> {
+    let message = proto::VoteRequest::decode(body).map_err(|error| error.to_string())?;
+    let (is_transfer, own) = (message.leadership_transfer, raft.metrics().borrow_watched().vote);
+    let mut request = VoteRequest::from_message(message).map_err(|error| error.to_string())?;
+    // Only the leader of the term before the candidate's can have asked for the transfer, and a term has one leader.
+    let is_next_term = own.leader_id.term.checked_add(1) == Some(request.vote.leader_id.term);
+    request.leadership_transfer_from = (is_transfer && is_next_term).then_some(own);
+    encoded(raft.vote(request).await)
 }
 
 async fn append(
@@ -166,7 +173,7 @@ async fn append(
     rollback.check_leader(&leader, is_leading(raft)).await?;
     let answer = raft.append_entries(request).await.map_err(|error| error.to_string())?;
     rollback.check(previous, acknowledged, &answer).await?;
-    Ok(answer.encode())
+    Ok(encode_appended(&answer))
 }
 
 async fn transfer_leader(raft: &Raft, body: Bytes) -> Result<Vec<u8>, String> {

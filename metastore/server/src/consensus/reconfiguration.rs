@@ -93,7 +93,7 @@ impl Consensus {
         // The new member retries.
         self.check_majority(&after).await.map_err(Error::unavailable)?;
         self.change(MembershipChange::ReplaceAllVoters(after), deadline).await?;
-        let learners: Members = self.membership().learner_ids().collect();
+        let learners: Members = self.membership().non_write_voter_ids().collect();
         if !learners.is_disjoint(&replaced) {
             self.change(MembershipChange::RemoveNodes(&learners & &replaced), deadline).await?;
         }
@@ -286,7 +286,7 @@ impl Consensus {
     async fn change(&self, change: MembershipChange, deadline: Instant) -> Result<(), Error> {
         let mut backoff = BACKOFF;
         loop {
-            // Otherwise two leaders could each commit one half of a joint configuration. openraft does not wait.
+            // Without a majority, this fails with a certain outcome, whereas openraft would be asked until the deadline.
             if !self.has_applied_earlier_terms() {
                 self.confirm().await?;
             }
@@ -305,7 +305,8 @@ impl Consensus {
                 }
                 Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(refusal))) => {
                     match refusal {
-                        ChangeMembershipError::InProgress(_) => backoff.wait().await,
+                        ChangeMembershipError::InProgress(_)
+                        | ChangeMembershipError::UncommittedLeaderLog(_) => backoff.wait().await,
                         ChangeMembershipError::EmptyMembership(_) => return Err(only_voter()),
                         ChangeMembershipError::LearnerNotFound(missing) => {
                             return Err(removed_meanwhile(missing.node_id));

@@ -11,7 +11,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::{AppendError, AppendResult};
 use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 use uuid::Uuid;
@@ -80,12 +80,12 @@ impl RollbackCheck {
         &self,
         previous: Option<LogId>,
         acknowledged: Option<u64>,
-        answer: &AppendEntriesResponse<Types>,
+        answer: &AppendResult<Types>,
     ) -> Result<(), String> {
-        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+        if !matches!(answer, Err(AppendError::HigherVote(_))) {
             self.has_followed.store(true, Ordering::Relaxed);
         }
-        let is_missing = matches!(answer, AppendEntriesResponse::Conflict)
+        let is_missing = matches!(answer, Err(AppendError::Conflict { .. }))
             && previous.is_some_and(|previous| Some(previous.index) <= acknowledged);
         if !is_missing {
             return Ok(());

@@ -1,6 +1,6 @@
 //! Extends Raft's timeouts while the members respond too slowly for them, by slowing down its [`Clock`].
 //!
-//! A leader or candidate measures how long votes and heartbeats take, also those that openraft has given up on.
+//! A leader or candidate measures how long votes and heartbeats take, also the late ones.
 //! Followers adopt the slowdown of their leader. Only responses count: a member that is down extends no timeout,
 //! so a failover after an outage is as fast as any other.
 

@@ -112,6 +112,14 @@ impl openraft::Instant for RaftInstant {
     fn now() -> Self {
         CLOCK.try_with(Clock::now).unwrap_or_else(|_| Self(Instant::now()))
     }
+
+    fn checked_add(&self, time: Duration) -> Option<Self> {
+        self.0.checked_add(time).map(Self)
+    }
+
+    fn checked_sub(&self, time: Duration) -> Option<Self> {
+        self.0.checked_sub(time).map(Self)
+    }
 }
 
 impl Add<Duration> for RaftInstant {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::impls::leader_id_std;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     VoteRequest, VoteResponse,
 };
 use prost::Message;
@@ -154,16 +154,13 @@ impl Coded for VoteRequest<Types> {
         proto::VoteRequest {
             vote: Some(self.vote.to_message()),
             last: log_id_message(self.last_log_id),
-            leadership_transfer: self.leadership_transfer,
+            leadership_transfer: self.leadership_transfer_from.is_some(),
         }
     }
 
+    /// The message does not name the leader that has asked for a transfer, so the receiver adds it.
     fn from_message(message: proto::VoteRequest) -> Result<Self, Malformed> {
-        Ok(Self {
-            vote: vote(message.vote)?,
-            last_log_id: log_id(message.last)?,
-            leadership_transfer: message.leadership_transfer,
-        })
+        Ok(Self::new(vote(message.vote)?, log_id(message.last)?))
     }
 }
 
@@ -211,30 +208,36 @@ impl Coded for AppendEntriesRequest<Types> {
     }
 }
 
-impl Coded for AppendEntriesResponse<Types> {
-    type Message = proto::AppendResponse;
+/// Encodes a follower's response. It accepts all entries of a request or none, and sends no hint with a conflict.
+pub(crate) fn encode_appended(result: &AppendResult<Types>) -> Vec<u8> {
+    let appended = match result {
+        Ok(_) => Appended::All(()),
+        Err(AppendError::Conflict { .. }) => Appended::Conflict(()),
+        Err(AppendError::HigherVote(vote)) => Appended::HigherVote(vote.to_message()),
+    };
+    proto::AppendResponse { appended: Some(appended) }.encode_to_vec()
+}
 
-    fn to_message(&self) -> proto::AppendResponse {
-        let appended = match self {
-            Self::Success => Appended::All(()),
-            Self::PartialSuccess(Some(last)) => Appended::UpTo(last.to_message()),
-            Self::PartialSuccess(None) => Appended::Nothing(()),
-            Self::Conflict => Appended::Conflict(()),
-            Self::HigherVote(vote) => Appended::HigherVote(vote.to_message()),
-        };
-        proto::AppendResponse { appended: Some(appended) }
-    }
-
-    fn from_message(message: proto::AppendResponse) -> Result<Self, Malformed> {
-        Ok(match message.appended {
-            Some(Appended::All(())) => Self::Success,
-            Some(Appended::UpTo(last)) => Self::PartialSuccess(log_id(Some(last))?),
-            Some(Appended::Conflict(())) => Self::Conflict,
-            Some(Appended::HigherVote(higher)) => Self::HigherVote(vote(Some(higher))?),
-            Some(Appended::Nothing(())) => Self::PartialSuccess(None),
-            None => return Err(Malformed("the result of an append is missing".into())),
-        })
-    }
+/// Decodes the response to a request.
+pub(crate) fn decode_appended(
+    bytes: Bytes,
+    request: &AppendEntriesRequest<Types>,
+) -> Result<AppendResult<Types>, Malformed> {
+    let message = proto::AppendResponse::decode(bytes).map_err(|it| Malformed(it.to_string()))?;
+    Ok(match (message.appended, request.prev_log_id) {
+        (Some(Appended::All(())), _) => Ok(request.last_log_id()),
+        (Some(Appended::UpTo(last)), _) => Ok(log_id(Some(last))?),
+        (Some(Appended::Nothing(())), previous) => Ok(previous),
+        (Some(Appended::Conflict(())), Some(log_id)) => {
+            Err(AppendError::Conflict { log_id, hint: None })
+        }
+        (Some(Appended::HigherVote(higher)), _) => {
+            Err(AppendError::HigherVote(vote(Some(higher))?))
+        }
+        _ => {
+            return Err(Malformed("the result of an append is missing, or does not fit it".into()));
+        }
+    })
 }
 
 impl Coded for TransferLeaderRequest<Types> {

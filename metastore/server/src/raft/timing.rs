@@ -1,8 +1,7 @@
 //! Heartbeat intervals and election timeouts, derived from the round-trip time between members.
 //!
-//! openraft counts a heartbeat's response only if it arrives before the next heartbeat is due. If
-//! all responses arrive later, the leader cannot confirm any read, and no other member can be
-//! elected either. These are the times of the [Raft clock](super::clock), which then slows down.
+//! If all responses take longer than an election timeout, the leader cannot confirm any read, and no other member can
+//! be elected either. These are the times of the [Raft clock](super::clock), which then slows down.
 
 use std::time::Duration;
 

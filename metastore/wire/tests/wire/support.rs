@@ -284,7 +284,7 @@ pub(crate) fn raw_client(files: &RawFiles<'_>, alpn: &str) -> quinn::Endpoint {
 
 pub(crate) fn raw_client_config(files: &RawFiles<'_>, alpn: &str) -> quinn::ClientConfig {
     let (roots, chain, key) = raw_parts(files);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(inkfast_wire::crypto_provider());
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
@@ -304,7 +304,7 @@ pub(crate) fn raw_server(certs: &Certs) -> quinn::Endpoint {
         key: &dir.join("metastore.key"),
     };
     let (roots, chain, key) = raw_parts(&files);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(inkfast_wire::crypto_provider());
     let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(
         Arc::new(roots),
         provider.clone(),

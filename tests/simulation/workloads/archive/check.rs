@@ -102,8 +102,8 @@ impl User {
         let lineage = Lineage::read(&self.archive, &logs).await?;
         for log in &logs {
             let (mut next, end) =
-                (self.world.owed_from(&log.name), lineage.index(log, false).positions().end);
-            let mut batches = lineage.source(log, false).read(&self.archive, next..end);
+                (self.world.owed_from(&log.name), lineage.index(log, None).positions().end);
+            let mut batches = lineage.source(log, None).read(&self.archive, next..end);
             while let Some(batch) = batches.try_next().await? {
                 for record in batch {
                     self.world.check_record(&record, next, oracle);

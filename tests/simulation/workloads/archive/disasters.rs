@@ -304,7 +304,7 @@ impl Process {
                 Err(error) => return Err(error),
             }
             loop {
-                let plan = RestorePlan::new(&lineage, source.unwrap(), false, (Some(from), None))?;
+                let plan = RestorePlan::new(&lineage, source.unwrap(), None, (Some(from), None))?;
                 let mut restore =
                     Restore::begin(&self.admin, log.clone(), plan, None).await?.unwrap();
                 let ctrl_c = sleep(Duration::from_millis(fastrand::u64(..120)));

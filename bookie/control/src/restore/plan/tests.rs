@@ -1,20 +1,20 @@
-use std::slice;
+//! The cases that the enumeration does not have: moves that no mirror knows, ACLs, and several restores.
 
 use inkfast_catalog::access::{ClientAccess, Grant};
 use inkfast_protocol::log::Segment;
-use inkfast_protocol::messages::{FragmentDescriptor, LedgerLabel};
+use inkfast_protocol::messages::{FragmentDescriptor, Holding, LedgerLabel, SurveyResult};
 use inkfast_protocol::{Fragment, Replication};
 use uuid::Uuid;
 
 use super::*;
-use crate::restore::undo::{readmit, readmit_responding};
+use crate::restore::Request;
+use crate::restore::decide::{Step, decide};
+use crate::restore::facts::{Facts, Listing, Peer, Response};
 use crate::test_support::open_ledger;
 
 /// The bookie of all test ledgers, and another one.
 const NAMED: BookieId = BookieId(Uuid::from_u128(1));
 const OTHER: BookieId = BookieId(Uuid::from_u128(2));
-/// A bookie that has followed another history.
-const FOREIGN: BookieId = BookieId(Uuid::from_u128(9));
 /// The lowest ledger id since an earlier restore.
 const FIRST: u64 = 100;
 
@@ -54,36 +54,50 @@ fn replica(segment: &LedgerMetadata) -> Holding {
     }
 }
 
+/// Returns the mirror of the metastore that a backup of revision 0 has become at a revision.
+fn restored_at(revision: u64, mut mirror: Snapshot) -> Snapshot {
+    mirror.keys.insert(Key::FirstLedger.into(), revision.to_le_bytes().to_vec().into());
+    mirror.keys.insert(Key::BackupRevision.into(), 0_u64.to_le_bytes().to_vec().into());
+    Snapshot { revision: revision + 1, ..mirror }
+}
+
 fn plan(mirror: Snapshot, holdings: Vec<(BookieId, Holding)>) -> Plan {
-    plan_with(mirror, &[], holdings)
+    plan_with(&[mirror], holdings)
 }
 
-fn plan_with(mirror: Snapshot, set_aside: &[Snapshot], holdings: Vec<(BookieId, Holding)>) -> Plan {
-    Plan::new(mirror, set_aside, inventory(holdings)).unwrap()
+/// Plans an undo. The mirrors are ordered from the current one to the oldest.
+fn undo<const N: usize>(mirrors: [Snapshot; N], holdings: Vec<(BookieId, Holding)>) -> Plan {
+    let mirrors = (0..N as u64).rev().zip(mirrors).map(|(age, it)| restored_at(age * FIRST, it));
+    plan_with(&Vec::from_iter(mirrors), holdings)
 }
 
-fn inventory(holdings: Vec<(BookieId, Holding)>) -> Inventory {
-    let witness = |bookie| {
-        (
-            bookie,
-            Witness {
-                name: String::new(),
-                address: String::new(),
-                is_complete: true,
-                can_list: true,
-                is_foreign: bookie == FOREIGN,
-                oldest_mirror: Some(1),
-            },
-        )
-    };
-    let bookies = [NAMED, OTHER, FOREIGN].map(witness).into();
-    let mut inventory =
-        Inventory { bookies, has_mirror: true, can_close: true, ..Inventory::default() };
+/// Two bookies respond. They have set aside all mirrors but the first.
+fn plan_with(mirrors: &[Snapshot], holdings: Vec<(BookieId, Holding)>) -> Plan {
+    let (mut facts, mut listing) = (Facts::default(), Listing::default());
+    for id in [NAMED, OTHER] {
+        let set_aside = Vec::from_iter(mirrors[1..].iter().map(|it| it.revision));
+        let keys = [None].into_iter().chain(set_aside.clone().into_iter().map(Some));
+        let survey = SurveyResult {
+            mirror_revision: mirrors[0].revision,
+            set_aside,
+            ..SurveyResult::default()
+        };
+        let ((name, address), mirrors) = (Default::default(), keys.zip(mirrors.to_vec()).collect());
+        facts.responses.insert(
+            id,
+            Response { peer: Peer { id, name, address }, can_close: true, survey, mirrors },
+        );
+        listing.is_complete.insert(id, true);
+    }
+    facts.asked.extend(mirrors.iter().flat_map(Snapshot::addresses).map(|(id, at)| (Some(id), at)));
     for (bookie, holding) in holdings {
         let ledger = LedgerId::new(holding.ledger).unwrap();
-        inventory.ledgers.entry(ledger).or_default().insert(bookie, holding);
+        listing.ledgers.entry(ledger).or_default().insert(bookie, holding);
     }
-    inventory
+    match decide(&Request { is_dry_run: true, ..Request::default() }, &facts, Some(listing)) {
+        Ok(Step::Apply(prepared)) => prepared.plan,
+        _ => panic!("there is no plan"),
+    }
 }
 
 /// Returns the ensembles of a ledger after its relocation. Each bookie stores all entries up to its last one.
@@ -97,37 +111,6 @@ fn ensembles(plan: &Plan, ledger: LedgerId) -> Vec<Vec<BookieId>> {
 
 fn log_id(plan: &Plan) -> Option<LedgerId> {
     Some(LogMetadata::decode(plan.snapshot.keys.get("logs/orders:")?).unwrap().id)
-}
-
-#[test]
-fn a_segment_that_an_earlier_restore_left_out_joins_no_log() {
-    let (kept, abandoned) = (segment(5), segment(7));
-    for known in [Some(&kept), None] {
-        let holdings = known.into_iter().chain([&abandoned]).map(|it| (NAMED, replica(it)));
-        let plan = plan(mirror(known), holdings.collect());
-        assert_eq!(log_id(&plan), known.map(|it| it.ledger));
-        assert_eq!(plan.report.orphans, [abandoned.ledger]);
-        assert_eq!(plan.ledgers[&abandoned.ledger].namespace, LOST_AND_FOUND);
-    }
-    let new = segment(FIRST);
-    assert_eq!(log_id(&plan(mirror(None), vec![(NAMED, replica(&new))])), Some(new.ledger));
-}
-
-#[test]
-fn a_tombstone_from_before_an_earlier_restore_deletes_nothing() {
-    for (known, is_deleted) in [(segment(5), false), (segment(FIRST), true)] {
-        let tombstone = Holding { ledger: known.ledger.get(), deleted: true, ..Holding::default() };
-        let plan = plan(mirror(Some(&known)), vec![(NAMED, replica(&known)), (OTHER, tombstone)]);
-        assert_eq!(plan.is_deleted(known.ledger), is_deleted);
-        assert_eq!(plan.ledgers.contains_key(&known.ledger), !is_deleted);
-    }
-}
-
-#[test]
-fn a_ledger_with_only_tombstones_stays_deleted() {
-    let known = segment(5);
-    let tombstone = Holding { ledger: 5, deleted: true, ..Holding::default() };
-    assert!(plan(mirror(Some(&known)), vec![(NAMED, tombstone)]).is_deleted(known.ledger));
 }
 
 #[test]
@@ -166,40 +149,19 @@ fn a_bookie_that_is_down_takes_no_other_place() {
 }
 
 #[test]
-fn an_old_tombstone_deletes_nothing_while_a_replica_is_down() {
-    let mut known = segment(5);
-    known.replication = Replication::new(2, 2, 2).unwrap();
-    known.fragments[0].ensemble = vec![BookieId(Uuid::from_u128(3)), NAMED];
-    let tombstone = Holding { ledger: 5, deleted: true, ..Holding::default() };
-    assert!(!plan(mirror(Some(&known)), vec![(NAMED, tombstone)]).is_deleted(known.ledger));
-}
-
-#[test]
-fn another_history_deletes_and_replaces_nothing() {
-    let (known, other) = (segment(FIRST), segment(FIRST + 1));
-    let tombstone = Holding { ledger: FIRST, deleted: true, ..Holding::default() };
-    let holdings = vec![(NAMED, replica(&known)), (FOREIGN, tombstone), (FOREIGN, replica(&other))];
-    let plan = plan(mirror(Some(&known)), holdings);
-    assert_eq!(log_id(&plan), Some(known.ledger));
-    assert!(plan.ledgers.contains_key(&known.ledger) && plan.report.orphans == [other.ledger]);
-    assert!(plan.report.gaps.contains("orders") && plan.report.risks_loss());
-}
-
-#[test]
 fn an_undo_brings_back_a_log_that_was_created_again_and_its_protection() {
     let (deleted, live) = (segment(5), segment(7));
     let mut earlier = mirror(Some(&live));
-    earlier.keys.remove(&Key::FirstLedger.to_string());
     let closed = ClientAccess { needs_grants: true, ..ClientAccess::default() };
     let granted = ClientAccess { grants: vec![Grant::default()], ..ClientAccess::default() };
     for (client, acl) in [("*", closed), ("revoked", granted)] {
         earlier.keys.insert(Key::Access(client.into()).into(), acl.encode_to_vec().into());
     }
-    for (restored, expected) in [(true, &live), (false, &deleted)] {
+    for (restored, expected) in [(Some(RestoreCause::BackupAlone), &live), (None, &deleted)] {
         let (mut now, log) = (mirror(Some(&deleted)), LogMetadata::new(&deleted));
         let log = LogMetadata { restored, ..log }.encode().unwrap();
         now.keys.insert(Key::Log("orders".into()).into(), log.into());
-        let plan = plan_with(now, slice::from_ref(&earlier), vec![(NAMED, replica(&live))]);
+        let plan = undo([now, earlier.clone()], vec![(NAMED, replica(&live))]);
         assert_eq!(log_id(&plan), Some(expected.ledger));
         assert!(plan.has(Key::Access("*".into())) && !plan.has(Key::Access("revoked".into())));
         assert_eq!(plan.report.changed_acls, ["revoked".to_owned()].into());
@@ -220,100 +182,12 @@ fn segments_that_overlap_are_refused_and_a_hole_is_reported() {
 }
 
 #[test]
-fn an_idle_bookie_hides_no_other_that_may_be_running() {
-    let [idle, new] = [3, 4].map(|id| BookieId(Uuid::from_u128(id)));
-    let mut known = Snapshot { registered: Some(BTreeSet::new()), ..mirror(None) };
-    known.keys.insert(Key::Cookie(idle).into(), Cookie::default().encode_to_vec().into());
-    for (silent, failed, unsure) in
-        [(None, None, 0), (Some("new:1"), None, 1), (None, Some(idle), 1), (None, Some(new), 1)]
-    {
-        let inventory = Inventory {
-            silent_addresses: silent.into_iter().map(str::to_owned).collect(),
-            failed: failed.into_iter().collect(),
-            ..inventory(Vec::new())
-        };
-        let report = Plan::new(known.clone(), &[], inventory).unwrap().report;
-        assert_eq!(report.unsure_count, unsure, "{silent:?} {failed:?}");
-    }
-}
-
-#[test]
-fn an_open_segment_on_bookies_that_were_given_up_gets_a_gap() {
-    let gone = BookieId(Uuid::from_u128(3));
-    for (state, is_uncertain) in [(LedgerState::Open, true), (segment(FIRST).state, false)] {
-        let mut known = LedgerMetadata { state, ..segment(FIRST) };
-        known.fragments[0].ensemble = vec![gone];
-        let mut mirror = mirror(Some(&known));
-        mirror.keys.insert(Key::Decommissioned(gone).into(), Vec::new().into());
-        let report = plan(mirror, Vec::new()).report;
-        assert_eq!(
-            (!report.uncertain_ledgers.is_empty(), report.gaps.contains("orders")),
-            (is_uncertain, is_uncertain)
-        );
-    }
-}
-
-#[test]
-fn an_undo_keeps_the_gap_if_the_open_segment_was_on_disks_that_were_replaced() {
-    let open = LedgerMetadata { state: LedgerState::Open, ..segment(7) };
-    let mut earlier = mirror(Some(&open));
-    earlier.keys.remove(&Key::FirstLedger.to_string());
-    // The backup was restored twice, and the disks may be from in between.
-    let mut now = mirror(None);
-    now.keys.insert(Key::FirstLedger.into(), (2 * FIRST).to_le_bytes().to_vec().into());
-    let set_aside = [mirror(None), earlier];
-    for (oldest_mirror, is_uncertain) in
-        [(Some(FIRST - 1), false), (Some(FIRST), true), (None, true)]
-    {
-        let mut inventory = inventory(Vec::new());
-        inventory.bookies.get_mut(&NAMED).unwrap().oldest_mirror = oldest_mirror;
-        let report = Plan::new(now.clone(), &set_aside, inventory).unwrap().report;
-        assert_eq!(
-            (!report.uncertain_ledgers.is_empty(), report.gaps.contains("orders")),
-            (is_uncertain, is_uncertain)
-        );
-    }
-}
-
-#[test]
-fn a_move_is_not_followed_in_a_fragment_that_a_recovery_has_to_fence() {
-    let mut known = LedgerMetadata { state: LedgerState::Open, ..segment(FIRST) };
-    known.fragments.push(Fragment {
-        first: EntryId::new(1),
-        length_before: 1,
-        ensemble: vec![NAMED],
-    });
-    let copy = Holding { writer: None, fragment: None, last: Some(1), ..replica(&known) };
-    for (can_close, last) in [(true, OTHER), (false, NAMED)] {
-        let inventory = Inventory { can_close, ..inventory(vec![(OTHER, copy.clone())]) };
-        let plan = Plan::new(mirror(Some(&known)), &[], inventory).unwrap();
-        assert_eq!(ensembles(&plan, known.ledger), [[OTHER], [last]]);
-    }
-}
-
-#[test]
-fn a_later_segment_returns_although_no_mirror_was_newer_than_the_backup() {
-    let (first, second) = (segment(5), segment(7));
-    let mut log = LogMetadata::new(&first);
-    let mut now = mirror(Some(&first));
-    let restored = LogMetadata { restored: true, ..log.clone() }.encode().unwrap();
-    now.keys.insert(Key::Log("orders".into()).into(), restored.into());
-    now.keys.insert(Key::BackupRevision.into(), 6_u64.to_le_bytes().to_vec().into());
-    log.segments.push(Segment { ledger: second.ledger, first: 1, ..log.segments[0] });
-    let mut later = replica(&second);
-    later.fragment.as_mut().unwrap().label = Some(LedgerLabel::new(&second, Some(log.link())));
-    let plan = plan(now, vec![(NAMED, later)]);
-    let found = LogMetadata::decode(&plan.snapshot.keys["logs/orders:"]).unwrap();
-    assert_eq!((found.last().ledger, found.restored), (second.ledger, true));
-}
-
-#[test]
 fn an_undo_keeps_the_moves_since_the_restore_and_those_before_it() {
     let on = |bookie| {
         let mut ledger = segment(5);
         ledger.fragments[0].ensemble = vec![bookie];
         let (mut mirror, log) = (mirror(Some(&ledger)), LogMetadata::new(&ledger));
-        let log = LogMetadata { restored: true, ..log }.encode().unwrap();
+        let log = LogMetadata { restored: Some(RestoreCause::Unknown), ..log }.encode().unwrap();
         mirror.keys.insert(Key::Log("orders".into()).into(), log.into());
         mirror
     };
@@ -324,66 +198,13 @@ fn an_undo_keeps_the_moves_since_the_restore_and_those_before_it() {
         (BookieId(Uuid::from_u128(3)), &[OTHER], OTHER),
     ] {
         let holdings = holders.iter().copied().map(copy).collect();
-        let plan = plan_with(on(OTHER), &[on(source)], holdings);
+        let plan = undo([on(OTHER), on(source)], holdings);
         assert_eq!(ensembles(&plan, segment(5).ledger), [[expected]]);
     }
 }
 
 #[test]
-fn a_bookie_that_has_stopped_since_an_undone_restore_is_missing() {
-    let stopped = BookieId(Uuid::from_u128(3));
-    let mut now = Snapshot { registered: Some(BTreeSet::new()), ..mirror(None) };
-    now.keys.insert(Key::Cookie(stopped).into(), Cookie::default().encode_to_vec().into());
-    let earlier = Snapshot { registered: Some([stopped].into()), ..now.clone() };
-    assert!(!readmit(&mut now, &earlier));
-    assert_eq!(plan(now, Vec::new()).report.unsure_count, 1);
-}
-
-#[test]
-fn an_undo_brings_back_a_bookie_that_the_backup_lacks_unless_it_was_given_up() {
-    let joined = BookieId(Uuid::from_u128(3));
-    for is_given_up in [false, true] {
-        let (mut now, mut earlier) = (mirror(None), mirror(None));
-        earlier.keys.insert(Key::Cookie(joined).into(), Cookie::default().encode_to_vec().into());
-        for mirror in [&mut now, &mut earlier].into_iter().filter(|_| is_given_up) {
-            mirror.keys.insert(Key::Decommissioned(joined).into(), Vec::new().into());
-        }
-        assert_eq!(readmit(&mut now, &earlier), !is_given_up);
-        assert_eq!(plan(now, Vec::new()).report.unsure_count, usize::from(!is_given_up));
-    }
-}
-
-#[test]
-fn an_undo_misses_a_decommissioned_bookie_unless_it_has_left_earlier_or_responds() {
-    let gone = BookieId(Uuid::from_u128(3));
-    let plain = open_ledger(LedgerId::new(5).unwrap());
-    for ledger in [segment(5), plain] {
-        for (has_left_earlier, responds) in
-            [(false, false), (true, false), (false, true), (true, true)]
-        {
-            let (mut now, mut earlier) = (mirror(None), mirror(Some(&ledger)));
-            earlier.keys.retain(|key, _| ledger.log.is_some() || key != "logs/orders:");
-            now.keys.insert(Key::Decommissioned(gone).into(), Vec::new().into());
-            if has_left_earlier {
-                earlier.keys.extend(now.keys.clone());
-            }
-            let mut inventory = inventory(vec![(NAMED, replica(&segment(5)))]);
-            inventory.bookies.remove(&FOREIGN);
-            if responds {
-                inventory.bookies.insert(gone, inventory.bookies[&OTHER].clone());
-                inventory.retired.insert(gone);
-            }
-            let earlier = [earlier];
-            readmit_responding(&mut now, &earlier, &inventory.retired);
-            assert_eq!(now.is_decommissioned(gone), has_left_earlier || !responds);
-            let report = Plan::new(now, &earlier, inventory).unwrap().report;
-            assert_eq!(report.risks_loss(), !has_left_earlier && !responds, "{report:?}");
-        }
-    }
-}
-
-#[test]
-fn an_undo_misses_a_bookie_that_may_have_run_between_two_restores() {
+fn an_undo_keeps_the_gap_for_a_bookie_that_may_have_run_between_two_restores() {
     let bookie = BookieId(Uuid::from_u128(3));
     // The indexes are those of the current mirror, the one in between, and the oldest.
     for (key, indexes) in [
@@ -395,44 +216,8 @@ fn an_undo_misses_a_bookie_that_may_have_run_between_two_restores() {
         for index in indexes {
             mirrors[*index].keys.insert(key.to_string(), Vec::new().into());
         }
-        let [now, set_aside @ ..] = mirrors;
-        let plan = plan_with(now, &set_aside, vec![(NAMED, replica(&segment(5)))]);
-        assert_eq!(plan.report.uncertain_logs, ["orders"], "{key} in {indexes:?}");
-    }
-}
-
-#[test]
-fn a_log_that_was_deleted_since_a_restore_casts_no_doubt_on_the_others() {
-    let (deleted, current) = (segment(5), segment(FIRST));
-    let mut earlier = mirror(Some(&deleted));
-    let log = earlier.keys.remove("logs/orders:").unwrap();
-    earlier.keys.insert(Key::Log("deleted".into()).into(), log);
-    let mut now = mirror(Some(&current));
-    now.keys.insert(Key::Decommissioned(BookieId(Uuid::from_u128(3))).into(), Vec::new().into());
-    let tombstone = Holding { ledger: 5, deleted: true, ..Holding::default() };
-    let plan = plan_with(now, &[earlier], vec![(NAMED, tombstone), (NAMED, replica(&current))]);
-    assert_eq!((plan.report.uncertain_logs.len(), plan.report.unsure_count), (0, 0));
-}
-
-#[test]
-fn an_idle_bookie_explains_no_silent_address_in_an_undo() {
-    let idle = BookieId(Uuid::from_u128(3));
-    let mut now = Snapshot { registered: Some(BTreeSet::new()), ..mirror(None) };
-    now.keys.insert(Key::Cookie(idle).into(), Cookie::default().encode_to_vec().into());
-    let mut inventory = inventory(vec![(NAMED, replica(&segment(5)))]);
-    inventory.silent_addresses.insert("unknown:1".to_owned());
-    let plan = Plan::new(now, &[mirror(Some(&segment(5)))], inventory).unwrap();
-    assert_eq!(plan.report.unsure_count, 2);
-}
-
-#[test]
-fn a_readmitted_bookie_brings_back_no_log_from_after_the_restore() {
-    for (known, returns) in [(segment(5), true), (segment(FIRST), false)] {
-        let inventory = inventory(vec![(NAMED, replica(&known))]);
-        let inventory = Inventory { retired: [NAMED].into(), ..inventory };
-        let earlier = mirror(returns.then_some(&known));
-        let plan = Plan::new(mirror(None), &[earlier], inventory).unwrap();
-        assert_eq!((log_id(&plan).is_some(), plan.report.orphans.is_empty()), (returns, returns));
+        let plan = undo(mirrors, vec![(NAMED, replica(&segment(5)))]);
+        assert!(plan.report.gaps.contains("orders"), "{key} in {indexes:?}");
     }
 }
 

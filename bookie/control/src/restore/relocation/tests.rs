@@ -51,7 +51,8 @@ fn relocate(
 ) -> LedgerMetadata {
     let (metadata, versions) = (known.clone(), vec![other.clone()]);
     let unsure = unsure.iter().copied().map(bookie).collect();
-    Relocation { metadata, versions, end: EntryId::new(COUNT), unsure }.relocate(stored)
+    Relocation { has_moved: true, metadata, versions, end: EntryId::new(COUNT), unsure }
+        .relocate(stored)
 }
 
 fn ensemble() -> impl Strategy<Value = Vec<u128>> {
@@ -118,7 +119,8 @@ fn targets_that_are_down_do_not_yield_to_their_neighbours() {
 fn entries_that_are_only_declared_take_no_time() {
     let (known, moved) = (ledger(1, &[(0, &[1, 2])]), ledger(1, &[(0, &[3, 2])]));
     let (versions, unsure) = (Vec::new(), [bookie(2)].into());
-    let relocation = Relocation { metadata: known, versions, end: EntryId::MAX, unsure };
+    let relocation =
+        Relocation { has_moved: true, metadata: known, versions, end: EntryId::MAX, unsure };
     assert_eq!(relocation.relocate(&stored(replicas(&moved))), moved);
 }
 

@@ -40,7 +40,7 @@ fn restored(backup: &Backup, logs: &[Sketch]) -> String {
     };
     let Ok(chosen) = candidates.choose(None) else { return "undecided".to_owned() };
     let Some(chosen) = chosen else { return "deleted".to_owned() };
-    let (plan, saved) = candidates.plan(&chosen, None, false).unwrap();
+    let (plan, saved) = candidates.plan(&chosen, None, None).unwrap();
     let cursors = saved.map(|saved| Vec::from_iter(saved.cursors.into_values()));
     format!("{} {:?} {cursors:?}", chosen.id, plan.positions())
 }

@@ -74,7 +74,7 @@ async fn a_new_segment_changes_nothing_else() {
         |log| log.segments[2].epoch = id(0),
         |log| (log.epoch, log.segments[2].epoch) = (id(1 << 40), id(1 << 40)),
         |log| log.id = id(9),
-        |log| log.restored = true,
+        |log| log.restored = Some(inkfast_protocol::log::RestoreCause::BackupAlone),
         |log| log.restoring = Some(Restoring { end: 9, records: 9, is_locked: true }),
         |log| log.deleting = true,
     ];

@@ -151,7 +151,13 @@ impl Step {
             Self::Orphan => delete(Key::Log(name.clone())).await.unwrap(),
             Self::RemoveOrphans => catalog.remove_orphans().await.unwrap(),
             Self::LoseLedger => delete(Key::Ledger(id(3))).await.unwrap(),
-            Self::Restore => cluster.change_log(|log| log.restored = true).await,
+            Self::Restore => {
+                cluster
+                    .change_log(|log| {
+                        log.restored = Some(inkfast_protocol::log::RestoreCause::BackupAlone)
+                    })
+                    .await
+            }
             Self::Retain => cluster.retain(Some(1)).await,
             Self::Lift => cluster.retain(None).await,
             Self::Cursor(cursor, position) => cluster.change_cursor(cursor, position).await,

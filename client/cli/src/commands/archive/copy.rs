@@ -120,13 +120,17 @@ impl CopyArgs {
                 self.rate
             ));
         }
-        for pattern in self.patterns.iter().map(ToString::to_string) {
-            if pattern.strip_suffix('*').unwrap_or(&pattern).contains(['*', '?', '[']) {
-                note(format_args!(
-                    "warning: the pattern {pattern:?} is taken literally: a * counts only at the end, and other \
-                     wildcards do not exist"
-                ));
-            }
+        warn_of_wildcards(&self.patterns);
+    }
+}
+
+pub(super) fn warn_of_wildcards(patterns: &[Pattern]) {
+    for pattern in patterns.iter().map(ToString::to_string) {
+        if pattern.strip_suffix('*').unwrap_or(&pattern).contains(['*', '?', '[']) {
+            note(format_args!(
+                "warning: the pattern {pattern:?} is taken literally: a * counts only at the end, and other \
+                 wildcards do not exist"
+            ));
         }
     }
 }

@@ -88,6 +88,7 @@ impl LogView {
     /// Lists the logs that have had one name.
     async fn read(archive: &Archive, logs: &[LogIdentity]) -> Result<Vec<Self>, Error> {
         let (lineage, mut views) = (Lineage::read(archive, logs).await?, Vec::new());
+        lineage.warnings().iter().for_each(|warning| note(format_args!("warning: {warning}")));
         let filled =
             BTreeSet::from_iter(logs.iter().filter(|log| lineage.has_objects(log)).cloned());
         let newest = lineage.newest(&filled);

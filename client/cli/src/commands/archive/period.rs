@@ -1,10 +1,11 @@
 //! The options that choose archived records by their times.
 
+use std::ops::Range;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures::future::OptionFuture;
 use inkfast::config::parse_duration;
-use inkfast::internal::LogIdentity;
+use inkfast::internal::{Branch, LogIdentity};
 use inkfast_archive::Archive;
 use inkfast_archive::internal::Lineage;
 use time::OffsetDateTime;
@@ -12,6 +13,7 @@ use time::format_description::well_known::Rfc3339;
 
 use super::with_advice;
 use crate::error::CommandError;
+use crate::output::note;
 
 #[derive(clap::Args)]
 pub(super) struct PeriodArgs {
@@ -34,7 +36,7 @@ impl PeriodArgs {
         &self,
         archive: &Archive,
         lineage: &Lineage,
-        log: (&LogIdentity, bool),
+        log: (&LogIdentity, Option<Branch>),
     ) -> Result<(Option<u64>, Option<u64>), CommandError> {
         if self.since.zip(self.until).is_some_and(|(since, until)| since > until) {
             return Err(CommandError::Usage("--since is later than --until: swap them".to_owned()));
@@ -44,7 +46,27 @@ impl PeriodArgs {
                 OptionFuture::from(time.map(|time| lineage.position_at(archive, log, time)));
             found.await.transpose().map_err(with_advice)
         };
-        Ok((find(self.since).await?, find(self.until).await?))
+        let (since, mut until) = (find(self.since).await?, find(self.until).await?);
+        if self.is_given() {
+            let index = lineage.index(log.0, log.1);
+            if let Some(Range { start, end }) =
+                index.holes().into_iter().find(|it| Some(it.end) == since)
+            {
+                note(format_args!(
+                    "warning: the archive lacks the positions from {start} and before {end}, which may be of this period"
+                ));
+            }
+            // A gap of the log itself has no records, so none is missing from the period.
+            let is_after_hole = index.holes().iter().any(|it| Some(it.end) == until);
+            until = until.map(|it| {
+                index
+                    .end_before(it)
+                    .filter(|_| !is_after_hole)
+                    .unwrap_or(it)
+                    .max(since.unwrap_or(0))
+            });
+        }
+        Ok((since, until))
     }
 }
 

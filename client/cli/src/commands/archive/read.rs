@@ -2,7 +2,7 @@
 
 use futures::stream::TryStreamExt;
 use inkfast::Error;
-use inkfast::internal::LogIdentity;
+use inkfast::internal::{Branch, LogIdentity};
 use inkfast_archive::Archive;
 use inkfast_archive::internal::{Lineage, Outline};
 
@@ -39,15 +39,15 @@ pub(crate) struct ReadArgs {
 impl ReadArgs {
     pub(super) async fn run(self) -> Result<(), CommandError> {
         check_range(self.from, self.to)?;
-        let (archive, is_newest) = (self.archive.open()?, self.history.newest);
+        let (archive, branch) = (self.archive.open()?, self.history.branch());
         let (lineage, log) =
             self.history.choose(&archive, &self.name, self.period.is_given()).await?;
-        let (since, until) = self.period.positions(&archive, &lineage, (&log, is_newest)).await?;
+        let (since, until) = self.period.positions(&archive, &lineage, (&log, branch)).await?;
         let from =
             self.from.or(since).unwrap_or_else(|| lineage.outline(&log).index.positions().start);
         let end = self.to.map(|to| to.saturating_add(1)).or(until).unwrap_or(u64::MAX);
         let limited_end = end.min(from.saturating_add(self.limit.unwrap_or(u64::MAX)));
-        let mut batches = lineage.source(&log, is_newest).read(&archive, from..limited_end);
+        let mut batches = lineage.source(&log, branch).read(&archive, from..limited_end);
         let (mut printer, mut has_printed) = (Printer::new(&self.format), false);
         loop {
             match batches.try_next().await {
@@ -64,7 +64,7 @@ impl ReadArgs {
         printer.flush()?;
         match has_printed || self.limit == Some(0) {
             true => Ok(()),
-            false => explain_nothing(&archive, &log, is_newest).await,
+            false => explain_nothing(&archive, &log, branch).await,
         }
     }
 }
@@ -73,10 +73,10 @@ impl ReadArgs {
 async fn explain_nothing(
     archive: &Archive,
     log: &LogIdentity,
-    is_newest: bool,
+    branch: Option<Branch>,
 ) -> Result<(), CommandError> {
     let lineage = Lineage::read(archive, std::slice::from_ref(log)).await?;
-    let (name, all) = (&log.name, lineage.index(log, is_newest).positions());
+    let (name, all) = (&log.name, lineage.index(log, branch).positions());
     match lineage.outline(log) {
         Outline { objects: 0, ignored: Some((_, file)), .. } => {
             return Err(CommandError::Failed(format!(

@@ -130,10 +130,10 @@ impl RestoreArgs {
     ) -> Result<(RestorePlan, Option<u64>), CommandError> {
         let (lineage, log) = self.history.choose(archive, source, true).await?;
         let (since, until) =
-            self.period.positions(archive, &lineage, (&log, self.history.newest)).await?;
+            self.period.positions(archive, &lineage, (&log, self.history.branch())).await?;
         let before = self.before.or(until);
         let plan =
-            RestorePlan::new(&lineage, &log, self.history.newest, (self.from.or(since), before));
+            RestorePlan::new(&lineage, &log, self.history.branch(), (self.from.or(since), before));
         let mut plan = plan.map_err(with_advice)?;
         if name != source {
             plan.avoid(Lineage::read(archive, &archive.logs(name).await?).await?.used_end());
@@ -170,7 +170,7 @@ fn failure(name: &str, error: &Error) -> CommandError {
              avoid the object with --before or --from"
         ),
         _ => format!(
-            "{error}; log {name} is incomplete, and accepts no writer: repeat the command to continue, or delete the log"
+            "{error}; log {name} is incomplete, and accepts no writer: repeat the command to continue, or delete it"
         ),
     })
 }

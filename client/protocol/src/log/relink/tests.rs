@@ -86,7 +86,7 @@ fn the_mark_of_a_restore_stays_until_a_link_shows_that_it_has_ended() {
         let mut known = run(&[], &[link(1, None, 10)], &[]).log;
         known.restoring = Some(crate::log::Restoring { end: 50, records: 40, is_locked: true });
         let log = relink((Some(known), 0), links.to_vec(), |_| false).unwrap().log;
-        assert!(log.restored);
+        assert!(log.restored.is_some());
         log.is_locked()
     };
     // The first takeover of the restore replaces the empty segment.

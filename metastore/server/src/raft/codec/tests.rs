@@ -32,13 +32,8 @@ fn messages_round_trip() {
     for entry in entries.clone() {
         check_round_trip(entry);
     }
-    check_round_trip(VoteRequest { vote, last_log_id: Some(at(1, 4)), leadership_transfer: true });
+    check_round_trip(VoteRequest::new(vote, Some(at(1, 4))));
     check_round_trip(VoteResponse { vote, vote_granted: true, last_log_id: None });
-    check_round_trip(AppendEntriesResponse::Success);
-    check_round_trip(AppendEntriesResponse::Conflict);
-    check_round_trip(AppendEntriesResponse::PartialSuccess(None));
-    check_round_trip(AppendEntriesResponse::PartialSuccess(Some(at(1, 1))));
-    check_round_trip(AppendEntriesResponse::HigherVote(vote));
     check_round_trip(TransferLeaderRequest::new(vote, NodeId::from(3), Some(at(5, 6))));
     check_round_trip(SnapshotResponse::new(vote));
 
@@ -64,7 +59,20 @@ fn invalid_messages_are_rejected() {
     assert!(Vote::decode(Bytes::new()).is_err());
     assert!(Entry::decode(Bytes::new()).is_err());
     assert!(VoteRequest::decode(Bytes::new()).is_err());
-    // An answer of an unknown kind.
-    assert!(AppendEntriesResponse::decode(Bytes::new()).is_err());
-    assert!(AppendEntriesResponse::decode(Bytes::from_static(&[9 << 3 | 2, 0])).is_err());
+}
+
+#[test]
+fn the_result_of_an_append_refers_to_its_request() {
+    let at = |term, index| LogId::new(CommittedLeaderId::new(term), index);
+    let (vote, entries) =
+        (Vote::new(2, NodeId::from(1)), vec![Entry::new(at(2, 5), EntryPayload::Blank)]);
+    let request =
+        AppendEntriesRequest { vote, prev_log_id: Some(at(1, 4)), entries, leader_commit: None };
+    let conflict = AppendError::Conflict { log_id: at(1, 4), hint: None };
+    for result in [Ok(Some(at(2, 5))), Err(conflict), Err(AppendError::HigherVote(vote))] {
+        assert_eq!(decode_appended(encode_appended(&result).into(), &request), Ok(result));
+    }
+    for unknown in [&[][..], &[9 << 3 | 2, 0]] {
+        assert!(decode_appended(Bytes::from_static(unknown), &request).is_err());
+    }
 }

@@ -81,7 +81,7 @@ impl Admin<'_> {
         let mut running = members.to_vec();
         while !running.is_empty() && elapsed() < deadline {
             self.cluster.run_for(POLL_INTERVAL);
-            for Failure { server, why } in self.cluster.take_failures() {
+            for Failure { server, why, .. } in self.cluster.take_failures() {
                 if !members.contains(&server) || !why.contains("has diverged") {
                     return Err(format!("member {server} has failed: {why}"));
                 }

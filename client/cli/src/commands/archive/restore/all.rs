@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::{RestoreArgs, show};
 use crate::commands::ReplicationArgs;
+use crate::commands::archive::copy::warn_of_wildcards;
 use crate::commands::archive::while_listing;
 use crate::commands::metastore::sources::settings_in;
 use crate::commands::start::StopSignals;
@@ -78,6 +79,7 @@ impl RestoreArgs {
         let sources = (&client, &archive, backup.as_ref());
         let plan = Recovery::plan(sources, &selection, |done, all| progress.set(done, all));
         let mut recovery = while_listing(&archive, &progress, plan).await?;
+        warn_of_wildcards(&selection.patterns);
         if recovery.outcomes.is_empty() {
             return Err(CommandError::Failed(format!(
                 "no log matches; `inkfast archive list {archive}` shows the archived logs"
@@ -131,7 +133,7 @@ impl RestoreArgs {
             id: self.history.id.clone(),
             before: self.before,
             until: self.period.until,
-            is_newest: self.history.newest,
+            branch: self.history.branch(),
             options: self.replication.as_ref().map(ReplicationArgs::log_options).transpose()?,
         })
     }

@@ -1,0 +1,111 @@
+//! What a restore has gathered, as plain data.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use inkfast_catalog::Key;
+use inkfast_catalog::directories::DirectoryState;
+use inkfast_catalog::history::Mark;
+use inkfast_catalog::mirror::Snapshot;
+use inkfast_protocol::messages::{Holding, SurveyResult};
+use inkfast_protocol::{BookieId, LedgerId};
+use prost::Message;
+
+/// The addresses of a bookie, and its id unless the operator has given the address.
+pub(super) type Target = (Option<BookieId>, Vec<String>);
+/// What each bookie stores of a ledger.
+pub(super) type Holdings = BTreeMap<BookieId, Holding>;
+
+/// What the bookies have said so far.
+#[derive(Debug, Default)]
+pub(super) struct Facts {
+    pub(super) asked: BTreeSet<Target>,
+    pub(super) responses: BTreeMap<BookieId, Response>,
+    /// The bookies that were asked in vain.
+    pub(super) silent: BTreeSet<Target>,
+    /// Why each bookie has failed, by its address.
+    pub(super) failures: BTreeMap<String, String>,
+}
+
+/// A bookie that has responded.
+#[derive(Clone, Debug)]
+pub(super) struct Peer {
+    pub(super) id: BookieId,
+    /// The name in its certificate.
+    pub(super) name: String,
+    pub(super) address: String,
+}
+
+/// What a bookie has said about itself.
+#[derive(Debug)]
+pub(super) struct Response {
+    pub(super) peer: Peer,
+    /// Whether it fences writers and lists entries, which it does only for an admin. Otherwise the survey is empty, the
+    /// ledgers are left to recoveries, and every log gets a gap.
+    pub(super) can_close: bool,
+    pub(super) survey: SurveyResult,
+    /// The mirrors that were read. The key is the revision of one that was set aside.
+    pub(super) mirrors: BTreeMap<Option<u64>, Snapshot>,
+}
+
+/// A fact that the decision asks for.
+pub(super) enum Need {
+    Responses(Vec<Target>),
+    /// The decision needs a bookie's mirror, or the one with this revision that it has set aside.
+    Mirror(BookieId, Option<u64>),
+    /// These bookies are to list their ledgers, after they have fenced those below an id. A trial fences none.
+    Listing(BTreeSet<BookieId>, Option<u64>),
+}
+
+/// What the bookies store.
+#[derive(Debug, Default)]
+pub(super) struct Listing {
+    pub(super) fenced_below: Option<u64>,
+    /// The bookies that have responded, each with whether it has every entry that it has acknowledged.
+    pub(super) is_complete: BTreeMap<BookieId, bool>,
+    pub(super) ledgers: BTreeMap<LedgerId, Holdings>,
+}
+
+/// The state of a catalog, and the bookies that may have confirmed records under it.
+#[derive(Clone, Debug)]
+pub struct Outline {
+    pub(super) mark: Mark,
+    pub(super) bookies: Vec<(BookieId, Vec<String>)>,
+}
+
+impl Outline {
+    /// Returns the outline of a backup or a mirror.
+    pub fn of(snapshot: &Snapshot) -> Self {
+        let bookies = snapshot.addresses().filter(|(id, _)| !snapshot.is_decommissioned(*id));
+        Self { mark: snapshot.history().mark(), bookies: bookies.collect() }
+    }
+}
+
+impl Facts {
+    /// Returns whether a bookie has a mirror, which knows where the replicas are.
+    pub(super) fn has_mirror(&self) -> bool {
+        self.responses.values().any(|it| it.survey.mirror_revision > 0)
+    }
+}
+
+impl Response {
+    /// Returns the state of the bookie's mirror, if that has an era.
+    pub(super) fn mark(&self) -> Option<Mark> {
+        let (revision, era) = (self.survey.mirror_revision, self.survey.mirror_era);
+        era.map(|_| Mark { first_ledger: self.survey.mirror_first_ledger, revision, era })
+    }
+
+    /// Returns whether a journal has lost its end. A bookie with a metastore has checked that itself, and its marks may
+    /// have advanced since the survey.
+    pub(super) fn is_behind(&self, catalog: &Snapshot) -> bool {
+        !self.survey.has_metastore && self.journals(catalog).contains(&Some(false))
+    }
+
+    /// Returns for each journal of the bookie whether it reaches the durable mark in a catalog, if that knows it.
+    pub(super) fn journals(&self, catalog: &Snapshot) -> BTreeSet<Option<bool>> {
+        let reaches_mark = |(journal, last): (&String, &u64)| {
+            let key = Key::Directory(self.peer.id, journal.parse().ok()?).to_string();
+            Some(DirectoryState::decode(&catalog.keys.get(&key)?[..]).ok()?.durable_batch <= *last)
+        };
+        self.survey.durable_batches.iter().map(reaches_mark).collect()
+    }
+}
