@@ -16,12 +16,18 @@ spec:
   template:
     metadata:
       labels: {app: inkfast-archiver}
+      annotations: {prometheus.io/scrape: "true", prometheus.io/port: "7180"}
     spec:
       automountServiceAccountToken: false
-      securityContext: {runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        fsGroup: 10001
+        seccompProfile: {type: RuntimeDefault}
       containers:
         - name: archiver
           image: registry.example.com/inkfast:VERSION
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           command: [inkfast, --config, /etc/inkfast/archiver.toml]
           args: [archive, copy, "s3://BUCKET/PREFIX", "*", --every, 5m, --http, "0.0.0.0:7180"]
           envFrom:

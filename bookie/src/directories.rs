@@ -61,8 +61,8 @@ struct Shared {
     open: Arc<[OpenDirectory]>,
     /// Why each of the other directories cannot be used, and which are missing.
     unavailable: Vec<String>,
-    /// The ledgers with corrupt entries that could not be repaired from other replicas.
-    unrepaired: Mutex<Vec<LedgerId>>,
+    /// The fault of corrupt entries that could not be repaired from other replicas.
+    corruption: Mutex<Option<String>>,
     /// The revision of the mirror of the catalog, while that is kept up to date.
     mirrored: watch::Sender<Option<u64>>,
     /// Whether a directory has a mirror that was set aside.
@@ -148,7 +148,7 @@ impl LedgerDirectories {
         let directories = Self(Arc::new(Shared {
             open,
             unavailable: unavailable.iter().map(ToString::to_string).collect(),
-            unrepaired: Mutex::default(),
+            corruption: Mutex::default(),
             mirrored: watch::Sender::default(),
             has_set_aside: AtomicBool::new(false),
             mirror_awaited: Notify::new(),
@@ -303,14 +303,7 @@ impl LedgerDirectories {
 
     /// Returns the fault of corrupt entries, which is the only one that leaves the bookie writable.
     pub(crate) fn corruption(&self) -> Option<String> {
-        let unrepaired = self.0.unrepaired.lock();
-        let (first, others) = unrepaired.split_first()?;
-        let others = if others.is_empty() { "" } else { " and of others" };
-        Some(format!(
-            "corrupt entries of ledger {first}{others} could not be repaired from other replicas yet: start the \
-             bookies that are down; if no replica is intact, `inkfast ledger recover {first} --accept-loss` fences \
-             any writer, and offers to give the entries up"
-        ))
+        self.0.corruption.lock().clone()
     }
 
     /// Returns whether the directories have every entry that the bookie has acknowledged, as far as they know.
@@ -374,9 +367,9 @@ impl LedgerDirectories {
         self.0.mirrored.send_replace(revision)
     }
 
-    /// Records the ledgers with corrupt entries that could not be repaired from other replicas.
-    pub(crate) fn set_unrepaired(&self, ledgers: Vec<LedgerId>) {
-        *self.0.unrepaired.lock() = ledgers;
+    /// Records the fault of corrupt entries that could not be repaired from other replicas.
+    pub(crate) fn set_corruption(&self, fault: Option<String>) {
+        *self.0.corruption.lock() = fault;
     }
 
     /// Watches whether the bookie is read-only.

@@ -17,6 +17,14 @@ pub enum Error {
         /// The reason.
         why: String,
     },
+    /// The bookie was decommissioned. A restart does not help.
+    #[error("cannot use directory {}: {}", dir.display(), decommissioned(*bookie))]
+    Decommissioned {
+        /// Its first directory.
+        dir: PathBuf,
+        /// The bookie.
+        bookie: BookieId,
+    },
     /// No data directory was specified, or none of several is usable.
     #[error("no usable data directory: {0}")]
     NoDirectory(String),
@@ -46,15 +54,6 @@ impl From<CatalogError> for Error {
 }
 
 impl Error {
-    /// Returns whether the bookie cannot start because it was decommissioned. A restart does not help.
-    pub fn is_decommissioned(&self) -> bool {
-        matches!(self, Self::Directory { why, .. } if why.contains(" was decommissioned: "))
-    }
-
-    pub(crate) fn decommissioned(dir: &Path, bookie: BookieId) -> Self {
-        Self::directory(dir, decommissioned(bookie))
-    }
-
     pub(crate) fn directory(dir: &Path, why: impl Into<String>) -> Self {
         Self::Directory { dir: dir.to_owned(), why: why.into() }
     }

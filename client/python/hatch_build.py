@@ -5,10 +5,14 @@ Without these variables, cargo builds the file for this machine:
 * INKFAST_LIBRARY and INKFAST_COMMAND name files that are already built.
 * INKFAST_WHEEL_PLATFORM is their platform tag.
 * INKFAST_NOTICES names the licence notices of their dependencies.
+
+INKFAST_REPOSITORY is the project's public address, with which the links of the description begin.
 """
 
 import json
 import os
+import posixpath
+import re
 import shutil
 import subprocess
 import sysconfig
@@ -16,10 +20,24 @@ from pathlib import Path
 from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+from hatchling.metadata.plugin.interface import MetadataHookInterface
 
 HERE = Path(__file__).resolve().parent
 # A source distribution has its own copy of the workspace.
 WORKSPACE = HERE / "rust" if (HERE / "rust").is_dir() else HERE.parent.parent
+
+
+class Description(MetadataHookInterface):
+    def update(self, metadata: dict[str, Any]) -> None:
+        text = re.sub(r"\[([^][]+)\]\((?!https?:|#)([^)\s]+)\)", absolute_link, (HERE / "README.md").read_text("utf-8"))
+        metadata["readme"] = {"content-type": "text/markdown", "text": text}
+
+
+def absolute_link(link: re.Match[str]) -> str:
+    """Returns a link to a file of the repository that works on PyPI, or else the file's path as text."""
+    text, path = link[1], posixpath.normpath(f"client/python/{link[2]}")
+    repository = os.environ.get("INKFAST_REPOSITORY", "").removesuffix(".git").rstrip("/")
+    return f"[{text}]({repository}/blob/HEAD/{path})" if repository else f"{text} (`{path}` in the source)"
 
 
 class NativeFiles(BuildHookInterface):

@@ -14,11 +14,14 @@ use crate::bookies::denial;
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// Another client has taken over or deleted the log or ledger. Stop writing to it.
+    /// Another client has taken over or deleted the log or ledger, or a recovery of the metastore has fenced all writers.
+    /// Stop writing to it.
     ///
     /// If an append to a log fails with this error, the record is not in the log and never will be. Unconfirmed
     /// appends to a ledger may or may not be in the ledger: read it to find out.
-    #[error("fenced: another client has taken {0} over or deleted it; stop writing to it")]
+    #[error(
+        "fenced: {0} was taken over or deleted, or the metastore was recovered; stop writing to it"
+    )]
     Fenced(String),
     /// The outcome of an append is unknown. Take the log over, or wait until another client has, and ask
     /// [`Log::outcome`](crate::Log::outcome). Until then the record may still appear, even if a read does not

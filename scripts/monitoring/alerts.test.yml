@@ -14,7 +14,7 @@ tests:
       - eval_time: 2m
         alertname: InkfastServerDown
         exp_alerts:
-          - exp_labels: {job: inkfast, instance: b1}
+          - exp_labels: {severity: critical, job: inkfast, instance: b1}
             exp_annotations:
               summary: b1 is down or unreachable
               description: >-
@@ -22,6 +22,17 @@ tests:
       - eval_time: 4m
         alertname: InkfastServerDown
         exp_alerts: []
+  - name: one of two clusters has no leader
+    interval: 1m
+    input_series:
+      - series: 'inkfast_metastore_leading{namespace="prod",instance="m1"}'
+        values: 0x3
+      - series: 'inkfast_metastore_leading{namespace="test",instance="m1"}'
+        values: 1x3
+    promql_expr_test:
+      - expr: count by (namespace, severity) (ALERTS{alertname="InkfastNoLeader"})
+        eval_time: 2m
+        exp_samples: [{labels: '{namespace="prod",severity="critical"}', value: 1}]
   - name: one member finds the cluster unhealthy
     interval: 1m
     input_series:
@@ -36,7 +47,7 @@ tests:
       - eval_time: 5m
         alertname: InkfastProblems
         exp_alerts:
-          - exp_labels: {}
+          - exp_labels: {severity: critical}
             exp_annotations:
               summary: The cluster is unhealthy
               description: Run `inkfast status`, which prints one line per problem.
@@ -52,7 +63,7 @@ tests:
       - eval_time: 5m
         alertname: InkfastProblems
         exp_alerts:
-          - exp_labels: {}
+          - exp_labels: {severity: critical}
             exp_annotations:
               summary: The cluster is unhealthy
               description: Run `inkfast status`, which prints one line per problem.
@@ -75,7 +86,7 @@ tests:
       - eval_time: 60m
         alertname: InkfastWarnings
         exp_alerts:
-          - exp_labels: {}
+          - exp_labels: {severity: warning}
             exp_annotations:
               summary: The cluster has warnings
               description: Run `inkfast status`, which prints each warning with its remedy.
@@ -94,7 +105,7 @@ tests:
       - eval_time: 6m
         alertname: InkfastHealthUnknown
         exp_alerts:
-          - exp_labels: {}
+          - exp_labels: {severity: critical}
             exp_annotations:
               summary: No metastore member reports the health of the cluster
               description: >-
@@ -114,7 +125,7 @@ tests:
       - eval_time: 15m
         alertname: InkfastNotReady
         exp_alerts:
-          - exp_labels: {instance: b1}
+          - exp_labels: {severity: warning, instance: b1}
             exp_annotations:
               summary: b1 is not ready
               description: Its /readyz gives the reason. Stop no other server until `inkfast can-stop` allows it.
@@ -130,7 +141,7 @@ tests:
       - eval_time: 2m
         alertname: InkfastNoFailover
         exp_alerts:
-          - exp_labels: {}
+          - exp_labels: {severity: critical}
             exp_annotations:
               summary: 2 logs cannot be taken over
               description: If their writers fail, no standby can continue. `inkfast status` names the logs and the cause.
@@ -146,7 +157,7 @@ tests:
       - eval_time: 2m
         alertname: InkfastTooFewBookies
         exp_alerts:
-          - exp_labels: {}
+          - exp_labels: {severity: critical}
             exp_annotations:
               summary: Only 2 bookies are writable
               description: >
@@ -164,7 +175,7 @@ tests:
       - eval_time: 5m
         alertname: InkfastBookieReadOnly
         exp_alerts:
-          - exp_labels: {instance: b1, directory: d}
+          - exp_labels: {severity: warning, instance: b1, directory: d}
             exp_annotations:
               summary: b1 does not accept writes in d
               description: Run `inkfast bookie show ADDR` for the reason. Free disk space, or replace the disk.
@@ -186,7 +197,7 @@ tests:
       - eval_time: 10m
         alertname: InkfastDiskNearlyFull
         exp_alerts:
-          - exp_labels: {instance: b1, directory: d}
+          - exp_labels: {severity: warning, instance: b1, directory: d}
             exp_annotations:
               summary: b1 has less than 10 % free disk space
               description: Trim or delete logs, or add a disk or a bookie, before the server rejects writes.
@@ -196,7 +207,7 @@ tests:
       - eval_time: 25m
         alertname: InkfastDiskNearlyFull
         exp_alerts:
-          - exp_labels: {instance: m1}
+          - exp_labels: {severity: warning, instance: m1}
             exp_annotations:
               summary: m1 has less than 10 % free disk space
               description: Trim or delete logs, or add a disk or a bookie, before the server rejects writes.
@@ -215,7 +226,7 @@ tests:
       - eval_time: 60m
         alertname: InkfastDamagedEntries
         exp_alerts:
-          - exp_labels: {instance: b1, directory: d}
+          - exp_labels: {severity: warning, instance: b1, directory: d}
             exp_annotations:
               summary: 4 entries in d on b1 are corrupt
               description: >-
@@ -237,7 +248,7 @@ tests:
       - eval_time: 5m
         alertname: InkfastSlowBookie
         exp_alerts:
-          - exp_labels: {instance: b1, directory: d}
+          - exp_labels: {severity: warning, instance: b1, directory: d}
             exp_annotations:
               summary: The p90 write latency of b1 is 475ms
               description: >
@@ -260,7 +271,7 @@ tests:
       - eval_time: 120m
         alertname: InkfastCertificateEnds
         exp_alerts:
-          - exp_labels: {instance: b1}
+          - exp_labels: {severity: warning, instance: b1}
             exp_annotations:
               summary: The certificate of b1 expires in 1h 0m 0s
               description: >
@@ -281,7 +292,7 @@ tests:
       - eval_time: 2m
         alertname: InkfastCertificateEnds
         exp_alerts:
-          - exp_labels: {instance: b1}
+          - exp_labels: {severity: warning, instance: b1}
             exp_annotations:
               summary: The certificate of b1 expires in 29d 23h 59m 0s
               description: >
@@ -299,7 +310,7 @@ tests:
       - eval_time: 5m
         alertname: InkfastCertificateRejected
         exp_alerts:
-          - exp_labels: {instance: b1}
+          - exp_labels: {severity: warning, instance: b1}
             exp_annotations:
               summary: b1 has rejected its new certificate, and still uses the previous one
               description: >
@@ -322,7 +333,7 @@ tests:
       - eval_time: 131m
         alertname: InkfastBackupOverdue
         exp_alerts:
-          - exp_labels: {instance: m1}
+          - exp_labels: {severity: warning, instance: m1}
             exp_annotations:
               summary: The newest backup of m1 is 2h 11m 0s old
               description: The member's log gives the reason. Check that its --backup-dir is writable and has space.
@@ -338,7 +349,7 @@ tests:
       - eval_time: 8m
         alertname: InkfastServerStops
         exp_alerts:
-          - exp_labels: {instance: b1}
+          - exp_labels: {severity: warning, instance: b1}
             exp_annotations:
               summary: b1 is suspended for 50% of the time
               description: The process is starved of CPU. Check its CPU limit, and for other load on the machine.
@@ -362,15 +373,15 @@ tests:
       - eval_time: 8m
         alertname: InkfastOverloaded
         exp_alerts:
-          - exp_labels: {instance: m1}
+          - exp_labels: {severity: warning, instance: m1}
             exp_annotations:
               summary: The metastore member at m1 is overloaded
               description: Takeovers are slower than usual. Check the member's CPU and disk. See bookie/docs/failures.md.
-          - exp_labels: {instance: m2}
+          - exp_labels: {severity: warning, instance: m2}
             exp_annotations:
               summary: The metastore member at m2 is overloaded
               description: Takeovers are slower than usual. Check the member's CPU and disk. See bookie/docs/failures.md.
-          - exp_labels: {instance: m3}
+          - exp_labels: {severity: warning, instance: m3}
             exp_annotations:
               summary: The metastore member at m3 is overloaded
               description: Takeovers are slower than usual. Check the member's CPU and disk. See bookie/docs/failures.md.
@@ -388,7 +399,7 @@ tests:
       - eval_time: 60m
         alertname: InkfastRetentionHeldBack
         exp_alerts:
-          - exp_labels: {}
+          - exp_labels: {severity: warning}
             exp_annotations:
               summary: Cursors hold back the retention of 2 logs
               description: >
@@ -411,7 +422,7 @@ tests:
       - eval_time: 5m
         alertname: InkfastNoLeader
         exp_alerts:
-          - exp_labels: {}
+          - exp_labels: {severity: critical}
             exp_annotations:
               summary: The metastore has no leader
               description: >
@@ -434,7 +445,7 @@ tests:
       - eval_time: 21m
         alertname: InkfastElections
         exp_alerts:
-          - exp_labels: {}
+          - exp_labels: {severity: warning}
             exp_annotations:
               summary: The metastore has frequent leader elections
               description: Check the members' disks and network, and their --round-trip setting.
@@ -452,7 +463,7 @@ tests:
       - eval_time: 8m
         alertname: InkfastMemberBehind
         exp_alerts:
-          - exp_labels: {instance: m1}
+          - exp_labels: {severity: warning, instance: m1}
             exp_annotations:
               summary: The metastore member at m1 is 72000 Raft log entries behind
               description: >-
@@ -485,7 +496,8 @@ tests:
       - eval_time: 20m
         alertname: InkfastArchiverGone
         exp_alerts:
-          - exp_annotations:
+          - exp_labels: {severity: warning}
+            exp_annotations:
               summary: No archiver runs any more
               description: New records are not backed up. Start the archiver, and check its mount or its bucket.
       - eval_time: 135m
@@ -494,7 +506,8 @@ tests:
       - eval_time: 136m
         alertname: InkfastArchiveStale
         exp_alerts:
-          - exp_annotations:
+          - exp_labels: {severity: warning}
+            exp_annotations:
               summary: Records have not been archived for 2h 16m 0s
               description: The archiver is dead or leaves a log out, or a cursor was left behind. `inkfast status` names the logs.
 
@@ -516,7 +529,7 @@ tests:
       - eval_time: 26m
         alertname: InkfastArchiverBehind
         exp_alerts:
-          - exp_labels: {instance: a1}
+          - exp_labels: {severity: warning, instance: a1}
             exp_annotations:
               summary: The archiver at a1 has not finished a pass for 26m 0s
               description: The archive is out of date, and the bookies' disks can fill up. Read the archiver's log, or raise its --rate.
@@ -526,7 +539,7 @@ tests:
       - eval_time: 15m
         alertname: InkfastArchiverFailing
         exp_alerts:
-          - exp_labels: {instance: a1}
+          - exp_labels: {severity: warning, instance: a1}
             exp_annotations:
               summary: The archiver at a1 cannot copy some logs, or finds none
               description: The archiver's log names the logs and the causes. See bookie/docs/archive.md.
@@ -536,7 +549,7 @@ tests:
       - eval_time: 5m
         alertname: InkfastArchiveHole
         exp_alerts:
-          - exp_labels: {instance: a1}
+          - exp_labels: {severity: warning, instance: a1}
             exp_annotations:
               summary: The archiver at a1 has skipped positions that a log no longer had
               description: The archiver's log names them. Set the log's retention policy with --archived-by, and do not trim it by hand.

@@ -1,48 +1,58 @@
 # Alerting rules for Prometheus, each with a remedy. bookie/docs/monitoring.md lists the metrics.
 # They work with scrape and evaluation intervals of up to 1m. alerts.test.yml has their test cases.
+# An alert about a whole cluster keeps the labels cluster, namespace and job, so one Prometheus can watch several.
 groups:
   - name: inkfast
     rules:
       - alert: InkfastServerDown
         expr: up{job="inkfast"} == 0
         for: 1m
+        labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is down or unreachable"
           description: Restart the server. If its disk is lost, see bookie/docs/failures.md or metastore/docs/members.md.
       - alert: InkfastProblems
         # Members of earlier releases export only inkfast_cluster_problems.
-        expr: (max(inkfast_cluster_unhealthy) or max(inkfast_cluster_problems)) > 0
+        expr: >
+          (max by (cluster, namespace, job) (inkfast_cluster_unhealthy)
+          or max by (cluster, namespace, job) (inkfast_cluster_problems)) > 0
         for: 5m
+        labels: {severity: critical}
         annotations:
           summary: The cluster is unhealthy
           description: Run `inkfast status`, which prints one line per problem.
       - alert: InkfastNoFailover
-        expr: max(inkfast_cluster_blocked_logs) > 0
+        expr: max by (cluster, namespace, job) (inkfast_cluster_blocked_logs) > 0
         for: 1m
+        labels: {severity: critical}
         annotations:
           summary: "{{ $value }} logs cannot be taken over"
           description: If their writers fail, no standby can continue. `inkfast status` names the logs and the cause.
       - alert: InkfastWarnings
-        expr: max(inkfast_cluster_warnings) > 0
+        expr: max by (cluster, namespace, job) (inkfast_cluster_warnings) > 0
         for: 1h
+        labels: {severity: warning}
         annotations:
           summary: The cluster has warnings
           description: Run `inkfast status`, which prints each warning with its remedy.
       - alert: InkfastHealthUnknown
         expr: absent(inkfast_cluster_unhealthy) and absent(inkfast_cluster_problems)
         for: 5m
+        labels: {severity: critical}
         annotations:
           summary: No metastore member reports the health of the cluster
           description: Run `inkfast status`. Check that the members run with --http, and that Prometheus scrapes them.
       - alert: InkfastNotReady
         expr: inkfast_ready == 0
         for: 15m
+        labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is not ready"
           description: Its /readyz gives the reason. Stop no other server until `inkfast can-stop` allows it.
       - alert: InkfastTooFewBookies
-        expr: max(inkfast_cluster_writable_bookies) < 3
+        expr: max by (cluster, namespace, job) (inkfast_cluster_writable_bookies) < 3
         for: 1m
+        labels: {severity: critical}
         annotations:
           summary: "Only {{ $value }} bookies are writable"
           description: >
@@ -51,6 +61,7 @@ groups:
       - alert: InkfastBookieReadOnly
         expr: inkfast_bookie_writable == 0
         for: 5m
+        labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not accept writes in {{ $labels.directory }}"
           description: Run `inkfast bookie show ADDR` for the reason. Free disk space, or replace the disk.
@@ -59,20 +70,23 @@ groups:
           inkfast_bookie_free_bytes / inkfast_bookie_capacity_bytes < 0.1
           or inkfast_metastore_free_bytes / inkfast_metastore_capacity_bytes < 0.1
         for: 10m
+        labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has less than 10 % free disk space"
           description: Trim or delete logs, or add a disk or a bookie, before the server rejects writes.
       - alert: InkfastDamagedEntries
         expr: inkfast_bookie_damaged_entries > 0
         for: 1h
+        labels: {severity: warning}
         annotations:
           summary: "{{ $value }} entries in {{ $labels.directory }} on {{ $labels.instance }} are corrupt"
           description: Replace the disk. The bookie restores the entries from other replicas, unless those bookies are down.
       - alert: InkfastSlowBookie
         expr: >
-          histogram_quantile(0.9, sum by (instance, directory, le)
+          histogram_quantile(0.9, sum by (cluster, namespace, job, instance, directory, le)
           (rate(inkfast_bookie_add_seconds_bucket[5m]))) > 0.25
         for: 2m
+        labels: {severity: warning}
         annotations:
           summary: "The p90 write latency of {{ $labels.instance }} is {{ $value | humanizeDuration }}"
           description: >
@@ -84,6 +98,7 @@ groups:
         expr: >
           inkfast_certificate_end_timestamp_seconds - time() < 30 * 86400
           unless inkfast_certificate_renewal_timestamp_seconds > time()
+        labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: >
@@ -92,6 +107,7 @@ groups:
       - alert: InkfastCertificateRejected
         expr: inkfast_certificate_rejected == 1
         for: 5m
+        labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has rejected its new certificate, and still uses the previous one"
           description: >
@@ -99,12 +115,14 @@ groups:
             before the server restarts.
       - alert: InkfastBackupOverdue
         expr: inkfast_backup_age_seconds > 2 * inkfast_backup_interval_seconds + 600
+        labels: {severity: warning}
         annotations:
           summary: "The newest backup of {{ $labels.instance }} is {{ $value | humanizeDuration }} old"
           description: The member's log gives the reason. Check that its --backup-dir is writable and has space.
       - alert: InkfastServerStops
         expr: rate(inkfast_suspended_seconds[5m]) > 0.2
         for: 2m
+        labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is suspended for {{ $value | humanizePercentage }} of the time"
           description: The process is starved of CPU. Check its CPU limit, and for other load on the machine.
@@ -114,12 +132,14 @@ groups:
           or histogram_quantile(0.9, rate(inkfast_metastore_queue_seconds_bucket[5m])) > 0.5
           or inkfast_metastore_slowdown > 1
         for: 5m
+        labels: {severity: warning}
         annotations:
           summary: "The metastore member at {{ $labels.instance }} is overloaded"
           description: Takeovers are slower than usual. Check the member's CPU and disk. See bookie/docs/failures.md.
       - alert: InkfastRetentionHeldBack
-        expr: max(inkfast_bookie_logs_held_by_cursors) > 0
+        expr: max by (cluster, namespace, job) (inkfast_bookie_logs_held_by_cursors) > 0
         for: 1h
+        labels: {severity: warning}
         annotations:
           summary: "Cursors hold back the retention of {{ $value }} logs"
           description: >
@@ -127,24 +147,30 @@ groups:
             `inkfast log cursors LOG --delete CURSOR`.
       - alert: InkfastArchiverBehind
         expr: inkfast_archiver_pass_age_seconds > 2 * inkfast_archiver_interval_seconds + 900
+        labels: {severity: warning}
         annotations:
           summary: "The archiver at {{ $labels.instance }} has not finished a pass for {{ $value | humanizeDuration }}"
           description: The archive is out of date, and the bookies' disks can fill up. Read the archiver's log, or raise its --rate.
       - alert: InkfastArchiverGone
-        expr: count(max_over_time(inkfast_archiver_interval_seconds[1d])) unless count(inkfast_archiver_interval_seconds)
+        expr: >
+          count by (cluster, namespace, job) (max_over_time(inkfast_archiver_interval_seconds[1d]))
+          unless count by (cluster, namespace, job) (inkfast_archiver_interval_seconds)
         for: 15m
+        labels: {severity: warning}
         annotations:
           summary: No archiver runs any more
           description: New records are not backed up. Start the archiver, and check its mount or its bucket.
       - alert: InkfastArchiveStale
-        expr: max(inkfast_cluster_archive_lag_seconds) > 7200
+        expr: max by (cluster, namespace, job) (inkfast_cluster_archive_lag_seconds) > 7200
         for: 15m
+        labels: {severity: warning}
         annotations:
           summary: "Records have not been archived for {{ $value | humanizeDuration }}"
           description: The archiver is dead or leaves a log out, or a cursor was left behind. `inkfast status` names the logs.
       - alert: InkfastArchiverFailing
         expr: inkfast_archiver_failed_logs > 0 or inkfast_archiver_logs == 0
         for: 15m
+        labels: {severity: warning}
         annotations:
           summary: "The archiver at {{ $labels.instance }} cannot copy some logs, or finds none"
           description: The archiver's log names the logs and the causes. See bookie/docs/archive.md.
@@ -152,12 +178,14 @@ groups:
         expr: >
           inkfast_archiver_skipped_positions_total > 0
           unless inkfast_archiver_skipped_positions_total == inkfast_archiver_skipped_positions_total offset 1h
+        labels: {severity: warning}
         annotations:
           summary: "The archiver at {{ $labels.instance }} has skipped positions that a log no longer had"
           description: The archiver's log names them. Set the log's retention policy with --archived-by, and do not trim it by hand.
       - alert: InkfastNoLeader
-        expr: max(inkfast_metastore_leading) == 0
+        expr: max by (cluster, namespace, job) (inkfast_metastore_leading) == 0
         for: 1m
+        labels: {severity: critical}
         annotations:
           summary: The metastore has no leader
           description: >
@@ -165,14 +193,20 @@ groups:
             a majority. See metastore/docs/disaster-recovery.md.
       - alert: InkfastElections
         # Counts terms, because several elections may happen between two scrapes.
-        expr: max(inkfast_metastore_term) - max(inkfast_metastore_term offset 15m) > 5
+        expr: >
+          max by (cluster, namespace, job) (inkfast_metastore_term)
+          - max by (cluster, namespace, job) (inkfast_metastore_term offset 15m) > 5
+        labels: {severity: warning}
         annotations:
           summary: The metastore has frequent leader elections
           description: Check the members' disks and network, and their --round-trip setting.
       - alert: InkfastMemberBehind
         # The offset allows for members that are scraped at different times.
-        expr: scalar(max(inkfast_metastore_log_index offset 2m)) - inkfast_metastore_log_index > 10000
+        expr: >
+          max by (cluster, namespace, job) (inkfast_metastore_log_index offset 2m)
+          - on (cluster, namespace, job) group_right inkfast_metastore_log_index > 10000
         for: 5m
+        labels: {severity: warning}
         annotations:
           summary: "The metastore member at {{ $labels.instance }} is {{ $value }} Raft log entries behind"
           description: Check the member's disk and network. If another member fails now, the metastore may be unavailable.

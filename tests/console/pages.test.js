@@ -45,6 +45,14 @@ test('logs are sorted and found by keyboard, and a refresh keeps the focus', asy
   await shows('td a', ['orders']);
 });
 
+test('the consumers of all logs are listed with the largest lag first', async () => {
+  page = await open(browser, `${cluster.url}/#logs`);
+  await page.getByRole('link', {name: 'Consumers'}).click();
+  await shows('[aria-label=Consumers] td:last-child', ['30', '10']);
+  await page.getByRole('searchbox').pressSequentially('ord');
+  await shows('td a', ['orders']);
+});
+
 test('a log shows its policy, cursors and takeovers as the commands do', async () => {
   page = await open(browser, `${cluster.url}/#log=orders`);
   const [cursor] = JSON.parse(cluster.run(['log', 'cursors', 'orders', '-o', 'json']));

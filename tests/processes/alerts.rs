@@ -14,6 +14,7 @@ fn every_alert_has_a_remedy_and_cases_that_fire_and_stay_quiet() {
     for rule in rules {
         let name = rule.lines().next().unwrap();
         assert!(rule.contains("description: "), "{name} has no remedy");
+        assert!(rule.contains("severity: "), "{name} has no severity");
         let cases = CASES.split("alertname: ").filter(|case| case.lines().next() == Some(name));
         let (quiet, firing): (Vec<_>, Vec<_>) =
             cases.partition(|case| case.contains("exp_alerts: []"));

@@ -17,31 +17,31 @@ mod restores;
 mod servers;
 
 /// Runs a command line without quotes.
-fn run(cluster: &Cluster, line: &str) -> Outcome {
+pub(crate) fn run(cluster: &Cluster, line: &str) -> Outcome {
     cluster.cli.run(&line.split(' ').collect::<Vec<_>>())
 }
 
 /// Returns the JSON output, whatever the exit status.
-fn json(cluster: &Cluster, line: &str) -> Value {
+pub(crate) fn json(cluster: &Cluster, line: &str) -> Value {
     let outcome = run(cluster, &format!("{line} -o json"));
     serde_json::from_slice(&outcome.stdout).unwrap_or_else(|_| panic!("{line}: {}", outcome.stderr))
 }
 
 #[track_caller]
-fn assert_notes(cluster: &Cluster, line: &str, expected: &str) {
+pub(crate) fn assert_notes(cluster: &Cluster, line: &str, expected: &str) {
     let outcome = run(cluster, line);
     assert!(outcome.stderr.contains(expected), "{line}: {}", outcome.stderr);
     outcome.expect_success();
 }
 
 #[track_caller]
-fn assert_fails(cluster: &Cluster, line: &str, expected: &str) {
+pub(crate) fn assert_fails(cluster: &Cluster, line: &str, expected: &str) {
     let error = run(cluster, line).expect_failure(1);
     assert!(error.contains(expected), "{line}: {error}");
 }
 
 #[track_caller]
-fn assert_prints(cluster: &Cluster, line: &str, numbers: Range<u64>) {
+pub(crate) fn assert_prints(cluster: &Cluster, line: &str, numbers: Range<u64>) {
     assert!(run(cluster, line).expect_success() == lines(numbers), "{line}");
 }
 
@@ -116,12 +116,13 @@ fn retention_waits_for_the_archiver_and_status_says_so() {
     archiver.wait().expect_success();
 
     write(&cluster, 300..307);
-    let behind = json!([{"log": "orders", "archived_before": 300, "lag": 7}]);
+    let behind =
+        json!([{"log": "orders", "archived_before": 300, "lag": 7, "unarchived_records": 7}]);
     assert_eq!(json(&cluster, "status")["archived_logs"], behind);
     assert_eq!(json(&cluster, "log stats --interval 1s")[0]["archive_lag"], 7);
     assert_notes(&cluster, "log retain orders --age 1d", "no longer waits for the archiver");
     assert_notes(&cluster, "log retain orders --age 2d", "from position 300 on are kept until");
-    assert_notes(&cluster, "log delete orders --yes", "7 positions are not archived");
+    assert_notes(&cluster, "log delete orders --yes", "7 are not archived");
 }
 
 #[test]
@@ -188,11 +189,7 @@ fn a_manual_trim_leaves_a_hole_and_a_later_log_has_its_own_folder() {
     let (cluster, _) = archived();
     write(&cluster, 300..400);
     write(&cluster, 400..500);
-    assert_notes(
-        &cluster,
-        "log trim orders --before 400",
-        "100 trimmed positions were not archived",
-    );
+    assert_notes(&cluster, "log trim orders --before 400", "100 trimmed records were not archived");
     let skipped = json!([{"log": "orders", "from": 300, "to": 400}]);
     assert_eq!(json(&cluster, "archive copy ./bucket orders")["skipped"], skipped);
 
@@ -219,7 +216,7 @@ fn a_trim_of_consumed_records_waits_for_the_archiver_and_for_cursors() {
     let trim = "log trim orders --before 200";
     let policy = json(&cluster, "log retain orders --archived-by client");
     assert_eq!(policy["retention"]["archived_by"], "client");
-    assert_notes(&cluster, &format!("{trim} --dry-run"), "200 of these positions are not archived");
+    assert_notes(&cluster, &format!("{trim} --dry-run"), "200 of these records are not archived");
     assert_notes(&cluster, &format!("{trim} --consumed"), "has not begun to copy the log");
     assert_eq!(first(), 0);
 
@@ -293,11 +290,7 @@ fn a_log_that_fails_does_not_stop_the_others() {
     run(&cluster, &format!("log cursors orders --delete {cursor}")).expect_success();
     run(&cluster, &forge).expect_success();
     run(&cluster, "log retain orders --age 1d --archived-by client").expect_success();
-    assert_notes(
-        &cluster,
-        "log trim orders --before 100",
-        "100 trimmed positions were not archived",
-    );
+    assert_notes(&cluster, "log trim orders --before 100", "100 trimmed records were not archived");
     assert_fails(&cluster, "archive copy ./bucket *", "belongs to the client 'reader'");
     assert_eq!(json(&cluster, "archive list ./bucket")[1]["log"], long);
 }

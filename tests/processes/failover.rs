@@ -46,6 +46,22 @@ fn options_and_withdrawals_that_block_a_takeover_are_reported() {
 }
 
 #[test]
+fn an_interrupted_drain_of_a_dead_bookie_continues_once_there_is_a_spare() {
+    let mut cluster = Cluster::start_with_short_leases(3);
+    cluster.cli.run(&["bookie", "repairs", "--delay", "1h"]).expect_success();
+    write(&cluster, "orders", &[]).expect_success();
+    let id = cluster.bookies[0].id.clone().unwrap();
+    cluster.bookies[0].kill();
+    let mut interrupted = cluster.cli.start(&["bookie", "drain", &id]);
+    interrupted.wait_for_log("have no bookie to move to");
+    interrupted.kill();
+    cluster.add_bookie();
+    wait_until("the ledgers have moved", || {
+        json(&cluster, &["bookie", "show", &id])["ledgers"] == 0
+    });
+}
+
+#[test]
 fn takeovers_continue_while_a_decommission_waits_for_a_fourth_bookie() {
     let mut cluster = Cluster::start_with_short_leases(3);
     write(&cluster, "orders", &[]).expect_success();

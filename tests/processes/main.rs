@@ -29,6 +29,7 @@ mod deployment;
 mod directories;
 mod doctor;
 mod ensemble_changes;
+mod everyday;
 mod failover;
 mod foreign_peers;
 mod harness;

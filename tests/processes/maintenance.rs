@@ -161,7 +161,9 @@ fn an_entry_that_is_corrupt_on_all_bookies_blocks_no_takeover_and_the_status_has
     wait_until("the status names the ledger for each bookie, and nothing else", || {
         impatient.run(&["ledger", "read", &ledger]).expect_failure(1);
         let problems = cluster.cli.run(&["status"]).stderr;
-        problems.matches(&remedy).count() >= 3 && !problems.contains("taken over")
+        problems.matches(&remedy).count() >= 3
+            && problems.contains("(among entries ")
+            && !problems.contains("taken over")
     });
     cluster.cli.run(&["ledger", "recover", &ledger, "--accept-loss", "--yes"]).expect_success();
     wait_until_healthy(&cluster);

@@ -53,14 +53,14 @@ fn a_cursor_that_holds_a_policy_back_can_be_found_moved_and_deleted() {
         let has_limit = printed.contains(if args == ["list"] { "1B" } else { "about 1 bytes" });
         assert!(printed.contains("billing") && has_limit, "{printed}");
     }
-    let cursor = json!({"cursor": "billing", "position": 150, "lag": 250, "owner": "client", "holds_retention": true});
+    let cursor = json!({"cursor": "billing", "position": 150, "lag": 250, "records_behind": 250, "owner": "client", "holds_retention": true});
     assert_eq!(json(&cluster, &["cursors", "orders"]), json!([cursor]));
 
     let trimmed = notes(&cluster, &["trim", "orders", "--before", "200"]);
     assert!(trimmed.contains("past the cursor \"billing\" at 150"), "{trimmed}");
     let missing = log(&cluster, &["cursors", "orders", "--delete", "biling"]).expect_failure(1);
     assert!(missing.contains("has no cursor \"biling\""), "{missing}");
-    log(&cluster, &["cursors", "orders", "--set", "billing", "end"]).expect_failure(2);
+    log(&cluster, &["cursors", "orders", "--set", "billing", "soon"]).expect_failure(2);
     assert_eq!(json(&cluster, &["cursors", "orders", "--delete", "billing"]), json!([]));
     wait_for_first(&cluster, "orders", 300);
 }

@@ -62,6 +62,8 @@ pub struct Health {
     pub blocked_logs: BTreeMap<String, Obstacle>,
     /// The bookies that have not registered since the metastore was restored from a backup.
     pub missing_since_restore: BTreeSet<BookieId>,
+    /// The first ledger id since the last recovery or restore of the metastore.
+    pub first_ledger: u64,
     /// The logs that are being archived.
     pub archived_logs: Vec<ArchivedLog>,
     /// How long the records of those have waited for the archiver.
@@ -144,7 +146,8 @@ impl Health {
         findings.extend(recovery::of_backup(&bookies, &logs));
         findings.extend(recovery::of_doubt(&bookies, &logs));
         // The bookies have reported a rollback during their probes.
-        if let Some(rollback) = recovery::of_rollback(&catalog.history().await?) {
+        let history = catalog.history().await?;
+        if let Some(rollback) = recovery::of_rollback(&history) {
             findings = vec![rollback];
         }
         let rebalances = catalog.rebalances().await?;
@@ -160,6 +163,7 @@ impl Health {
             misplaced: misplaced.ledgers(),
             blocked_logs,
             missing_since_restore,
+            first_ledger: history.mark().first_ledger,
             rebalances,
             findings,
             undecodable,

@@ -7,9 +7,9 @@ use futures::stream::TryStreamExt;
 use inkfast::Error;
 use inkfast::placement::Rule;
 use inkfast_catalog::Catalog;
-use inkfast_catalog::cursors::Slowest;
+use inkfast_catalog::cursors::is_archive_cursor;
 use inkfast_catalog::settings::StoredOptions;
-use inkfast_protocol::log::{LogMetadata, Restoring, SEGMENTS_MAX, Segment};
+use inkfast_protocol::log::{LogMetadata, Positions, Restoring, SEGMENTS_MAX, Segment};
 use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, Placement};
 use serde::Serialize;
 
@@ -31,7 +31,9 @@ struct LiveLog {
     open: Option<OpenLedger>,
     /// The number of records in its last segment, if that is closed.
     last_count: Option<u64>,
-    cursors: Option<Slowest>,
+    /// The number of records in each segment whose ledger a scan has found. That of an open one is 0.
+    counts: Vec<Option<u64>>,
+    cursors: Vec<(String, u64)>,
 }
 
 /// How far a log is archived. The field names are part of the JSON output.
@@ -43,6 +45,15 @@ pub struct ArchivedLog {
     pub archived_before: u64,
     /// The number of positions from there to the end. Null if no bookie has reported the end.
     pub lag: Option<u64>,
+    /// The number of records among these positions.
+    pub unarchived_records: Option<u64>,
+}
+
+impl ArchivedLog {
+    /// Returns whether the log has records that are not archived, or may have some.
+    pub fn is_behind(&self) -> bool {
+        self.unarchived_records != Some(0)
+    }
 }
 
 impl Logs {
@@ -51,38 +62,45 @@ impl Logs {
     pub(crate) async fn read(catalog: &Catalog) -> Result<Self, Error> {
         let logs = catalog.live_logs().try_collect::<Vec<_>>();
         let options = catalog.scan_options().try_collect::<HashMap<LedgerId, StoredOptions>>();
-        let (logs, options, cursors) = try_join3(logs, options, catalog.slowest_cursors()).await?;
+        let (logs, options, mut cursors) = try_join3(logs, options, catalog.all_cursors()).await?;
         let with_rule = |(name, log): (String, LogMetadata)| {
             let stored = options.get(&log.id).filter(|it| it.log == name).and_then(Rule::of_stored);
             (name, log, stored)
         };
         let mut logs = Self::new(logs.into_iter().map(with_rule));
-        logs.0.values_mut().for_each(|log| log.cursors = cursors.get(&log.metadata.id).copied());
+        logs.0
+            .values_mut()
+            .for_each(|log| log.cursors = cursors.remove(&log.metadata.id).unwrap_or_default());
         Ok(logs)
     }
 
     /// Collects logs, each with its name and the rule of its stored options.
     pub(crate) fn new(logs: impl Iterator<Item = (String, LogMetadata, Option<Rule>)>) -> Self {
-        let live = |(name, metadata, stored)| {
-            (
-                name,
-                LiveLog {
-                    metadata,
-                    stored,
-                    last: None,
-                    open: None,
-                    last_count: None,
-                    cursors: None,
-                },
-            )
+        let live = |(name, metadata, stored): (_, LogMetadata, _)| {
+            let (counts, cursors) = (vec![None; metadata.segments.len()], Vec::new());
+            let log = LiveLog {
+                metadata,
+                stored,
+                last: None,
+                open: None,
+                last_count: None,
+                counts,
+                cursors,
+            };
+            (name, log)
         };
         Self(logs.map(live).collect())
     }
 
-    /// Notes a ledger if it is the last segment of its log. That may have begun after the log was read.
+    /// Notes a segment. The last one may have begun after its log was read.
     pub(crate) fn observe(&mut self, ledger: &LedgerMetadata) {
-        let log = ledger.log.as_ref().and_then(|name| self.0.get_mut(name));
-        if let Some(log) = log.filter(|log| ledger.ledger >= log.metadata.last().ledger) {
+        let Some(log) = ledger.log.as_ref().and_then(|name| self.0.get_mut(name)) else { return };
+        if let Ok(index) =
+            log.metadata.segments.binary_search_by_key(&ledger.ledger, |it| it.ledger)
+        {
+            log.counts[index] = Some(ledger.entry_count().unwrap_or(0));
+        }
+        if ledger.ledger >= log.metadata.last().ledger {
             log.last = Some(Rule::of(ledger));
             log.open = OpenLedger::of(ledger);
             if ledger.ledger == log.metadata.last().ledger {
@@ -121,19 +139,35 @@ impl Logs {
         self.0.iter().map(|(name, log)| (name.as_str(), &log.metadata))
     }
 
-    /// Returns the slowest cursors of a log, if it has any.
-    pub(crate) fn cursors(&self, log: &str) -> Option<Slowest> {
-        self.0.get(log)?.cursors
+    /// Returns the positions of a log whose last segment has this many records.
+    pub(crate) fn positions(&self, log: &str, last_count: u64) -> Option<Positions> {
+        let LiveLog { metadata, counts, .. } = self.0.get(log)?;
+        Some(
+            metadata
+                .positions(metadata.last().first.saturating_add(last_count), |index| counts[index]),
+        )
+    }
+
+    /// Returns the name and the position of each cursor of a log.
+    pub(crate) fn cursors(&self, log: &str) -> &[(String, u64)] {
+        self.0.get(log).map_or(&[], |log| &log.cursors)
+    }
+
+    /// Returns the position of the slowest cursor of an archive, if the log has one.
+    pub(crate) fn archived_before(&self, log: &str) -> Option<u64> {
+        self.cursors(log).iter().filter(|(name, _)| is_archive_cursor(name)).map(|it| it.1).min()
     }
 
     /// Returns the logs that have the cursor of an archive. `open_ends` has the sizes of open ledgers.
     pub(crate) fn archived(&self, open_ends: &BTreeMap<LedgerId, EntryId>) -> Vec<ArchivedLog> {
         let archived = |(name, log): (&String, &LiveLog)| {
-            let (archived_before, last) = (log.cursors?.archive?, log.metadata.last());
+            let (archived_before, last) = (self.archived_before(name)?, log.metadata.last());
             let count = log.last_count.or_else(|| open_ends.get(&last.ledger).map(|end| end.get()));
-            let from = archived_before.max(log.metadata.first());
-            let lag = count.map(|count| last.first.saturating_add(count).saturating_sub(from));
-            Some(ArchivedLog { log: name.clone(), archived_before, lag })
+            let positions = count.and_then(|count| self.positions(name, count));
+            let lag =
+                positions.as_ref().map(|it| it.end.saturating_sub(archived_before.max(it.first)));
+            let unarchived_records = positions.map(|it| it.records_from(archived_before));
+            Some(ArchivedLog { log: name.clone(), archived_before, lag, unarchived_records })
         };
         self.0.iter().filter_map(archived).collect()
     }

@@ -18,7 +18,7 @@ use crate::health::Health;
 use crate::logs::Logs;
 
 pub use ledgers::{Ledger, Ledgers, Rate};
-pub use logs::LogStats;
+pub use logs::{CursorStats, LogStats};
 pub use totals::Totals;
 
 mod ledgers;
@@ -47,6 +47,8 @@ pub struct Survey {
     pub ledgers: Ledgers,
     /// Sorted by name.
     pub logs: Vec<LogStats>,
+    /// The cursors of all logs, with the largest lag first.
+    pub cursors: Vec<CursorStats>,
     /// The sums over all ledgers and logs.
     pub totals: Totals,
 }
@@ -81,9 +83,10 @@ impl Census {
                 let elapsed = taken_at - previous.taken_at;
                 ledgers::set_rates(&mut ledgers, &previous.ledgers, elapsed, &health)
             });
+            let cursors = logs::cursors(&logs, &ledgers);
             let logs = logs::summarize(&logs, &ledgers, &health);
             let totals = Totals::new(&health, &ledgers, &logs, rate);
-            Survey { health, taken_at, time_ms, ledgers, logs, totals }
+            Survey { health, taken_at, time_ms, ledgers, logs, cursors, totals }
         };
         let ended = |error| Error::Invalid(format!("the survey was interrupted: {error}"));
         spawn_blocking(summarize).await.map_err(ended)

@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use inkfast_protocol::LedgerId;
 
+/// What an operator does while retention is paused.
+pub const REVIEW: &str = "review `inkfast log retain --matching '*'` and `inkfast log cursors`, then run `inkfast metastore \
+                          resume-retention`";
 /// How many logs or ledgers a message names.
 pub(crate) const NAMED_MAX: usize = 3;
 

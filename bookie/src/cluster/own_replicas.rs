@@ -186,17 +186,36 @@ impl OwnReplicas {
             }
             let mut unrepaired = Vec::new();
             for (ledger, entries) in corrupt {
-                if let Err(error) = self.replace(ledger, entries).await {
+                if let Err(error) = self.replace(ledger, &entries).await {
                     tracing::warn!(%ledger, %error, "corrupt replicas not replaced, retrying later");
-                    unrepaired.push(ledger);
+                    unrepaired.push((ledger, entries));
                 }
             }
-            self.directories.set_unrepaired(unrepaired);
+            self.directories.set_corruption(self.describe(&unrepaired).await);
         }
     }
 
+    /// Describes the corrupt entries of some ledgers, with the positions of those in the first.
+    async fn describe(&self, unrepaired: &[(LedgerId, Vec<EntryId>)]) -> Option<String> {
+        let ((ledger, entries), others) = unrepaired.split_first()?;
+        let (first, last) = (entries.iter().min()?.get(), entries.iter().max()?.get());
+        let in_log = async {
+            let catalog = self.client.catalog();
+            let name = catalog.existing_ledger(*ledger).await.ok()??.value.log?;
+            let offset = catalog.log(&name).await.ok()??.value.link_of(*ledger)?.segment.first;
+            Some(format!("positions {} to {} of log {name}", offset + first, offset + last))
+        };
+        let place = in_log.await.unwrap_or_else(|| format!("entries {first} to {last}"));
+        let others = if others.is_empty() { "" } else { " and of others" };
+        Some(format!(
+            "corrupt entries of ledger {ledger} (among {place}){others} could not be repaired from other replicas yet: \
+             start the bookies that are down; if no replica is intact, `inkfast ledger recover {ledger} --accept-loss` \
+             fences any writer, and offers to give the entries up"
+        ))
+    }
+
     /// Fetches those of some entries whose local copy is still corrupt.
-    async fn replace(&self, ledger: LedgerId, entries: Vec<EntryId>) -> Result<(), Error> {
+    async fn replace(&self, ledger: LedgerId, entries: &[EntryId]) -> Result<(), Error> {
         let Some(known) = self.client.catalog().existing_ledger(ledger).await? else {
             return Ok(());
         };
@@ -206,7 +225,7 @@ impl OwnReplicas {
         for span in known.value.replica(self.bookie).spans {
             // An unconfirmed entry of a fragment that may grow may have no other copy.
             let end = if span.end == EntryId::MAX { EntryId::after(confirmed) } else { span.end };
-            let mut entries = entries.clone();
+            let mut entries = entries.to_vec();
             entries.retain(|entry| (span.first..end).contains(entry) && !lost.contains(*entry));
             for entries in entries.chunks(READ_ENTRIES_MAX) {
                 // A corrupt run has hundreds of consecutive entries.

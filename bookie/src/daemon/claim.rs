@@ -145,7 +145,7 @@ async fn admit(
         return place.check(options.checks_place).await;
     };
     if catalog.is_decommissioned(bookie).await? {
-        return Err(Error::decommissioned(&config.dirs[0], bookie));
+        return Err(Error::Decommissioned { dir: config.dirs[0].clone(), bookie });
     }
     place.check_running(Some(bookie)).await?;
     if checked.renamed(name).is_some()

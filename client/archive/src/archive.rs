@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use crate::bucket::{Bucket, Entry, open_bucket};
 use crate::names::{MARKER, ObjectName};
-use crate::object::{self, ObjectRecords};
+use crate::object::{self, Flaw, ObjectRecords};
 use crate::requests::{OnWait, Requests};
 
 /// The environment variable with the URL.
@@ -127,7 +127,10 @@ impl Archive {
     async fn marker(&self) -> Result<Option<Uuid>, Error> {
         let marker = self.requests.marker().await?.map(object::decode_marker);
         let advice = "; to replace it, delete that object and run `inkfast archive init`, which keeps all records";
-        let advised = |why: String| if why.starts_with("is corrupt") { why + advice } else { why };
+        let advised = |flaw| match flaw {
+            Flaw::Corrupt(why) => Flaw::Corrupt(why + advice),
+            Flaw::TooNew(_) => flaw,
+        };
         marker.transpose().map_err(|why| self.unusable(MARKER, &advised(why)))
     }
 
@@ -148,7 +151,7 @@ impl Archive {
         ))
     }
 
-    pub(crate) fn unusable(&self, path: &str, why: &str) -> Error {
+    pub(crate) fn unusable(&self, path: &str, why: &Flaw) -> Error {
         Error::Invalid(format!("the object {path} in the archive {self} {why}"))
     }
 }

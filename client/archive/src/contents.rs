@@ -97,8 +97,9 @@ impl Archive {
                 match self.requests.get(&path).await?.and_then(object::log_name) {
                     Some(name) if names::escape(&name) == escaped => return Ok(Some(name)),
                     _ => {
-                        corrupt =
-                            Some(self.unusable(&path, "is corrupt: it lacks the name of its log"))
+                        corrupt = Some(
+                            self.unusable(&path, &object::corrupt("it lacks the name of its log")),
+                        )
                     }
                 }
             }

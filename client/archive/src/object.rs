@@ -1,5 +1,6 @@
 //! The contents of the marker and of objects. `archive.proto` declares them.
 
+use std::fmt;
 use std::ops::Range;
 use std::time::UNIX_EPOCH;
 
@@ -40,6 +41,25 @@ pub struct ObjectRecords {
     time_ms: u64,
 }
 
+/// What is wrong with an object or the marker. The text follows its name.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Flaw {
+    Corrupt(String),
+    /// It has this format version.
+    TooNew(u32),
+}
+
+impl fmt::Display for Flaw {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Corrupt(why) => write!(f, "is corrupt: {why}"),
+            Self::TooNew(version) => {
+                write!(f, "has the format version {version}: upgrade this program")
+            }
+        }
+    }
+}
+
 pub(crate) fn encode_marker(id: Uuid) -> Bytes {
     Marker { readable_from: FORMAT_VERSION, id: id.as_bytes().to_vec().into() }
         .encode_to_vec()
@@ -47,7 +67,7 @@ pub(crate) fn encode_marker(id: Uuid) -> Bytes {
 }
 
 /// Returns the id of the archive, or what is wrong with the marker.
-pub(crate) fn decode_marker(bytes: Bytes) -> Result<Uuid, String> {
+pub(crate) fn decode_marker(bytes: Bytes) -> Result<Uuid, Flaw> {
     let marker = Marker::decode(bytes).map_err(corrupt)?;
     check_version(marker.readable_from)?;
     Uuid::from_slice(&marker.id).map_err(corrupt)
@@ -128,11 +148,7 @@ pub(crate) fn log_name(bytes: Bytes) -> Option<String> {
 
 impl ObjectRecords {
     /// Verifies that these are the contents of the object with this name, or returns what is wrong with them.
-    pub(crate) fn decode(
-        log: &LogIdentity,
-        name: &ObjectName,
-        bytes: Bytes,
-    ) -> Result<Self, String> {
+    pub(crate) fn decode(log: &LogIdentity, name: &ObjectName, bytes: Bytes) -> Result<Self, Flaw> {
         if hash(&bytes) != name.hash {
             return Err(corrupt("its contents do not have the hash in its name"));
         }
@@ -188,16 +204,16 @@ impl Iterator for ObjectRecords {
     }
 }
 
-fn check_version(readable_from: u32) -> Result<(), String> {
+fn check_version(readable_from: u32) -> Result<(), Flaw> {
     match readable_from {
         0 => Err(corrupt("it has no format version")),
         1..=FORMAT_VERSION => Ok(()),
-        newer => Err(format!("has the format version {newer}: upgrade this program")),
+        newer => Err(Flaw::TooNew(newer)),
     }
 }
 
-fn corrupt(why: impl std::fmt::Display) -> String {
-    format!("is corrupt: {why}")
+pub(crate) fn corrupt(why: impl fmt::Display) -> Flaw {
+    Flaw::Corrupt(why.to_string())
 }
 
 #[cfg(test)]

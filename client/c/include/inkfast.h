@@ -234,6 +234,8 @@ inkfast_call inkfast_commit(inkfast_handle consumer, uint64_t position);
 /* Result: `lag`, the number of positions from the one after the last record that you have processed to the end of the
  * log. Fails with INKFAST_LOG_DELETED if the consumer's log was deleted, even if there is a new one with its name. */
 inkfast_call inkfast_lag(inkfast_handle consumer, uint64_t position);
+/* Like inkfast_lag, but the result `records` is a number of records: it leaves out gaps and trimmed positions. */
+inkfast_call inkfast_records_behind(inkfast_handle consumer, uint64_t position);
 /* Discards the items that were not taken, and continues a consumer at a position. */
 inkfast_call inkfast_seek(inkfast_handle consumer, uint64_t position);
 

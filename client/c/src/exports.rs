@@ -258,6 +258,7 @@ calls! {
     fn inkfast_ready(reader: u64) { reader::ready(reader) }
     fn inkfast_commit(consumer: u64, position: u64) { reader::commit(consumer, position) }
     fn inkfast_lag(consumer: u64, position: u64) { reader::lag(consumer, position) }
+    fn inkfast_records_behind(consumer: u64, position: u64) { reader::records_behind(consumer, position) }
     fn inkfast_seek(consumer: u64, position: u64) { reader::seek(consumer, position) }
 
     fn inkfast_info(client: u64, log: Input, length: u64) { on_log(client, log.text(length)?, log::info) }

@@ -305,6 +305,13 @@ pub(crate) fn lag(consumer: u64, position: u64) -> Result<Arc<Call>, Failure> {
     })
 }
 
+pub(crate) fn records_behind(consumer: u64, position: u64) -> Result<Arc<Call>, Failure> {
+    on_reader(consumer, |reader| async move {
+        let records = reader.interrupt().await.consumer()?.records_behind_at(position);
+        Ok(vec![("records", records.await?.into())])
+    })
+}
+
 pub(crate) fn seek(consumer: u64, position: u64) -> Result<Arc<Call>, Failure> {
     on_reader(consumer, |reader| async move {
         let mut source = reader.interrupt().await;

@@ -14,7 +14,8 @@ use uuid::Uuid;
 use crate::access::{ClientAccess, Grant};
 use crate::cursors::{archive_cursor, is_archive_cursor};
 use crate::mirror::Snapshot;
-use crate::retention::log_of;
+use crate::proto::StoredProperties;
+use crate::retention::{LogRetention, log_of};
 use crate::settings::{StoredOptions, StoredOrigin};
 use crate::store::{at, provided, unchanged};
 use crate::value::{Value, encode_number};
@@ -135,6 +136,18 @@ impl SavedLog {
     pub fn end(&self) -> u64 {
         let count = self.last.as_ref().and_then(LedgerMetadata::entry_count);
         self.metadata.last().first.saturating_add(count.unwrap_or(0))
+    }
+
+    /// Returns its retention policy. The default keeps all records.
+    pub fn policy(&self) -> LogRetention {
+        self.policy.as_ref().and_then(decode).unwrap_or_default()
+    }
+
+    /// Returns its properties.
+    pub fn properties(&self) -> BTreeMap<String, Bytes> {
+        let stored: StoredProperties =
+            self.properties.as_ref().and_then(decode).unwrap_or_default();
+        stored.properties.into_iter().map(|it| (it.name, it.value)).collect()
     }
 
     /// Returns the keys that the transaction writes which creates the restored log. So no consumer finds the log without

@@ -30,15 +30,6 @@ pub struct Cursors {
     pub owners: BTreeMap<String, String>,
 }
 
-/// The lowest positions among the cursors of a log.
-#[derive(Clone, Copy, Debug)]
-pub struct Slowest {
-    /// That of all cursors.
-    pub any: u64,
-    /// That of the cursors of archives, if there is one.
-    pub archive: Option<u64>,
-}
-
 /// Returns the name of the cursor before which an archive has the records of a log.
 pub fn archive_cursor(archive: Uuid) -> String {
     format!("{ARCHIVE_PREFIX}{archive}")
@@ -148,24 +139,22 @@ impl Catalog {
         Ok(cursors)
     }
 
-    /// Returns the slowest cursors of each log that has one, by the id of the log.
-    pub async fn slowest_cursors(&self) -> Result<BTreeMap<LedgerId, Slowest>, CatalogError> {
-        let mut slowest = BTreeMap::new();
+    /// Returns the names and positions of all cursors, by the id of their log.
+    pub async fn all_cursors(
+        &self,
+    ) -> Result<BTreeMap<LedgerId, Vec<(String, u64)>>, CatalogError> {
+        let mut all = BTreeMap::<_, Vec<_>>::new();
         let mut visit = |found: &KeyValue| {
             // A corrupt cursor must not hide the health of the cluster.
             if let (Some(Key::Cursor(log, name)), Ok(position)) =
                 (Key::parse(&found.key), u64::of(found))
             {
-                let known = slowest.entry(log).or_insert(Slowest { any: position, archive: None });
-                known.any = position.min(known.any);
-                if is_archive_cursor(&name) {
-                    known.archive = Some(position.min(known.archive.unwrap_or(u64::MAX)));
-                }
+                all.entry(log).or_default().push((name, position));
             }
             Ok(())
         };
         self.for_each_under(Kind::Cursor.prefix(), &mut visit).await?;
-        Ok(slowest)
+        Ok(all)
     }
 
     /// Returns the clients that own the cursors of a log, by the names of the cursors. A cursor has no owner until

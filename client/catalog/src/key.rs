@@ -148,6 +148,9 @@ keys! {
 
     /// lists a bookie whose ledgers are moved to others.
     Drain(bookie: BookieId) = "drains/" => (), All, No, No;
+    /// a [drain that waits](crate::roster::RosterEntry::awaits_drain) for a spare: the version of the bookie's last
+    /// registration then.
+    AwaitedDrain(bookie: BookieId) = "awaited-drains/" => u64, All, No, No;
     /// lists a bookie that an operator has made read-only.
     ReadOnly(bookie: BookieId) = "read-only/" => (), All, No, No;
     /// lists a bookie that was decommissioned, and may not start again.
@@ -287,6 +290,7 @@ impl Key {
             | Self::Directory(bookie, _)
             | Self::Collected(bookie)
             | Self::Drain(bookie)
+            | Self::AwaitedDrain(bookie)
             | Self::ReadOnly(bookie)
             | Self::Decommissioned(bookie) => Some(*bookie),
             _ => None,
@@ -409,6 +413,7 @@ mod tests {
             (Key::Directory(bookie, uuid), "directories/UUID/UUID"),
             (Key::Collected(bookie), "collected/UUID"),
             (Key::Drain(bookie), "drains/UUID"),
+            (Key::AwaitedDrain(bookie), "awaited-drains/UUID"),
             (Key::ReadOnly(bookie), "read-only/UUID"),
             (Key::Decommissioned(bookie), "decommissioned/UUID"),
             (Key::Access("*".into()), "access/*"),

@@ -12,7 +12,8 @@ use prost::Message;
 pub use crate::proto::RepairSettings;
 use crate::store::{at, bookie_in, ledger_in, provided, unless_conflict};
 use crate::subscription::{Subscription, Update};
-use crate::{Catalog, CatalogError, Cookie, Key, Kind};
+use crate::value::encode_number;
+use crate::{Catalog, CatalogError, Cookie, Key, Kind, Registration};
 
 /// How many bytes a second are copied, unless that is set.
 pub const DEFAULT_RATE: u64 = 32 << 20;
@@ -52,7 +53,18 @@ impl Catalog {
         bookie: BookieId,
         is_drained: bool,
     ) -> Result<(), CatalogError> {
-        self.set_listed(Key::Drain(bookie), is_drained).await
+        self.commit(listed(Key::Drain(bookie), is_drained).delete(Key::AwaitedDrain(bookie)))
+            .await
+            .map(drop)
+    }
+
+    /// Has the ledgers of a bookie that is down moved as soon as they have a target, unless it registers again.
+    pub async fn await_drain(&self, bookie: BookieId) -> Result<(), CatalogError> {
+        let last = self.get_versioned::<Registration>(Key::LastRegistration(bookie)).await?;
+        let Some((version, _)) = last else { return Ok(()) };
+        self.commit(Transaction::new().put(Key::AwaitedDrain(bookie), encode_number(version.get())))
+            .await
+            .map(drop)
     }
 
     /// Makes a bookie refuse new entries, or take them again.
@@ -61,7 +73,7 @@ impl Catalog {
         bookie: BookieId,
         is_read_only: bool,
     ) -> Result<(), CatalogError> {
-        self.set_listed(Key::ReadOnly(bookie), is_read_only).await
+        self.commit(listed(Key::ReadOnly(bookie), is_read_only)).await.map(drop)
     }
 
     /// Lets the processes with a certificate of this name be a bookie, instead of those with the name before.
@@ -74,15 +86,6 @@ impl Catalog {
         let known = known
             .ok_or_else(|| CatalogError::Invalid(format!("bookie {bookie} does not exist")))?;
         self.add_cookie(bookie, &Cookie { name: name.to_owned(), ..known }).await
-    }
-
-    async fn set_listed(&self, key: Key, is_listed: bool) -> Result<(), CatalogError> {
-        let transaction = match is_listed {
-            true => Transaction::new().put(key, Vec::new()),
-            false => Transaction::new().delete(key),
-        };
-        self.commit(transaction).await?;
-        Ok(())
     }
 
     /// Returns whether a bookie was decommissioned.
@@ -110,6 +113,7 @@ impl Catalog {
             .delete(Key::Registration(bookie))
             .delete(Key::LastRegistration(bookie))
             .delete(Key::Drain(bookie))
+            .delete(Key::AwaitedDrain(bookie))
             .delete(Key::ReadOnly(bookie))
             .delete(Key::Collected(bookie));
         for (log, ..) in self.directories_of(bookie).await? {
@@ -157,5 +161,13 @@ impl Catalog {
     pub async fn set_repair_settings(&self, settings: &RepairSettings) -> Result<(), CatalogError> {
         self.commit(Transaction::new().put(Key::RepairSettings, settings.encode_to_vec())).await?;
         Ok(())
+    }
+}
+
+/// Returns the transaction that creates or deletes a key without a value.
+fn listed(key: Key, is_listed: bool) -> Transaction {
+    match is_listed {
+        true => Transaction::new().put(key, Vec::new()),
+        false => Transaction::new().delete(key),
     }
 }

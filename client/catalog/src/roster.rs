@@ -13,11 +13,12 @@ use crate::value::Value;
 use crate::{Catalog, CatalogError, Cookie, Key, Kind, Registration};
 
 /// The keys that a roster is made of.
-const KINDS: [Kind; 6] = [
+const KINDS: [Kind; 7] = [
     Kind::Cookie,
     Kind::LastRegistration,
     Kind::Registration,
     Kind::Drain,
+    Kind::AwaitedDrain,
     Kind::ReadOnly,
     Kind::RepairSettings,
 ];
@@ -48,6 +49,9 @@ pub struct RosterEntry {
     pub is_replaced: bool,
     /// Whether an operator drains the bookie.
     pub is_drained: bool,
+    /// Whether an operator has asked for a drain while the bookie was down, and it has not registered since. Its ledgers
+    /// move without the repair delay. But new segments keep a place for it, so that takeovers work without a spare.
+    pub awaits_drain: bool,
     /// Whether an operator has made the bookie read-only.
     pub is_read_only: bool,
 }
@@ -116,7 +120,8 @@ impl RosterFeed {
 impl Roster {
     fn of<'a>(keys: impl Iterator<Item = &'a KeyValue>) -> Result<Self, CatalogError> {
         let mut roster = Self::default();
-        let mut registered = Vec::new();
+        let (mut registered, mut versions, mut awaited) =
+            (Vec::new(), BTreeMap::new(), BTreeMap::new());
         for found in keys {
             let key = Key::of(found)?;
             let Some(bookie) = key.bookie() else {
@@ -130,7 +135,11 @@ impl Roster {
                     entry.cookie_version = found.version.get();
                 }
                 Kind::Registration => registered.push((found, bookie)),
-                Kind::LastRegistration => entry.registration = Value::of(found)?,
+                Kind::LastRegistration => {
+                    entry.registration = Value::of(found)?;
+                    versions.insert(bookie, found.version.get());
+                }
+                Kind::AwaitedDrain => drop(awaited.insert(bookie, u64::of(found)?)),
                 Kind::Drain => entry.is_drained = true,
                 Kind::ReadOnly => entry.is_read_only = true,
                 _ => {}
@@ -148,6 +157,8 @@ impl Roster {
             let occupant = occupants.get(&entry.registration.addresses);
             entry.is_running = occupant == Some(bookie);
             entry.is_replaced = occupant.is_some() && !entry.is_running;
+            entry.awaits_drain = !entry.is_running
+                && awaited.get(bookie).is_some_and(|it| versions.get(bookie) == Some(it));
         }
         Ok(roster)
     }
@@ -226,8 +237,15 @@ mod tests {
         let roster = settle().await;
         assert!(roster.bookies[&old].is_replaced && !roster.bookies[&new].is_writable());
         assert_eq!(roster.bookies[&new].registration.rack, None);
+        catalog.await_drain(old).await.unwrap();
         catalog.store.end_lease(lease).await.unwrap();
-        assert_eq!(settle().await.select(|it| it.is_running).count(), 0);
+        let roster = settle().await;
+        assert_eq!(roster.select(|it| it.is_running).count(), 0);
+        assert_eq!(Vec::from_iter(roster.select(|it| it.awaits_drain)), [old]);
+        let lease = catalog.store.grant_lease(Duration::from_secs(600)).await.unwrap();
+        catalog.register_process(old, &registration, lease, &[]).await.unwrap();
+        catalog.store.end_lease(lease).await.unwrap();
+        assert!(!settle().await.bookies[&old].awaits_drain, "the bookie has returned in between");
         catalog.remove_bookie(old).await.unwrap();
         assert_eq!(Vec::from_iter(settle().await.select(|_| true)), [new]);
     }

@@ -21,6 +21,7 @@ mod certs;
 mod checkup;
 mod demo;
 mod doctor;
+mod hosts;
 pub(crate) mod ledger;
 pub(crate) mod log;
 mod manual;

@@ -3,8 +3,9 @@
 use std::io;
 
 use inkfast_catalog::CatalogError;
+use inkfast_metastore::Error as StoreError;
 use inkfast_testing::Error as ClusterError;
-use inkfast_wire::{IdentityError, denied};
+use inkfast_wire::IdentityError;
 
 /// The reason why a command failed, in one line, with the next step where there is one.
 #[derive(Debug, thiserror::Error)]
@@ -57,8 +58,8 @@ impl CommandError {
     /// SIGINT after Ctrl-C, else 1.
     pub(crate) fn status(&self) -> u8 {
         match self {
-            Self::Bookie(error) if error.is_decommissioned() => 2,
-            Self::Usage(_)
+            Self::Bookie(inkfast_bookie::Error::Decommissioned { .. })
+            | Self::Usage(_)
             | Self::Identity(IdentityError::Name { .. })
             | Self::Cluster(ClusterError::Bookies(_) | ClusterError::Metastores(_)) => 2,
             Self::Interrupted(_) => 130,
@@ -69,7 +70,7 @@ impl CommandError {
 
 /// Returns the next step for the user of the command, to be added to the library's error text.
 fn next_step(error: &inkfast::Error) -> &'static str {
-    use inkfast::Error;
+    use inkfast::{Error, MetastoreError};
     match error {
         Error::LedgerNotFound(_) => "; `inkfast ledger list` shows the existing ledgers",
         Error::BeyondEnd { .. } => "; choose a lower --from or --to",
@@ -80,9 +81,15 @@ fn next_step(error: &inkfast::Error) -> &'static str {
         Error::Unreadable { .. } => "; `inkfast status` says what to do",
         Error::Trimmed { .. } => ", with --archive",
         Error::LogNotFound(_) => "; `inkfast log list` shows the existing logs",
-        // A write that a block has interrupted times out.
-        Error::Metastore(_) if error.to_string().contains(&denied("")) => "",
-        Error::Metastore(_) | Error::Network(_) if error.is_retryable() => {
+        // A member has received the request. The cause may be a block, which the message then names.
+        Error::Metastore(MetastoreError(StoreError::TimedOut { .. })) => {
+            "; `inkfast status` checks the cluster"
+        }
+        Error::Metastore(_) if error.is_retryable() => {
+            "; check that the cluster is running and that the configured addresses are correct; if the members are lost, \
+             see \"Disaster recovery\" in the manual"
+        }
+        Error::Network(_) if error.is_retryable() => {
             "; check that the cluster is running and that the configured addresses are correct"
         }
         _ => "",
@@ -91,17 +98,15 @@ fn next_step(error: &inkfast::Error) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use inkfast_metastore::Error as MetastoreError;
-
     use super::*;
 
     #[test]
     fn only_an_unreachable_cluster_is_suspected_to_be_down() {
         let text = |error| CommandError::Client(inkfast::Error::from(error)).to_string();
-        let unreachable = text(MetastoreError::unavailable("no response"));
+        let unreachable = text(StoreError::unavailable("no response"));
         assert!(unreachable.contains("check that the cluster is running"), "{unreachable}");
-        let conflict = text(MetastoreError::Conflict { key: "key".into(), found: None });
+        let conflict = text(StoreError::Conflict { key: "key".into(), found: None });
         assert!(!conflict.contains("check that the cluster is running"), "{conflict}");
-        assert_eq!(text(MetastoreError::denied("blocked")), "permission denied: blocked");
+        assert_eq!(text(StoreError::denied("blocked")), "permission denied: blocked");
     }
 }

@@ -2,9 +2,13 @@
 
 use std::fmt;
 use std::io::{self, Write};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use inkfast::PAYLOAD_BYTES_MAX;
+use inkfast::config::parse_duration;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader, Stdin, stdin};
 use tokio::time::{Duration, timeout};
 
@@ -35,6 +39,21 @@ pub(crate) fn confirm(what: impl fmt::Display, yes: bool) -> Result<(), CommandE
 pub(crate) fn parse_size(text: &str) -> Result<usize, String> {
     let bytes = inkfast_disk::parse_bytes(text)?;
     usize::try_from(bytes).map_err(|_| format!("{text} is too large"))
+}
+
+/// Parses a date with an optional time and offset, or an age. A bare number is refused, because it may be a position.
+pub(crate) fn parse_time(text: &str) -> Result<SystemTime, String> {
+    let text = text.trim().trim_end_matches(" UTC");
+    if let Some(age) = parse_duration(text).ok().filter(|_| text.parse::<u64>().is_err()) {
+        return Ok(SystemTime::now().checked_sub(age).unwrap_or(UNIX_EPOCH));
+    }
+    let complete =
+        |rest| OffsetDateTime::parse(&(text.replacen(' ', "T", 1) + rest), &Rfc3339).ok();
+    ["", "Z", ":00Z", "T00:00:00Z"].into_iter().find_map(complete).map(SystemTime::from).ok_or_else(|| {
+        "use a date and time in UTC such as '2026-12-30 21:55', a time such as 2026-12-30T22:55:00+01:00, or an age \
+         such as 2h"
+            .to_owned()
+    })
 }
 
 /// Splits a stream of bytes into entries. The entries in order are the same bytes as the input.
@@ -189,5 +208,20 @@ mod tests {
     async fn chunks_ignore_newlines() {
         assert_eq!(all(InputEntries::chunks(b"a\nb\nc", 2)).await, ["a\n", "b\n", "c"]);
         assert_eq!(all(InputEntries::chunks(b"abcd", 2)).await, ["ab", "cd"]);
+    }
+
+    #[test]
+    fn a_time_is_in_utc_unless_it_has_an_offset() {
+        let seconds =
+            |text| parse_time(text).map(|time| crate::output::to_unix_ms(time) / 1000).ok();
+        for text in [
+            "1970-01-02",
+            "1970-01-02 00:00",
+            "1970-01-02 00:00:00 UTC",
+            "1970-01-02T01:00:00+01:00",
+        ] {
+            assert_eq!(seconds(text), Some(86_400), "{text}");
+        }
+        assert_eq!(["86400", "21:55", "1970-13-01"].map(seconds), [None; 3]);
     }
 }

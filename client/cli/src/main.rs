@@ -71,7 +71,15 @@ fn main() -> ExitCode {
             if error.use_stderr()
                 && std::env::args_os().any(|it| is_unsafe(&it.to_string_lossy())) =>
         {
-            output::note(error.to_string().trim_end());
+            let arguments = std::env::args_os().map(|it| it.to_string_lossy().into_owned());
+            let escape = |text: String, it: String| {
+                let value = it
+                    .strip_prefix("--")
+                    .and_then(|it| it.split_once('='))
+                    .map_or(&it[..], |it| it.1);
+                text.replace(&format!("'{value}'"), &format!("'{}'", output::escaped(value)))
+            };
+            output::note(arguments.fold(error.to_string(), escape).trim_end());
             return ExitCode::from(2);
         }
         Err(error) => error.exit(),

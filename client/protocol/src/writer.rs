@@ -39,7 +39,7 @@ pub struct Writer {
     metadata: LedgerMetadata,
     /// The bookies of the last ensemble, by place.
     places: ByPlace<PlaceState>,
-    /// The entries above the last add confirmed that were sent, without a gap.
+    /// The entries above the last add confirmed that were sent or are held back, without a gap.
     pending: SmallQueue<PendingRun>,
     /// The entries behind these. Its memory is released when the writer is idle.
     staged: RunBuilder,
@@ -52,6 +52,10 @@ pub struct Writer {
     sent_confirmed: Option<EntryId>,
     /// The time of the last entry; before the first one, the time of the ledger.
     written_at_ms: u64,
+    /// The ledger's length after which entries are [held back](Self::hold_after).
+    hold_after: u64,
+    /// The first pending entry that was not sent, because the ledger has reached that length.
+    held_from: Option<EntryId>,
     phase: Phase,
     /// The ensemble change whose outcome is unknown.
     change: Option<Change>,
@@ -143,6 +147,8 @@ impl Writer {
             written_at_ms: metadata.created_at_ms,
             metadata,
             pending: SmallQueue::new(),
+            hold_after: u64::MAX,
+            held_from: None,
             staged: RunBuilder::default(),
             end: (EntryId::FIRST, 0),
             last_add_confirmed: None,

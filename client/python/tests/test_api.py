@@ -54,7 +54,7 @@ class ApiTest(TestCase):
         with self.log.consumer("c") as consumer:
             self.assertEqual([next(consumer).position for _ in range(3)], [0, 1, 2])
             consumer.commit()
-            self.assertEqual((self.log.cursors(), consumer.lag()), ({"c": 3}, 97))
+            self.assertEqual((self.log.cursors(), consumer.lag(), consumer.records_behind()), ({"c": 3}, 97, 97))
             consumer.seek(1)
             self.assertEqual(next(consumer).position, 1)
 

@@ -161,6 +161,9 @@ fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     toml::from_str(text).map_err(|error| {
         let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
         let line = before.matches('\n').count() + 1;
+        if error.span().and_then(|span| text.get(span.start..)).is_some_and(|it| it.starts_with('\u{feff}')) {
+            return format!("line {line}: the line has a byte order mark, probably from a file that was appended: remove it");
+        }
         // The message quotes a value of the wrong type.
         match check_no_key("the setting", error.message()) {
             Ok(()) => format!("line {line}: {}", error.message()),
@@ -172,6 +175,12 @@ fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_byte_order_mark_inside_the_file_is_named() {
+        let error = parse::<ClientFile>("identity = 'a'\n\u{feff}certs = 'certs'").err().unwrap();
+        assert!(error.starts_with("line 2: the line has a byte order mark"), "{error}");
+    }
 
     #[test]
     fn only_metastore_and_certs_are_required() {

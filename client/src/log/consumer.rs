@@ -145,7 +145,28 @@ impl Consumer {
         Ok(())
     }
 
-    /// Returns the number of positions between the consumer and the [end](Log::end) of the log.
+    /// Returns the number of records between the consumer and the [end](Log::end) of the log. It leaves out gaps and
+    /// trimmed records, and reads the metadata of every segment for that.
+    pub fn records_behind(&self) -> impl Future<Output = Result<u64, Error>> + Send + use<> {
+        self.records_behind_at(self.position)
+    }
+
+    /// Like [`records_behind`](Self::records_behind), from the position after the last record that you have processed.
+    #[doc(hidden)]
+    pub fn records_behind_at(
+        &self,
+        position: u64,
+    ) -> impl Future<Output = Result<u64, Error>> + Send + use<> {
+        let (log, id) = (self.log.clone(), self.id);
+        async move {
+            let info = log.info().await?;
+            log.client.runtime().run(log.metadata_of(id)).await?;
+            Ok(info.positions.records_from(position))
+        }
+    }
+
+    /// Returns the number of positions between the consumer and the [end](Log::end) of the log. That includes the 2^32
+    /// positions of a gap, which [`records_behind`](Self::records_behind) leaves out.
     pub fn lag(&self) -> impl Future<Output = Result<u64, Error>> + Send + use<> {
         self.lag_at(self.position)
     }

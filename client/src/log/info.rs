@@ -1,12 +1,15 @@
 //! Summary information about a log.
 
+use std::ops::Range;
 use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures::future::FutureExt;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast_catalog::AnnouncedLeader;
-use inkfast_protocol::log::{LogMetadata, Restoring, Segment, VersionedLedger, VersionedLog};
+use inkfast_protocol::log::{
+    LogMetadata, Positions, Restoring, Segment, VersionedLedger, VersionedLog,
+};
 use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, LedgerState};
 
 use super::operations::existing;
@@ -49,6 +52,12 @@ pub struct LogInfo {
     /// The mark of an unfinished restore from an archive, and the number of records that it has copied.
     #[doc(hidden)]
     pub restoring: Option<(Restoring, u64)>,
+    /// Whether the log or the metastore was restored, and the next takeover leaves a gap.
+    #[doc(hidden)]
+    pub is_restored: bool,
+    /// The positions that have records.
+    #[doc(hidden)]
+    pub positions: Positions,
 }
 
 /// One segment of a log.
@@ -95,6 +104,16 @@ impl LedgerSummary {
 }
 
 impl LogInfo {
+    /// Returns the number of records. Unlike the distance from `first` to `end`, it includes no gap.
+    pub fn records(&self) -> u64 {
+        self.positions.records()
+    }
+
+    /// Returns the ranges of positions without records, in ascending order. A read of one fails with [`Error::Lost`].
+    pub fn gaps(&self) -> &[Range<u64>] {
+        &self.positions.gaps
+    }
+
     /// Sums up a log. `ledgers` has those of its segments.
     #[doc(hidden)]
     pub fn new(
@@ -120,6 +139,8 @@ impl LogInfo {
             bytes: ledgers.iter().flatten().map(|ledger| ledger.bytes).sum(),
             is_sealed: log.sealed,
             restoring: log.restoring.map(|mark| (mark, log.copied(end))),
+            is_restored: log.restored.is_some() && !log.sealed,
+            positions: log.positions(end, |index| ledgers[index].map(|ledger| ledger.count)),
         }
     }
 }

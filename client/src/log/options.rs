@@ -31,6 +31,7 @@ pub struct LogOptions {
     /// The group of the bookies that store the log. By default, these are the bookies without a group.
     pub group: Option<Group>,
     /// The size at which the writer starts a new segment. Trimming deletes whole segments. Default: 1 GiB.
+    /// A segment exceeds it by about a quarter or 1 MiB at most, unless the next one takes more than 0.5 s to prepare.
     /// A [retention policy](super::Retention) can lower this limit and the next.
     pub segment_bytes: u64,
     /// The age at which the writer starts a new segment, unless the current one is empty. Default: 1 hour.

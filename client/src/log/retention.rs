@@ -110,7 +110,9 @@ impl Retention {
         Self { archived_by: Some(archiver), ..self }
     }
 
-    fn of_message(message: &LogRetention) -> Result<Self, Error> {
+    /// Decodes a stored policy.
+    #[doc(hidden)]
+    pub fn of_message(message: &LogRetention) -> Result<Self, Error> {
         let Limits { age_ms, bytes, ignores_cursors, archiver } = message.limits();
         let archived_by = archiver.map(str::parse).transpose()?;
         Ok(Self { age: age_ms.map(Duration::from_millis), bytes, ignores_cursors, archived_by })

@@ -76,6 +76,8 @@ struct RollState {
     wake: Arc<Notify>,
     /// The log is rolled when its ledger has this many bytes; none for a single ledger.
     ledger_bytes: Option<u64>,
+    /// When the ledger has reached that size.
+    full_at: Option<Instant>,
     /// The place of the ledger in its log, which its bookies store.
     link: Option<Link>,
     /// The bookies for which the log was rolled because they refused its ledger, each with its process.
@@ -255,6 +257,7 @@ impl WriterDriver {
             self.choose_bookies();
         }
         self.roll_if_refused();
+        self.limit_ledger();
         if self.writer.has_unsent_confirmed() && self.timers.check_idle(now, self.waiting()) {
             self.writer.on_idle();
         }

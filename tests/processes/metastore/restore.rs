@@ -57,7 +57,12 @@ fn an_old_backup_and_two_of_three_bookies_bring_back_every_record_and_rule() {
     run(&cluster, &["access", "block", "intruder"]);
     await_mirror(&cluster, "intruder");
     let dry_run = restore(&cluster, &["rebuild", "--dry-run"]).expect_success();
-    assert!(String::from_utf8(dry_run).unwrap().contains("ACL of client intruder"));
+    let dry_run = String::from_utf8(dry_run).unwrap();
+    assert!(dry_run.contains("ACL of client intruder") && !dry_run.contains("paused"), "{dry_run}");
+    assert!(
+        dry_run.contains("nothing was changed: a recovery would bring back every"),
+        "{dry_run}"
+    );
     lose_metastore(&mut cluster);
     cluster.bookies[0].kill();
 

@@ -47,6 +47,9 @@ fn record() {
     fs::write(Path::new(&env::var("INKFAST_FOLDER").unwrap()).join(FILE), recorded).unwrap();
 }
 
+/// The index of 0.1.3 among the releases. From that one on, no exit status may change.
+const FIRST_STABLE: usize = 3;
+
 #[test]
 fn sessions_of_earlier_releases_have_the_same_results() {
     let sessions = &RELEASES.map(|release| {
@@ -77,8 +80,9 @@ fn replay(sessions: &[Vec<Step>], release: usize, terminal: bool) -> Vec<String>
         let is_kept = if new.status == old.status {
             is_compatible(&old.output, &new.output, true)
         } else {
-            // Where releases disagree, the later one holds. A terminal may also cease to stop a command.
-            sessions[release + 1..].iter().flatten().any(|it| agrees(terminal, it))
+            // Where an early release disagrees with a later one, the later one holds. A terminal may also cease to stop a command.
+            release < FIRST_STABLE
+                && sessions[release + 1..].iter().flatten().any(|it| agrees(terminal, it))
                 || new.status == Some(0) && sessions[release].iter().any(|it| agrees(false, it))
         };
         (!is_kept).then(|| format!("{}: {old:?}\nis now {new:?}\n{outcome}", RELEASES[release]))

@@ -1,7 +1,8 @@
-//! A writer looks whether its log is its own while the log continues in another ledger.
+//! A log continues in another ledger while its writer is in use.
 
+use futures::TryStreamExt;
 use futures::future::join3;
-use inkfast::LogOptions;
+use inkfast::{LedgerState, LogOptions};
 
 use crate::process::simulate;
 use crate::scenario::{METASTORE, Scenario};
@@ -35,4 +36,42 @@ fn a_log_is_current_while_it_is_rolled() {
         let segments = scenario.finish(written);
         assert!(segments > 10, "only {segments} segments");
     });
+}
+
+/// The first burst arrives faster than the next segment is prepared. During the second, there can be no next segment.
+#[test]
+fn a_burst_waits_for_the_next_segment_but_not_for_the_metastore() {
+    const MIB: u64 = 1 << 20;
+    simulate(
+        "regressions::roll::a_burst_waits_for_the_next_segment_but_not_for_the_metastore",
+        || {
+            let (mut scenario, [client]) = Scenario::start(3);
+            scenario.cluster.change_link(client, METASTORE, |link| link.distance_ms = 20);
+            let options = LogOptions::default().with_segment_bytes(MIB);
+            let log = scenario.client(client).log("orders").with_options(options);
+            let burst =
+                |numbers: std::ops::Range<u8>| numbers.map(|number| vec![number; 128 << 10]);
+            let first = scenario.begin(client, async move {
+                let writer = log.take_over().await.unwrap();
+                drop(writer.append_all(burst(0..64)).await.unwrap());
+                writer.flush().await.unwrap();
+                let records: Vec<_> = log.read(..).try_collect().await.unwrap();
+                assert!(records.iter().map(|it| it.bytes.to_vec()).eq(burst(0..64)));
+                for segment in log.segments().await.unwrap() {
+                    if let LedgerState::Closed { length, .. } = segment.metadata.unwrap().state {
+                        assert!(length <= 5 * MIB / 2, "a segment has {length} bytes");
+                    }
+                }
+                writer
+            });
+            let writer = scenario.finish(first);
+            scenario.run_for(5);
+            scenario.cut(client, METASTORE, true);
+            let second = scenario.begin(client, async move {
+                drop(writer.append_all(burst(64..96)).await.unwrap());
+                writer.flush().await.unwrap()
+            });
+            assert_eq!(scenario.finish(second), 96);
+        },
+    );
 }

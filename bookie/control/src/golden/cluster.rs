@@ -155,6 +155,7 @@ impl Cluster {
                 is_running: !is("down"),
                 is_replaced: is("down") && is_occupied(&registration.addresses),
                 is_drained: is("drained"),
+                awaits_drain: false,
                 is_read_only: is("read-only"),
             };
             let record = ReplicaRecord {

@@ -32,7 +32,7 @@ impl ArchiveLag {
         logs: &Logs,
         archived: &[ArchivedLog],
     ) -> Option<Self> {
-        let behind = archived.iter().filter(|log| log.lag != Some(0));
+        let behind = archived.iter().filter(|log| log.is_behind());
         let mut behind = Vec::from_iter(
             behind.filter_map(|it| Some((logs.segment_at(&it.log, it.archived_before)?, it))),
         );

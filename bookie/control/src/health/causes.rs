@@ -12,7 +12,7 @@ use super::outage::Outage;
 use crate::bookies::{Bookie, Bookies};
 use crate::failover::Obstacle;
 use crate::logs::Logs;
-use crate::text::counted;
+use crate::text::{counted, subject};
 
 /// Returns what is wrong with the daemons, and the logs that could not be taken over.
 pub(crate) fn find(
@@ -44,6 +44,7 @@ pub(crate) fn find(
                     the right metastore, and see \"Disaster recovery\" in the manual";
         findings.push(Finding::warning(text.to_owned()));
     }
+    findings.extend(of_missing_racks(bookies));
     findings.extend(of_rack_labels(members, bookies));
     (findings, blocked.logs)
 }
@@ -93,6 +94,22 @@ fn of_replacement(bookie: &Bookie) -> Option<Finding> {
             let ledgers = counted(count, "under-replicated ledger");
             Finding::unhealthy(format!("{cause}, and has {ledgers}: {advice}"))
         }
+    })
+}
+
+/// Warns of the running bookies without a rack, if others of their group have one. They may have lost their `--rack`.
+fn of_missing_racks(bookies: &Bookies) -> Option<Finding> {
+    let labelled = bookies.in_use().map(|it| &it.entry.registration).filter(|it| it.rack.is_some());
+    let groups = BTreeSet::from_iter(labelled.map(|it| &it.group));
+    let is_missing = |it: &&Bookie| {
+        it.registration().is_some_and(|it| it.rack.is_none() && groups.contains(&it.group))
+    };
+    let names = Vec::from_iter(bookies.iter().filter(is_missing).map(Bookie::name));
+    (!names.is_empty()).then(|| {
+        Finding::warning(format!(
+            "{} without a rack, unlike the others, so replicas may share one: restart each with --rack",
+            subject("bookie", &names)
+        ))
     })
 }
 

@@ -53,9 +53,8 @@ pub(crate) fn findings(losses: &Losses, logs: &Logs) -> Vec<Finding> {
             }
             None => format!("entries {first} to {last} of ledger {ledger}"),
         };
-        let is_archived = place.is_some_and(|(log, offset)| {
-            logs.cursors(log).and_then(|cursors| cursors.archive) > Some(offset + last)
-        });
+        let is_archived =
+            place.is_some_and(|(log, offset)| logs.archived_before(log) > Some(offset + last));
         let archive = match is_archived {
             true => {
                 "; if `inkfast archive read` returns them, readers with the archive then get them from there"

@@ -33,8 +33,8 @@ pub(super) fn of_missing(missing: &BTreeSet<BookieId>) -> Option<Finding> {
     (!missing.is_empty()).then(|| {
         Finding::unhealthy(format!(
             "the metastore was restored, and logs with a possible gap cannot be taken over until these \
-             bookies have registered: {}; start them; if they are lost, start other bookies in their \
-             racks, and run `inkfast bookie decommission ID`",
+             bookies have registered: {}; start them, with `--rejoin-empty` if their disks are lost; for one that \
+             gets no new disk, start another bookie in its rack, and run `inkfast bookie decommission ID`",
             missing.join(", ")
         ))
     })

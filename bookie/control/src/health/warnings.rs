@@ -9,7 +9,7 @@ use inkfast_protocol::{BookieId, EntryId, LedgerId};
 
 use super::finding::Finding;
 use crate::logs::Logs;
-use crate::text::{NAMED_MAX, Sample};
+use crate::text::{NAMED_MAX, REVIEW, Sample};
 
 /// How far the clocks of bookies may differ. They are read up to a second apart.
 const SKEW_MS_MAX: u64 = 10_000;
@@ -51,9 +51,7 @@ pub(super) fn of_restores(logs: &Logs, open_ends: &BTreeMap<LedgerId, EntryId>) 
 /// Returns a warning while retention is paused, or else one for each reason why policies are not enforced.
 pub(super) fn of_retention(is_paused: bool, loads: &BTreeMap<BookieId, Load>) -> Vec<Finding> {
     if is_paused {
-        let text = "retention is paused since a restore: review the policies with `inkfast log \
-                    list`, then run `inkfast metastore resume-retention`";
-        return vec![Finding::warning(text.to_owned())];
+        return vec![Finding::warning(format!("retention is paused since a restore: {REVIEW}"))];
     }
     let mut by_reason = BTreeMap::<_, Vec<_>>::new();
     for policy in loads.values().flat_map(|load| &load.unenforced_policies) {

@@ -26,7 +26,7 @@ pub(crate) struct FailedTargets(BTreeMap<LedgerId, BTreeSet<BookieId>>);
 pub(crate) struct Roles {
     /// The bookies that share the work.
     pub(crate) running: BTreeSet<BookieId>,
-    /// The bookies that have been down for longer than the repair delay.
+    /// The bookies that have been down for longer than the repair delay, or are down and await a drain.
     pub(crate) lost: BTreeSet<BookieId>,
     pub(crate) drained: BTreeSet<BookieId>,
 }
@@ -45,7 +45,10 @@ impl Outages {
     pub(crate) fn on_roster(&mut self, roster: &Roster, now: Instant) -> Roles {
         let since = |bookie| (bookie, self.0.get(&bookie).copied().unwrap_or(now));
         self.0 = roster.select(|entry| !entry.is_running).map(since).collect();
-        let lost = self.0.iter().filter(|(_, since)| now - **since >= roster.repair.delay());
+        let is_lost = |(bookie, since): &(&BookieId, &Instant)| {
+            now - **since >= roster.repair.delay() || roster.bookies[*bookie].awaits_drain
+        };
+        let lost = self.0.iter().filter(is_lost);
         Roles {
             running: roster.select(|entry| entry.is_running).collect(),
             lost: lost.map(|(bookie, _)| *bookie).collect(),

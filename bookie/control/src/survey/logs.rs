@@ -1,9 +1,10 @@
 //! The figures of each log.
 
+use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 
 use inkfast::LedgerState;
-use inkfast_protocol::log::LogMetadata;
+use inkfast_protocol::log::{LogMetadata, Positions};
 use serde::Serialize;
 
 use super::ledgers::{Ledger, Ledgers, Rate};
@@ -19,6 +20,8 @@ pub struct LogStats {
     pub first: u64,
     /// The position after the last record that is known to be confirmed.
     pub next: Option<u64>,
+    /// The number of records. It includes no gap.
+    pub records: Option<u64>,
     /// The payload bytes of all segments.
     pub bytes: Option<u64>,
     /// The number of segments.
@@ -31,10 +34,14 @@ pub struct LogStats {
     pub slowest_cursor: Option<u64>,
     /// The number of positions from that cursor to the end.
     pub lag: Option<u64>,
+    /// The number of records among these positions.
+    pub records_behind: Option<u64>,
     /// The position of the slowest cursor of an archive. Null if the log is not archived.
     pub archived_before: Option<u64>,
     /// The number of positions from that cursor to the end.
     pub archive_lag: Option<u64>,
+    /// The number of records among these positions.
+    pub unarchived_records: Option<u64>,
     /// The epoch of the last writer.
     pub epoch: u64,
     /// The name in the last writer's certificate.
@@ -53,6 +60,47 @@ pub struct LogStats {
     pub takeover_obstacle: Option<String>,
 }
 
+/// How far a consumer has got. The field names are part of the JSON output. Null means unknown.
+#[derive(Clone, Debug, Serialize)]
+pub struct CursorStats {
+    /// The log's name.
+    pub log: String,
+    /// The cursor's name.
+    pub cursor: String,
+    /// The cursor's position.
+    pub position: u64,
+    /// The number of positions from there to the end.
+    pub lag: Option<u64>,
+    /// The number of records among these positions.
+    pub records_behind: Option<u64>,
+}
+
+/// Returns the cursors of all logs, with the largest lag first.
+pub(super) fn cursors(logs: &Logs, ledgers: &Ledgers) -> Vec<CursorStats> {
+    let mut all = Vec::new();
+    for (name, log) in logs.iter().filter(|(name, _)| !logs.cursors(name).is_empty()) {
+        let positions = positions(logs, (name, log), ledgers);
+        all.extend(logs.cursors(name).iter().map(|(cursor, position)| CursorStats {
+            log: name.to_owned(),
+            cursor: cursor.clone(),
+            position: *position,
+            lag: positions.as_ref().map(|it| it.end.saturating_sub(*position)),
+            records_behind: positions.as_ref().map(|it| it.records_from(*position)),
+        }));
+    }
+    all.sort_by_key(|cursor| Reverse(cursor.records_behind));
+    all
+}
+
+/// Returns the positions of a log, unless no bookie has reported its end.
+fn positions(
+    logs: &Logs,
+    (name, log): (&str, &LogMetadata),
+    ledgers: &Ledgers,
+) -> Option<Positions> {
+    logs.positions(name, ledgers.get(&log.last().ledger)?.size?.confirmed)
+}
+
 /// Returns the figures of all logs, sorted by name.
 pub(super) fn summarize(logs: &Logs, ledgers: &Ledgers, health: &Health) -> Vec<LogStats> {
     // By the ledgers, which include a segment that began after its log was read.
@@ -68,12 +116,19 @@ pub(super) fn summarize(logs: &Logs, ledgers: &Ledgers, health: &Health) -> Vec<
         let ids = || log.segments.iter().map(|segment| segment.ledger);
         let add = |sum: u64, ledger: &Ledger| Some(sum.saturating_add(ledger.size?.bytes));
         let last = ledgers.get(&log.last().ledger);
-        let next = last.and_then(|it| Some(log.last().first.saturating_add(it.size?.confirmed)));
-        let (rate, cursors) = (rates.get(name).copied().flatten(), logs.cursors(name));
-        let (cursor, archived) = (cursors.map(|it| it.any), cursors.and_then(|it| it.archive));
+        let (positions, rate) =
+            (positions(logs, (name, log), ledgers), rates.get(name).copied().flatten());
+        let next = positions.as_ref().map(|it| it.end);
+        let records_from =
+            |position: Option<u64>| Some(positions.as_ref()?.records_from(position?));
+        let (cursor, archived) =
+            (logs.cursors(name).iter().map(|it| it.1).min(), logs.archived_before(name));
         LogStats {
             first: log.first(),
             next,
+            records: records_from(Some(0)),
+            records_behind: records_from(cursor),
+            unarchived_records: records_from(archived),
             bytes: ids().filter_map(|id| ledgers.get(&id)).try_fold(0, add),
             segments: log.segments.len(),
             records_per_second: rate.map(|rate| rate.records),

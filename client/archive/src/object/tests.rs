@@ -69,7 +69,7 @@ fn an_object_with_the_right_hash_is_still_checked() {
         change(&mut object);
         let bytes = object.encode_to_vec();
         let name = ObjectName { hash: hash(&bytes), ..name.clone() };
-        let why = ObjectRecords::decode(&log(), &name, bytes.into()).err().unwrap();
+        let why = ObjectRecords::decode(&log(), &name, bytes.into()).err().unwrap().to_string();
         assert!(why.contains(expected), "{why}");
     }
 }

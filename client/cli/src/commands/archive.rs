@@ -14,6 +14,8 @@ use tokio::time::sleep;
 use crate::error::{CommandError, ignore_closed_output};
 use crate::output::{Output, Progress, note};
 
+pub(crate) use copy::warn_of_wildcards;
+
 mod check;
 pub(crate) mod copy;
 mod list;
@@ -59,6 +61,14 @@ pub(crate) enum ArchiveCommand {
 pub(crate) struct UrlArg {
     /// The archive: s3://BUCKET/PREFIX, file:///PATH, or a path that begins with / or ./
     url: String,
+}
+
+/// The archive of a command that needs no other argument.
+#[derive(clap::Args)]
+struct OptionalUrlArg {
+    /// The archive: s3://BUCKET/PREFIX, file:///PATH, or a path that begins with / or ./ [default: the variable
+    /// INKFAST_ARCHIVE]
+    url: Option<String>,
 }
 
 /// The archive of a command that reads a log from the cluster.
@@ -108,6 +118,12 @@ impl ArchiveCommand {
                          id from each log with `inkfast log cursors`, or it holds retention back",
                     );
                 }
+                let others = std::fs::read_dir(archive.to_string().trim_start_matches("file://"));
+                if created && others.is_ok_and(|entries| entries.count() > 2) {
+                    note(
+                        "warning: the directory has other files: give the archive one of its own, on another disk than the daemons'",
+                    );
+                }
                 Ok(output.print(&InitView {
                     url: archive.to_string(),
                     id: id.to_string(),
@@ -130,6 +146,15 @@ impl UrlArg {
 
     fn open_for_daemon(&self) -> Result<Archive, CommandError> {
         Archive::open(&self.url).map_err(|error| CommandError::Usage(error.to_string()))
+    }
+}
+
+impl OptionalUrlArg {
+    fn open(&self) -> Result<Archive, CommandError> {
+        let missing = || {
+            CommandError::Usage("pass the URL of the archive, or set INKFAST_ARCHIVE".to_owned())
+        };
+        ArchiveOption { archive: self.url.clone() }.open()?.ok_or_else(missing)
     }
 }
 

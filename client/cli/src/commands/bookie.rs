@@ -5,13 +5,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use inkfast::BookieId;
 use inkfast::config::parse_duration;
 use inkfast_catalog::Catalog;
-use inkfast_catalog::roster::RosterEntry;
+use inkfast_catalog::roster::{Roster, RosterEntry};
 use inkfast_control::bookies::Bookies;
 use uuid::Uuid;
 
+use super::hosts::Address;
 use crate::config::{self, User};
 use crate::error::CommandError;
 use crate::output::{Output, print_line};
@@ -63,7 +65,8 @@ pub(crate) enum BookieCommand {
     ///
     /// The bookie may be running or down. During the drain, it refuses writes but still serves
     /// reads. The drain continues if you interrupt this command; run it again to see the progress.
-    /// If takeovers need a bookie that is down, its drain begins only when there is a spare bookie.
+    /// If takeovers need a bookie that is down, its ledgers move only when there is a spare bookie, and stay if it returns
+    /// before that. A host stands for all bookies on it.
     Drain(LeavingArgs),
     /// Cancels a drain, so that the bookie accepts writes again
     StopDrain(BookieArgs),
@@ -110,7 +113,7 @@ pub(crate) enum BookieCommand {
 
 #[derive(clap::Args)]
 pub(crate) struct BookieArgs {
-    /// The bookie's id, address or name
+    /// The bookie's id, address, name or host
     #[arg(value_name = "ID-OR-ADDR")]
     bookie: String,
 }
@@ -188,12 +191,13 @@ impl BookieCommand {
                 Ok(print_line(format_args!("bookie {bookie} is {state}"))?)
             }
             Self::Drain(LeavingArgs { bookie, force }) => {
-                let bookie = resolve(&catalog, &bookie.bookie).await?;
-                drain(&catalog, bookie, force, config).await
+                drain(&catalog, &resolve_all(&catalog, &bookie.bookie).await?, force, config).await
             }
             Self::StopDrain(BookieArgs { bookie }) => {
-                let bookie = resolve(&catalog, &bookie).await?;
-                stop_drain(&catalog, bookie).await
+                for bookie in resolve_all(&catalog, &bookie).await? {
+                    stop_drain(&catalog, bookie).await?;
+                }
+                Ok(())
             }
             Self::Decommission { leaving: LeavingArgs { bookie, force }, accept_loss, yes } => {
                 let bookie = resolve(&catalog, &bookie.bookie).await?;
@@ -237,26 +241,50 @@ fn milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Returns the id of the bookie with this id, address or name, even if it is down.
+/// Returns the id of the bookie with this id, address, name or host, even if it is down.
 pub(super) async fn resolve(catalog: &Catalog, bookie: &str) -> Result<BookieId, CommandError> {
-    let unknown =
-        || CommandError::Failed(format!("bookie {bookie} not found; see `inkfast status`"));
-    let roster = catalog.roster().await?;
-    if let Ok(id) = Uuid::parse_str(bookie).map(BookieId) {
-        return roster.bookies.contains_key(&id).then_some(id).ok_or_else(unknown);
-    }
-    let is_at = |entry: &RosterEntry| entry.registration.addresses.iter().any(|it| it == bookie);
-    if let Some(running) = roster.select(|entry| entry.is_running && is_at(entry)).next() {
-        return Ok(running);
-    }
-    let found: Vec<_> =
-        roster.select(|entry| is_at(entry) || entry.cookie.name == bookie).collect();
-    match found[..] {
-        [] => Err(unknown()),
+    match resolve_all(catalog, bookie).await?[..] {
         [id] => Ok(id),
-        _ => Err(CommandError::Failed(format!(
-            "several bookies have or had the name or address {bookie}; use an id: {}",
-            found.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
-        ))),
+        ref found => Err(several(bookie, found)),
     }
+}
+
+/// Like [`resolve`], but a host stands for all bookies on it.
+async fn resolve_all(catalog: &Catalog, bookie: &str) -> Result<Vec<BookieId>, CommandError> {
+    let roster = catalog.roster().await?;
+    let is_at = |entry: &RosterEntry| entry.registration.addresses.iter().any(|it| it == bookie);
+    let named = Vec::from_iter(roster.select(|entry| is_at(entry) || entry.cookie.name == bookie));
+    let running = roster.select(|entry| entry.is_running && is_at(entry)).next();
+    let found = match (Uuid::parse_str(bookie).map(BookieId), running, named.len()) {
+        (Ok(id), ..) => Vec::from_iter(roster.bookies.contains_key(&id).then_some(id)),
+        (_, Some(running), _) => vec![running],
+        (.., 0) => on_host(&roster, bookie).await,
+        (.., 1) => named,
+        _ => return Err(several(bookie, &named)),
+    };
+    match found.is_empty() {
+        true => {
+            Err(CommandError::Failed(format!("bookie {bookie} not found; see `inkfast status`")))
+        }
+        false => Ok(found),
+    }
+}
+
+/// Returns the bookies whose last addresses are on a host, under any of its names. A bookie that another one has replaced
+/// is left out.
+async fn on_host(roster: &Roster, host: &str) -> Vec<BookieId> {
+    let wanted = &Address::resolve(host).await;
+    let current = roster.bookies.iter().filter(|(_, entry)| !entry.is_replaced);
+    let addresses = current
+        .flat_map(|(id, entry)| entry.registration.addresses.iter().map(move |it| (*id, it)));
+    let found =
+        addresses.map(async |(id, it)| wanted.includes(&Address::resolve(it).await).then_some(id));
+    Vec::from_iter(BTreeSet::from_iter(join_all(found).await.into_iter().flatten()))
+}
+
+fn several(text: &str, bookies: &[BookieId]) -> CommandError {
+    let ids = Vec::from_iter(bookies.iter().map(ToString::to_string)).join(", ");
+    CommandError::Failed(format!(
+        "several bookies have or had the name or address {text}; use an id: {ids}"
+    ))
 }

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -11,15 +10,11 @@ use inkfast_catalog::rack_label;
 use inkfast_control::bookies::Bookie;
 use inkfast_control::health::{Daemons, Health, Member, Objections, StopCheck};
 use serde::Serialize;
-use tokio::net::lookup_host;
-use tokio::time::timeout;
 
 use super::checkup::{Checkup, Wait, fail_with};
+use super::hosts::Address;
 use crate::error::CommandError;
 use crate::output::{Output, note};
-
-/// How long the lookup of a host name may take. After that, the name matches only itself.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(6);
 
 #[derive(clap::Args)]
 pub(crate) struct CanStopArgs {
@@ -51,13 +46,6 @@ struct Verdict {
     warnings: Vec<String>,
     /// Always empty, because every supported release verifies its replicas.
     unverified_bookies: Vec<String>,
-}
-
-/// An address or a host, with what its name resolves to.
-struct Address<'a> {
-    host: &'a str,
-    port: Option<&'a str>,
-    ips: BTreeSet<IpAddr>,
 }
 
 impl CanStopArgs {
@@ -199,25 +187,6 @@ impl CanStopArgs {
     }
 }
 
-impl<'a> Address<'a> {
-    async fn resolve(text: &'a str) -> Self {
-        let is_host = text.parse::<IpAddr>().is_ok() || text.ends_with(']');
-        let parts = text.rsplit_once(':').filter(|_| !is_host);
-        let (host, port) = parts.map_or((text, None), |(host, port)| (host, Some(port)));
-        let host = host.trim_matches(['[', ']']);
-        let found = timeout(LOOKUP_TIMEOUT, lookup_host((host, 0))).await;
-        Self { host, port, ips: found.into_iter().flatten().flatten().map(|it| it.ip()).collect() }
-    }
-
-    fn includes(&self, other: &Self) -> bool {
-        (self.port.is_none() || self.port == other.port) && self.has_host_of(other)
-    }
-
-    fn has_host_of(&self, other: &Self) -> bool {
-        self.host.eq_ignore_ascii_case(other.host) || !self.ips.is_disjoint(&other.ips)
-    }
-}
-
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let bookies = self.bookies.iter().map(|address| format!("bookie {address}"));
@@ -226,27 +195,6 @@ impl fmt::Display for Verdict {
             (true, daemons) => write!(f, "yes: you can stop {daemons}"),
             (false, daemons) if daemons.is_empty() => f.write_str("no: the cluster is unavailable"),
             (false, daemons) => write!(f, "no: do not stop {daemons}"),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_host_includes_all_its_ports_and_names() {
-        for (wanted, address, is_included) in [
-            ("127.0.0.1", "127.0.0.1:7001", true),
-            ("localhost:7001", "127.0.0.1:7001", true),
-            ("::1", "[::1]:7001", true),
-            ("[::1]", "[::1]:7001", true),
-            ("127.0.0.1:700", "127.0.0.1:7001", false),
-            ("127.0.0.1", "127.0.0.11:7001", false),
-        ] {
-            let includes =
-                Address::resolve(wanted).await.includes(&Address::resolve(address).await);
-            assert_eq!(includes, is_included, "{wanted} {address}");
         }
     }
 }

@@ -7,6 +7,7 @@ use inkfast::config::parse_duration;
 use inkfast::{Client, Error, Log};
 use inkfast_archive::internal::{folder, folder_id};
 use inkfast_catalog::access::Right;
+use inkfast_protocol::log::Positions;
 use tokio::time::timeout;
 
 use super::archive::ArchiveOption;
@@ -21,9 +22,11 @@ use view::{LogOrder, LogView, all_logs, log_table};
 pub(crate) mod cursors;
 pub(crate) mod options;
 pub(crate) mod order;
-mod policy;
+pub(crate) mod policy;
 pub(crate) mod print;
+pub(crate) mod properties;
 mod retain;
+mod selection;
 mod stats;
 pub(crate) mod takeovers;
 mod trim;
@@ -50,19 +53,20 @@ pub(crate) enum LogCommand {
     /// Never deletes the current segment: end that with `roll` first. Warns if it deletes all other
     /// segments and is meant to keep no record, and about the cursors that it passes.
     Trim(trim::TrimArgs),
-    /// Sets or prints a log's retention policy, by age or size
+    /// Sets or prints the retention policy of logs, by age or size
     ///
     /// The options replace the whole policy. Prints the resulting policy and what it deletes now. If that is
-    /// any record, prompts for confirmation at a terminal.
+    /// any record, prompts for confirmation at a terminal. With --matching it always prompts then, and also before a
+    /// policy stops waiting for its archiver.
     Retain(retain::RetainArgs),
-    /// Lists a log's cursors with their lag, and sets or deletes one
+    /// Lists the cursors of a log or of all logs with their lag in records, and moves or deletes one
     Cursors(cursors::CursorsArgs),
     /// Ends a log's current segment, so that it can be trimmed. Does not fence a live writer
     Roll {
         /// The name of the log
         name: String,
     },
-    /// Sets or prints the options for a log's writers
+    /// Sets or prints the options for the writers of logs, and their properties
     ///
     /// Options that are not given keep their stored values, but the ensemble size and the quorums change together:
     /// once one is given, the others default to 3, 3 and 2. A change applies from the next takeover on.
@@ -87,7 +91,7 @@ pub(crate) enum LogCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Prints the size, the retention policy and the last writer of a log
+    /// Prints the size, the gaps, the retention policy and the last writer of a log
     Show {
         /// The name of the log
         name: String,
@@ -125,10 +129,10 @@ pub(crate) struct ReadArgs {
     #[arg(long, value_name = "N")]
     from: Option<u64>,
     /// The last position to print [default: the last confirmed record]
-    #[arg(long, value_name = "M")]
+    #[arg(long, value_name = "M", conflicts_with = "last")]
     to: Option<u64>,
     /// The maximum number of records to print
-    #[arg(short = 'n', long, value_name = "N")]
+    #[arg(short = 'n', long, value_name = "N", conflicts_with = "last")]
     limit: Option<u64>,
     #[command(flatten)]
     source: SourceArgs,
@@ -151,6 +155,9 @@ struct SourceArgs {
     /// Starts this long ago, such as 90s, 5m or 2h. A number without a unit means seconds
     #[arg(long, value_name = "DURATION", value_parser = parse_since, conflicts_with = "from")]
     since: Option<Duration>,
+    /// Starts with the last N records that the bookies have. A gap among them is only a warning
+    #[arg(long, value_name = "N", conflicts_with_all = ["from", "since"])]
+    last: Option<u64>,
     #[command(flatten)]
     format: FormatArgs,
     #[command(flatten)]
@@ -180,7 +187,7 @@ impl LogCommand {
             Self::Retain(args) => args.run(client).await,
             Self::Trim(args) => args.run(client).await,
             Self::List { sort, output } => list(client, sort, &output).await,
-            Self::Cursors(args) => args.run(client).await,
+            Self::Cursors(args) => args.run(client, config).await,
             Self::Options(args) => args.run(client).await,
             Self::Seal { name, yes } => {
                 let log = client.log(&name);
@@ -217,6 +224,10 @@ impl LogCommand {
 impl ReadArgs {
     async fn run(self, client: &Client) -> Result<(), CommandError> {
         let log = self.source.archive.attach(client)?.log(&self.name);
+        let mut printer = Printer::new(&self.source.format);
+        if let Some(count) = self.source.last {
+            return printer.print_last(&log, count).await.map(drop);
+        }
         let from = self.source.first(client, &log, self.from).await?;
         let to = self.to.unwrap_or(u64::MAX - 1);
         let mut records = match from {
@@ -224,7 +235,6 @@ impl ReadArgs {
             Some(from) => log.read(from..from.max(to.saturating_add(1))),
             None => log.read(..=to),
         };
-        let mut printer = Printer::new(&self.source.format);
         let mut printed = 0;
         while self.limit.is_none_or(|limit| printed < limit)
             && let Some(record) = records.next().await
@@ -246,11 +256,11 @@ impl ReadArgs {
 impl TailArgs {
     async fn run(self, client: &Client) -> Result<(), CommandError> {
         let log = self.source.archive.attach(client)?.log(&self.name);
+        let mut printer = Printer::new(&self.source.format);
         let from = match self.source.first(client, &log, self.from).await? {
             Some(from) => from,
-            None => log.info().await?.end,
+            None => printer.print_last(&log, self.source.last.unwrap_or(0)).await?,
         };
-        let mut printer = Printer::new(&self.source.format);
         printer.print_all(log.tail(from)).await
     }
 }
@@ -320,9 +330,9 @@ async fn delete(client: &Client, name: &str, yes: bool) -> Result<(), CommandErr
     {
         let first = known.first();
         // The log can be deleted although its end cannot be determined.
-        let (end, segments) = tokio::join!(
+        let (end, info) = tokio::join!(
             timeout(END_TIMEOUT, log.end_and_unconfirmed()),
-            timeout(END_TIMEOUT, log.segments())
+            timeout(END_TIMEOUT, log.info_of_metadata())
         );
         let (end, has_unconfirmed) = end.ok().and_then(Result::ok).unzip();
         if has_unconfirmed == Some(true) {
@@ -335,17 +345,14 @@ async fn delete(client: &Client, name: &str, yes: bool) -> Result<(), CommandErr
             Some(next) if first < next => format!("positions {first} to {}", next - 1),
             _ => format!("positions from {first}"),
         };
-        if let (Some(next), Ok(Ok(segments))) = (end, segments) {
-            // A gap has positions, but no records.
-            let stored = segments.iter().filter(|it| it.metadata.is_some());
-            let counts = stored.map(|it| it.end.unwrap_or(next).saturating_sub(it.first));
-            size += &format!(", {}", records(counts.sum()));
-        }
+        let positions = end
+            .zip(info.ok().and_then(Result::ok))
+            .map(|(end, info)| Positions { end, ..info.positions });
+        size.extend(positions.as_ref().map(|it| format!(", {}", records(it.records()))));
         if let Ok(Some(archived)) = archived_before(client, name, known.id).await {
-            let missing = end.map(|end| end.saturating_sub(archived.max(first)));
-            size += &match missing {
+            size += &match positions.map(|it| it.records_from(archived)) {
                 Some(0) => ", all archived".to_owned(),
-                _ => format!(", of which {} positions are not archived", view::figure(missing)),
+                missing => format!(", of which {} are not archived", view::figure(missing)),
             };
             kept = Some(folder(&log.identity(known.id)?)).filter(|_| archived > 0);
         }

@@ -11,11 +11,12 @@ use uuid::Uuid;
 
 use super::reject_config;
 use crate::config::{self, User};
-use crate::error::CommandError;
-use crate::output::{Output, print_line};
+use crate::error::{CommandError, ignore_closed_output};
+use crate::output::{Format, Output, print_line};
 pub(crate) use view::StatusView;
 
 pub(super) mod backup;
+mod inspect;
 mod restore;
 pub(super) mod sources;
 mod view;
@@ -50,7 +51,7 @@ pub(crate) enum MetastoreCommand {
         #[arg(value_name = "ID-OR-ADDR")]
         member: String,
     },
-    /// Writes a backup of the whole metastore to a file
+    /// Writes a backup of the whole metastore to a file, or prints what a backup contains
     Backup {
         /// The backup file. An earlier backup of the same cluster is replaced atomically; any other
         /// file is refused. With --dir, the file must not exist yet
@@ -62,6 +63,12 @@ pub(crate) enum MetastoreCommand {
         /// highest term, and among those the highest entry.
         #[arg(long)]
         dir: Option<PathBuf>,
+        /// Verifies FILE, and prints its bookies, ACLs and logs with their settings. Of a directory of backups, it takes
+        /// the newest. Needs no cluster
+        #[arg(long, conflicts_with = "dir")]
+        inspect: bool,
+        #[command(flatten)]
+        output: Output,
     },
     /// Recovers a lost or rolled-back metastore, into the data directory of a new first member
     ///
@@ -120,11 +127,17 @@ impl MetastoreCommand {
                     .await?;
                 Ok(print_line("retention is resumed")?)
             }
-            Self::Backup { file, dir: Some(dir) } => {
+            Self::Backup { file, inspect: true, output, .. } => {
+                ignore_closed_output(inspect::run(file, &output).await)
+            }
+            Self::Backup { output: Output { format: Format::Json }, .. } => {
+                Err(CommandError::Usage("--output json requires --inspect".to_owned()))
+            }
+            Self::Backup { file, dir: Some(dir), .. } => {
                 reject_config(config, "metastore backup --dir")?;
                 backup::of_directory(&dir, &file).await
             }
-            Self::Backup { file, dir: None } => {
+            Self::Backup { file, dir: None, .. } => {
                 backup::existing(&file).await?;
                 backup::run(&config::metastore(User::Admin, config)?, &file).await
             }

@@ -32,6 +32,7 @@ pub(super) enum Query {
     History,
     Bookie,
     LogStats,
+    Cursors,
     Log,
     Records,
     /// No page uses this and the next one. Earlier releases have served them.
@@ -56,6 +57,7 @@ impl Query {
             "/history" => Some(Self::History),
             "/bookie" => Some(Self::Bookie),
             "/log-stats" => Some(Self::LogStats),
+            "/cursors" => Some(Self::Cursors),
             "/log" => Some(Self::Log),
             "/records" => Some(Self::Records),
             "/loads" => Some(Self::Loads),
@@ -66,7 +68,10 @@ impl Query {
 
     /// Returns whether the query needs the monitor's samples, and sends no request to the cluster.
     pub(super) const fn reads_samples(self) -> bool {
-        matches!(self, Self::Overview | Self::History | Self::Bookie | Self::LogStats)
+        matches!(
+            self,
+            Self::Overview | Self::History | Self::Bookie | Self::LogStats | Self::Cursors
+        )
     }
 
     pub(super) async fn run(
@@ -80,6 +85,7 @@ impl Query {
             Self::History => overview::history(monitor, parameters),
             Self::Bookie => bookies::bookie(monitor, parameters),
             Self::LogStats => logs::stats(monitor, parameters).await,
+            Self::Cursors => logs::cursors(monitor, parameters).await,
             Self::Log => logs::log(client, monitor, parameters).await,
             Self::Records => logs::records(client, parameters).await,
             Self::Loads => bookies::loads(client).await,

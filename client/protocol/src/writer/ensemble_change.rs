@@ -186,7 +186,10 @@ impl Writer {
             self.sent_confirmed = None;
         }
         self.drop_acknowledgements(places);
-        for PendingRun { run, .. } in self.pending.clone() {
+        let held_from = self.held_from.unwrap_or(EntryId::MAX);
+        for PendingRun { run, .. } in
+            self.pending.clone().into_iter().filter(|it| it.run.first() < held_from)
+        {
             self.send(&run, places.complement());
         }
     }

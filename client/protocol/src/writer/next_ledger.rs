@@ -63,7 +63,13 @@ impl Writer {
         let actions = mem::take(&mut self.actions);
         let places = PlaceState::of_ensemble(&metadata, tenure, failed);
         let written_at_ms = self.written_at_ms.max(metadata.created_at_ms);
-        *self = Self { actions, written_at_ms, ..Self::with_places(places, version, metadata) };
+        let hold_after = self.hold_after;
+        *self = Self {
+            actions,
+            written_at_ms,
+            hold_after,
+            ..Self::with_places(places, version, metadata)
+        };
         self.choose();
         for entry in unconfirmed.iter().flat_map(|pending| pending.run.entries()) {
             let appended = self.stage(&entry.payload(), entry.header().written_at_ms);

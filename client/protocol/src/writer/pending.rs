@@ -15,10 +15,29 @@ pub(super) struct PendingRun {
 }
 
 impl Writer {
+    /// Sends no entry after the run with which the ledger reaches this length. The later ones wait for the next ledger,
+    /// or for a higher length.
+    pub fn hold_after(&mut self, length: u64) {
+        let is_higher = mem::replace(&mut self.hold_after, length) < length;
+        let Some(from) = self.held_from.take_if(|_| is_higher) else { return };
+        for PendingRun { run, .. } in
+            self.pending.clone().into_iter().filter(|it| it.run.first() >= from)
+        {
+            self.send_unless_held(&run);
+        }
+    }
+
     pub(super) fn send_first_time(&mut self, run: Run) {
-        self.send(&run, Places::default());
-        self.sent_confirmed = self.sent_confirmed.max(run.last_add_confirmed());
+        self.send_unless_held(&run);
         self.pending.push_back(PendingRun { run, acknowledged: Places::default() });
+    }
+
+    fn send_unless_held(&mut self, run: &Run) {
+        if self.held_from.is_none() {
+            self.send(run, Places::default());
+            self.sent_confirmed = self.sent_confirmed.max(run.last_add_confirmed());
+            self.held_from = (run.length() >= self.hold_after).then(|| run.last().next());
+        }
     }
 
     /// Sends a run to its write set, except to some places and to bookies that have failed.

@@ -169,6 +169,7 @@ class Consumer(BaseConsumer, Reader[Record]):
     commit_at = blocking(BaseConsumer._commit_at)
     seek = blocking(BaseConsumer._seek)
     lag = blocking(BaseConsumer._lag)
+    records_behind = blocking(BaseConsumer._records_behind)
 
 
 class Cursor(BaseCursor):

@@ -50,6 +50,7 @@ SIGNATURES: dict[str, tuple[Any, ...]] = {
     "inkfast_take": (c_int64, _HANDLE, *_BUFFER),
     "inkfast_commit": (_HANDLE, _HANDLE, _NUMBER),
     "inkfast_lag": (_HANDLE, _HANDLE, _NUMBER),
+    "inkfast_records_behind": (_HANDLE, _HANDLE, _NUMBER),
     "inkfast_seek": (_HANDLE, _HANDLE, _NUMBER),
     "inkfast_info": (_HANDLE, *_LOG),
     "inkfast_first": (_HANDLE, *_LOG),

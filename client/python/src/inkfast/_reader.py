@@ -141,6 +141,11 @@ class BaseConsumer(BaseReader[Record]):
         self._is_seeking = False
 
     def _lag(self, *, timeout: Timeout = None) -> Operation[int]:
-        """Returns the number of records between `position` and the end of the log."""
+        """Returns the number of positions between `position` and the end of the log, including those of gaps."""
         deadline = deadline_after(timeout)
         return call(field("lag"), lib.inkfast_lag, self._handle.value, self._position, deadline=deadline)
+
+    def _records_behind(self, *, timeout: Timeout = None) -> Operation[int]:
+        """Like `lag`, but counts records: it leaves out gaps and trimmed positions."""
+        deadline = deadline_after(timeout)
+        return call(field("records"), lib.inkfast_records_behind, self._handle.value, self._position, deadline=deadline)

@@ -234,6 +234,7 @@ class Consumer(BaseConsumer, Reader[Record]):
     commit_at = awaitable(BaseConsumer._commit_at)
     seek = awaitable(BaseConsumer._seek)
     lag = awaitable(BaseConsumer._lag)
+    records_behind = awaitable(BaseConsumer._records_behind)
 
 
 class Cursor(BaseCursor):

@@ -9,25 +9,40 @@ use inkfast_protocol::log::{Link, OpenSegment, VersionedLedger};
 use inkfast_protocol::writer::{ByPlace, WriteError, Writer};
 use inkfast_protocol::{EntryId, LedgerMetadata, Refusal};
 use tokio::sync::{Notify, mpsc};
-use tokio::time::Duration;
+use tokio::time::{Duration, Instant};
 
 use super::{LogTaskRequest, MetadataRequest, WriterDriver};
 use crate::Error;
 use crate::bookies::{Bookies, SendQueue};
 use crate::write::confirmations::Outcome;
 
+/// How far a ledger may exceed its size limit while the next one is prepared: by a quarter, or by this many bytes if
+/// that is more. So only a burst has to wait for a roll.
+const EXCESS_BYTES_MIN: u64 = 1 << 20;
+/// How long records wait for the next ledger. Then the full one takes them, so that writes continue without a metastore.
+const HOLD_TIME_MAX: Duration = Duration::from_millis(500);
+
 impl WriterDriver {
     /// Requests the next ledger once this one has `ledger_bytes`. Returns the notifier of the log's task.
     pub(crate) fn enable_rolling(&mut self, ledger_bytes: u64) -> Arc<Notify> {
         self.log.ledger_bytes = Some(ledger_bytes);
         self.roll_if_full();
+        self.limit_ledger();
         Arc::clone(&self.log.wake)
+    }
+
+    /// Tells the writer how large its ledger may get now. The timers call it again as long as records are unconfirmed.
+    pub(super) fn limit_ledger(&mut self) {
+        let is_overdue = self.log.full_at.is_some_and(|it| it.elapsed() >= HOLD_TIME_MAX);
+        let bytes = self.log.ledger_bytes.filter(|_| !is_overdue).unwrap_or(u64::MAX);
+        self.writer.hold_after(bytes.saturating_add(EXCESS_BYTES_MIN.max(bytes / 4)));
     }
 
     /// Requests the next ledger if this one has reached its size limit.
     pub(super) fn roll_if_full(&mut self) {
         let length = self.writer.confirmed_length();
         if self.log.ledger_bytes.is_some_and(|bytes| bytes.max(1) <= length) {
+            self.log.full_at.get_or_insert_with(Instant::now);
             self.request_roll("segment size limit reached".to_owned());
         }
     }
@@ -117,7 +132,8 @@ impl WriterDriver {
         self.log.link = Some(Link { revision: segment.log.version.0, ..segment.log.value.link() });
         self.era = self.bookies.latest_era();
         self.timers.on_next_ledger();
-        (self.log.roll, self.log.obstacle) = (None, None);
+        (self.log.roll, self.log.obstacle, self.log.full_at) = (None, None, None);
+        self.limit_ledger();
         let failed = failed_places(&self.bookies, &segment.ledger.value, unwritable);
         self.on_event(|writer| writer.continue_without(&failed, segment.ledger));
         self.refused_by.clear();

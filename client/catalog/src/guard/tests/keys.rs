@@ -92,6 +92,7 @@ fn row(kind: Kind, name: &str, keys: &Keys) -> Row {
         Kind::Directory => (Key::Directory(BOOKIE, uuid), empty, ALL, unleased(BOOKIES)),
         Kind::Collected => (Key::Collected(BOOKIE), number, ALL, unleased(BOOKIES)),
         Kind::Intent => (Key::Intent(id(1)), empty, ALL, unleased(BOOKIES)),
+        Kind::AwaitedDrain => (Key::AwaitedDrain(BOOKIE), number, ALL, ADMIN),
         Kind::Drain => (Key::Drain(BOOKIE), empty, ALL, ADMIN),
         Kind::ReadOnly => (Key::ReadOnly(BOOKIE), empty, ALL, ADMIN),
         Kind::Decommissioned => (Key::Decommissioned(BOOKIE), empty, ALL, ADMIN),

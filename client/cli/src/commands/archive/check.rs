@@ -13,7 +13,7 @@ use inkfast_archive::internal::{Divergence, ObjectName, Outline, folder, folder_
 use serde::Serialize;
 use tokio::sync::Semaphore;
 
-use super::{LOGS_MAX, UrlArg, find, while_listing};
+use super::{LOGS_MAX, OptionalUrlArg, find, while_listing};
 use crate::error::CommandError;
 use crate::output::{Output, Progress, counted, escaped, note};
 
@@ -25,7 +25,7 @@ const REFUSALS_MAX: usize = 100;
 #[derive(clap::Args)]
 pub(crate) struct CheckArgs {
     #[command(flatten)]
-    archive: UrlArg,
+    archive: OptionalUrlArg,
     /// Checks only the logs that have had this name
     name: Option<String>,
     /// Exits with 0 despite holes, such as those that a manual trim leaves

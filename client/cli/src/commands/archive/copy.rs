@@ -124,7 +124,7 @@ impl CopyArgs {
     }
 }
 
-pub(super) fn warn_of_wildcards(patterns: &[Pattern]) {
+pub(crate) fn warn_of_wildcards(patterns: &[Pattern]) {
     for pattern in patterns.iter().map(ToString::to_string) {
         if pattern.strip_suffix('*').unwrap_or(&pattern).contains(['*', '?', '[']) {
             note(format_args!(

@@ -10,14 +10,14 @@ use inkfast_archive::Archive;
 use inkfast_archive::internal::{Lineage, Outline, folder, folder_id};
 use serde::Serialize;
 
-use super::{LOGS_MAX, UrlArg, find, while_listing};
+use super::{LOGS_MAX, OptionalUrlArg, find, while_listing};
 use crate::error::CommandError;
 use crate::output::{Output, Progress, counted, date, note, table, to_unix_ms};
 
 #[derive(clap::Args)]
 pub(crate) struct ListArgs {
     #[command(flatten)]
-    archive: UrlArg,
+    archive: OptionalUrlArg,
     /// Lists only the logs that have had this name
     name: Option<String>,
     #[command(flatten)]

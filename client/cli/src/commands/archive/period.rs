@@ -1,18 +1,16 @@
 //! The options that choose archived records by their times.
 
 use std::ops::Range;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use futures::future::OptionFuture;
-use inkfast::config::parse_duration;
 use inkfast::internal::{Branch, LogIdentity};
 use inkfast_archive::Archive;
 use inkfast_archive::internal::Lineage;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::with_advice;
 use crate::error::CommandError;
+use crate::input::parse_time;
 use crate::output::note;
 
 #[derive(clap::Args)]
@@ -67,40 +65,5 @@ impl PeriodArgs {
             });
         }
         Ok((since, until))
-    }
-}
-
-/// Parses a date with an optional time and offset, or an age. A bare number is refused, because it may be a position.
-fn parse_time(text: &str) -> Result<SystemTime, String> {
-    let text = text.trim().trim_end_matches(" UTC");
-    if let Some(age) = parse_duration(text).ok().filter(|_| text.parse::<u64>().is_err()) {
-        return Ok(SystemTime::now().checked_sub(age).unwrap_or(UNIX_EPOCH));
-    }
-    let complete =
-        |rest| OffsetDateTime::parse(&(text.replacen(' ', "T", 1) + rest), &Rfc3339).ok();
-    ["", "Z", ":00Z", "T00:00:00Z"].into_iter().find_map(complete).map(SystemTime::from).ok_or_else(|| {
-        "use a date and time in UTC such as '2026-12-30 21:55', a time such as 2026-12-30T22:55:00+01:00, or an age \
-         such as 2h"
-            .to_owned()
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::output::to_unix_ms;
-
-    #[test]
-    fn a_time_is_in_utc_unless_it_has_an_offset() {
-        let seconds = |text| parse_time(text).map(|time| to_unix_ms(time) / 1000).ok();
-        for text in [
-            "1970-01-02",
-            "1970-01-02 00:00",
-            "1970-01-02 00:00:00 UTC",
-            "1970-01-02T01:00:00+01:00",
-        ] {
-            assert_eq!(seconds(text), Some(86_400), "{text}");
-        }
-        assert_eq!(["86400", "21:55", "1970-13-01"].map(seconds), [None; 3]);
     }
 }

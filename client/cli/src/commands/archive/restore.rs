@@ -165,9 +165,9 @@ fn failure(name: &str, error: &Error) -> CommandError {
             "fenced: another process has continued the restore of log {name}, taken the log over or deleted it; \
              `inkfast log show {name}` has its state"
         ),
-        Error::Invalid(why) if why.contains("is corrupt") => format!(
-            "{error}; log {name} is incomplete: repair that object and repeat the command, or delete the log and \
-             avoid the object with --before or --from"
+        Error::Invalid(_) => format!(
+            "{error}; log {name} is incomplete, and accepts no writer: resolve that and repeat the command, or delete \
+             the log; --before and --from can avoid an unusable object"
         ),
         _ => format!(
             "{error}; log {name} is incomplete, and accepts no writer: repeat the command to continue, or delete it"

@@ -65,7 +65,8 @@ pub(super) async fn check_read_only(
 /// Checks the takeovers like [`check_read_only`], and the placement of the bookie's ledgers.
 ///
 /// New segments keep a place for a bookie that is down, but not for one that is drained. So if takeovers need such a
-/// bookie, this waits until its replicas have a target: until then, the drain could only do harm.
+/// bookie, this waits until its replicas have a target: until then, the drain could only do harm. The wish
+/// is stored meanwhile, so that the ledgers move even if the command is interrupted.
 pub(super) async fn check_drain(
     catalog: &Catalog,
     bookie: BookieId,
@@ -104,10 +105,14 @@ pub(super) async fn check_drain(
             found.blocked.into_iter().chain(found.misplaced).for_each(warn);
             return Ok(());
         }
+        if !is_up && !roster.bookies.get(&bookie).is_some_and(|entry| entry.awaits_drain) {
+            catalog.await_drain(bookie).await?;
+        }
         if !std::mem::replace(&mut is_waiting, true) {
             note(format_args!(
                 "waiting: bookie {bookie} is down, and its ledgers have no bookie to move to: {ADVICE}; the drain \
-                 begins only then, so that logs can be taken over meanwhile"
+                 begins only then, so that logs can be taken over meanwhile; if you interrupt this command, the ledgers \
+                 still move then, unless the bookie has returned"
             ));
         }
         drop(timeout(RECHECK_INTERVAL, watch.next()).await);

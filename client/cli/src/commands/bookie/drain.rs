@@ -31,7 +31,7 @@ pub(super) async fn decommission(
     force: Force,
     config: Option<&Path>,
 ) -> Result<(), CommandError> {
-    drain(catalog, bookie, force, config).await?;
+    drain(catalog, &[bookie], force, config).await?;
     if is_up(catalog, bookie, config).await?
         || !wait_for_registration(catalog, bookie, |found| found.is_none()).await?
     {
@@ -99,18 +99,33 @@ async fn wait_for_registration(
     Ok(true)
 }
 
-/// Moves the ledgers of a bookie to others, and returns when it has none.
+/// Moves the ledgers of some bookies to others, and returns when they have none. If the drain of one is refused, none begins.
 pub(super) async fn drain(
     catalog: &Catalog,
-    bookie: BookieId,
+    bookies: &[BookieId],
     force: Force,
     config: Option<&Path>,
 ) -> Result<(), CommandError> {
-    check_drain(catalog, bookie, force, config).await?;
-    catalog.set_drained(bookie, true).await?;
-    // Clients choose the bookie for new ledgers as long as it is registered as writable.
-    wait_for_registration(catalog, bookie, |it| it.is_none_or(|it| it.read_only.is_some())).await?;
-    watch_drain(bookie, config).await
+    let before = catalog.roster().await?;
+    for (index, &bookie) in bookies.iter().enumerate() {
+        // Each check must see the drains before it.
+        if let Err(refusal) = check_drain(catalog, bookie, force, config).await {
+            for begun in
+                before.select(|it| !it.is_drained).filter(|it| bookies[..index].contains(it))
+            {
+                catalog.set_drained(begun, false).await?;
+            }
+            return Err(refusal);
+        }
+        catalog.set_drained(bookie, true).await?;
+    }
+    for &bookie in bookies {
+        // Clients choose the bookie for new ledgers as long as it is registered as writable.
+        wait_for_registration(catalog, bookie, |it| it.is_none_or(|it| it.read_only.is_some()))
+            .await?;
+        watch_drain(bookie, config).await?;
+    }
+    Ok(())
 }
 
 /// Cancels a drain.

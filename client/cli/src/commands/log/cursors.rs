@@ -1,27 +1,47 @@
 //! `inkfast log cursors`.
 
 use std::fmt;
+use std::path::Path;
+use std::time::SystemTime;
 
 use inkfast::{Client, Error, LedgerId, Log, Role};
 use inkfast_catalog::cursors::{Cursors, is_archive_cursor};
+use inkfast_control::survey::CursorStats;
+use inkfast_protocol::log::Positions;
 use serde::Serialize;
 
+use super::stats::{readable, survey};
+use super::view::figure;
 use crate::error::CommandError;
+use crate::input::parse_time;
 use crate::output::{Output, note, table};
 
 #[derive(clap::Args)]
 pub(crate) struct CursorsArgs {
-    /// The name of the log
-    name: String,
-    /// Moves a cursor to a position, or creates it there
-    #[arg(long, num_args = 2, value_names = ["CURSOR", "POSITION"], action = clap::ArgAction::Set)]
+    /// The name of the log [default: all logs, with the largest lag first]
+    name: Option<String>,
+    /// Moves a cursor, or creates it. POSITION is a number, `start`, `end`, an age such as 2h, or a time in UTC such as
+    /// '2026-12-30 21:55'
+    #[arg(long, requires = "name", num_args = 2, value_names = ["CURSOR", "POSITION"], action = clap::ArgAction::Set)]
     set: Option<Vec<String>>,
     /// Deletes a cursor, so that it no longer holds back the retention policy
-    #[arg(long, value_name = "CURSOR", conflicts_with = "set")]
+    #[arg(long, value_name = "CURSOR", requires = "name", conflicts_with = "set")]
     delete: Option<String>,
     #[command(flatten)]
     output: Output,
 }
+
+/// Where a cursor is to be.
+#[derive(Clone, Copy)]
+pub(super) enum Target {
+    Position(u64),
+    Start,
+    End,
+    Time(SystemTime),
+}
+
+#[derive(Serialize)]
+struct AllCursorsView<'a>(Vec<&'a CursorStats>);
 
 /// The printed cursors. The field names are part of the JSON output.
 #[derive(Serialize)]
@@ -33,6 +53,8 @@ struct CursorView {
     position: u64,
     /// The number of positions from the cursor to the end of the log. Null if the end cannot be determined.
     lag: Option<u64>,
+    /// The number of records among these positions.
+    records_behind: Option<u64>,
     /// The client that the cursor belongs to. Null until a client has moved it.
     owner: Option<String>,
     /// Whether the cursor keeps records that have expired.
@@ -85,21 +107,41 @@ async fn check_owner(client: &Client, log: &Log, cursor: &str) -> Result<(), Com
 
 impl CursorsArgs {
     /// Returns the cursor to set, and its position.
-    pub(super) fn target(&self) -> Result<Option<(&str, u64)>, CommandError> {
+    pub(super) fn target(&self) -> Result<Option<(&str, Target)>, CommandError> {
         let Some([cursor, position]) = self.set.as_deref() else { return Ok(None) };
-        let invalid = |_| format!("`{position}` is not a valid position: use --set CURSOR NUMBER");
-        Ok(Some((cursor, position.parse().map_err(invalid).map_err(CommandError::Usage)?)))
+        let invalid = |why| {
+            CommandError::Usage(format!(
+                "`{position}` is not a valid position: use a number, `start` or `end`, or {why}"
+            ))
+        };
+        let target = match (position.as_str(), position.parse()) {
+            (_, Ok(position)) => Target::Position(position),
+            ("start", _) => Target::Start,
+            ("end", _) => Target::End,
+            (text, _) => Target::Time(parse_time(text).map_err(invalid)?),
+        };
+        Ok(Some((cursor, target)))
     }
 
-    pub(super) async fn run(&self, client: &Client) -> Result<(), CommandError> {
-        let log = client.log(&self.name);
+    pub(super) async fn run(
+        &self,
+        client: &Client,
+        config: Option<&Path>,
+    ) -> Result<(), CommandError> {
+        let Some(name) = &self.name else {
+            let survey = survey(client, config, None).await?;
+            let cursors = readable(client, survey.cursors.iter(), |it| &it.log).await?;
+            return Ok(self.output.print(&AllCursorsView(cursors))?);
+        };
+        let log = client.log(name);
         let before = log.cursors().await?;
-        let end = log.end().await;
-        let end = end
+        let positions = log.info().await.map(|info| info.positions);
+        let positions = positions
             .inspect_err(|error| note(format_args!("warning: the lag is unknown: {error}")))
             .ok();
-        if let Some((name, position)) = self.target()? {
+        if let Some((name, target)) = self.target()? {
             check_owner(client, &log, name).await?;
+            let position = target.position(&log, name).await?;
             set(&log, name, position).await?;
             match before.get(name) {
                 Some(before) => {
@@ -107,13 +149,13 @@ impl CursorsArgs {
                 }
                 None => note(format_args!("cursor {name:?} created at {position}")),
             }
-            let first = client.catalog().log(&self.name).await?.map_or(0, |log| log.value.first());
+            let first = log.first().await?;
             if position < first {
                 note(format_args!(
                     "warning: the log begins at {first}, and earlier records are deleted"
                 ));
             }
-            if let Some(end) = end.filter(|end| position > *end) {
+            if let Some(end) = positions.as_ref().map(|it| it.end).filter(|end| position > *end) {
                 note(format_args!(
                     "warning: the log ends at {end}, so the consumer will skip future records"
                 ));
@@ -123,14 +165,41 @@ impl CursorsArgs {
             let Some(position) = before.get(name) else {
                 return Err(CommandError::Failed(format!(
                     "log {} has no cursor {name:?}; omit --delete to list its cursors",
-                    self.name
+                    log.name()
                 )));
             };
             log.cursor(name).delete().await?;
             note(format_args!("cursor {name:?} deleted at {position}"));
         }
         let held_by = log.retention_status(log.retention().await?).await?.held_by;
-        Ok(self.output.print(&CursorsView::read(client, &log, end, held_by.as_deref()).await?)?)
+        Ok(self.output.print(
+            &CursorsView::read(client, &log, positions.as_ref(), held_by.as_deref()).await?,
+        )?)
+    }
+}
+
+impl Target {
+    async fn position(self, log: &Log, cursor: &str) -> Result<u64, CommandError> {
+        if is_archive_cursor(cursor) && matches!(self, Self::End | Self::Time(_)) {
+            return Err(CommandError::Failed(format!(
+                "{cursor} is the cursor of an archive, and retention deletes the records before it: pass a number that \
+                 `inkfast archive list` confirms"
+            )));
+        }
+        Ok(match self {
+            Self::Position(position) => position,
+            Self::Start => log.first().await?,
+            Self::End => log.end().await?,
+            Self::Time(time) => {
+                let position = log.position_at(time).await?;
+                if position > 0 && position <= log.first().await? {
+                    note(
+                        "warning: the log is trimmed, and may have had earlier records of that period",
+                    );
+                }
+                position
+            }
+        })
     }
 }
 
@@ -151,7 +220,7 @@ impl CursorsView {
     pub(crate) async fn read(
         client: &Client,
         log: &Log,
-        end: Option<u64>,
+        positions: Option<&Positions>,
         held_by: Option<&str>,
     ) -> Result<Self, Error> {
         let catalog = client.catalog();
@@ -160,7 +229,8 @@ impl CursorsView {
         let mut owners = catalog.cursor_owners(known.value.id).await?;
         let view = |(cursor, position): (String, u64)| CursorView {
             position,
-            lag: end.map(|end| end.saturating_sub(position)),
+            lag: positions.map(|it| it.end.saturating_sub(position)),
+            records_behind: positions.map(|it| it.records_from(position)),
             owner: owners.remove(&cursor),
             holds_retention: held_by == Some(&cursor),
             cursor,
@@ -174,7 +244,7 @@ impl fmt::Display for CursorsView {
         let row = |cursor: &CursorView| {
             [
                 cursor.position.to_string(),
-                cursor.lag.map_or_else(|| "?".to_owned(), |lag| lag.to_string()),
+                figure(cursor.records_behind),
                 cursor.owner.as_deref().unwrap_or("-").to_owned(),
                 if cursor.holds_retention { "yes" } else { "no" }.to_owned(),
                 cursor.cursor.clone(),
@@ -182,5 +252,18 @@ impl fmt::Display for CursorsView {
         };
         let heads = ["POSITION", "LAG", "OWNER", "HOLDS RETENTION", "CURSOR"];
         f.write_str(&table(heads, 2, &self.0.iter().map(row).collect::<Vec<_>>()))
+    }
+}
+
+impl fmt::Display for AllCursorsView<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let row = |it: &&CursorStats| {
+            [it.position.to_string(), figure(it.records_behind), it.log.clone(), it.cursor.clone()]
+        };
+        f.write_str(&table(
+            ["POSITION", "LAG", "LOG", "CURSOR"],
+            2,
+            &self.0.iter().map(row).collect::<Vec<_>>(),
+        ))
     }
 }

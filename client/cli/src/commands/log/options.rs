@@ -10,15 +10,19 @@ use inkfast_control::failover::{Failover, Takeover};
 use inkfast_disk::parse_bytes;
 use serde::Serialize;
 
+use super::properties::{PropertiesView, PropertyChanges};
+use super::selection::{Batch, Selection};
 use crate::error::CommandError;
 use crate::output::{Output, note};
 
 #[derive(clap::Args)]
 pub(crate) struct OptionsArgs {
-    /// The name of the log
-    name: String,
+    #[command(flatten)]
+    logs: Selection,
     #[command(flatten)]
     changes: OptionChanges,
+    #[command(flatten)]
+    properties: PropertyChanges,
     #[command(flatten)]
     output: Output,
 }
@@ -61,6 +65,18 @@ pub(super) struct OptionChanges {
     segment_age: Option<Duration>,
 }
 
+/// The options and the properties of a log. The field names are part of the JSON output.
+#[derive(Serialize)]
+struct SettingsView {
+    log: String,
+    #[serde(flatten)]
+    options: OptionsView,
+    properties: PropertiesView,
+    /// Whether the text begins with the log's name.
+    #[serde(skip)]
+    is_one_of_many: bool,
+}
+
 /// The printed options. The field names are part of the JSON output.
 #[derive(Serialize)]
 pub(crate) struct OptionsView {
@@ -95,15 +111,34 @@ impl OptionsView {
 
 impl OptionsArgs {
     pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let log = client.log(&self.name);
-        let options = self.changes.apply(log.options().await?)?;
-        if !self.changes.is_empty() {
+        let mut batch = Batch::default();
+        let printed = match &self.logs.name {
+            Some(name) => self.output.print(&self.change(client, name).await?).map_err(Into::into),
+            None => {
+                // Invalid numbers are a mistake in the command, and not the failure of each log.
+                self.changes.replication()?;
+                let names = self.logs.matches(client).await?;
+                let views = batch
+                    .run(names.iter().map(|name| (name.clone(), self.change(client, name))))
+                    .await;
+                batch.finish(&self.output, views)
+            }
+        };
+        self.logs.note_dry_run();
+        printed
+    }
+
+    async fn change(&self, client: &Client, name: &str) -> Result<SettingsView, CommandError> {
+        let log = client.log(name);
+        let options = self.changes.apply(name, log.options().await?)?;
+        let properties = self.properties.apply(&log, self.logs.dry_run).await?;
+        if !self.changes.is_empty() && !self.logs.dry_run {
             let is_set =
                 self.changes.has_replication() || log.replication_warning().await?.is_none();
             log.store_options(options, is_set).await?;
         }
         let catalog = client.catalog();
-        let known = catalog.log(&self.name).await?;
+        let known = catalog.log(name).await?;
         let last = match &known {
             Some(known) => {
                 catalog.existing_ledger(known.value.last().ledger).await?.map(|it| it.value)
@@ -115,11 +150,12 @@ impl OptionsArgs {
         let is_sealed = known.is_some_and(|it| it.value.sealed);
         if let Some(why) = failover.obstacle(takeover).filter(|_| !is_sealed) {
             note(format_args!(
-                "warning: the cluster cannot meet these options, so the next takeover of log {} would fail: {why}",
-                self.name
+                "warning: the cluster cannot meet these options, so the next takeover of log {name} would fail: {why}"
             ));
         }
-        Ok(self.output.print(&OptionsView::new(&options, last.as_ref()))?)
+        let (options, is_one_of_many) =
+            (OptionsView::new(&options, last.as_ref()), self.logs.name.is_none());
+        Ok(SettingsView { log: name.to_owned(), options, properties, is_one_of_many })
     }
 }
 
@@ -132,19 +168,21 @@ impl OptionChanges {
         self.ensemble.or(self.write_quorum).or(self.ack_quorum).is_some()
     }
 
-    /// Returns options with these changes. If only some of the three numbers of the replication are given, the others
-    /// have the defaults of a new log, so that the result does not depend on the log.
-    pub(super) fn apply(&self, stored: LogOptions) -> Result<LogOptions, CommandError> {
-        let replication = match (self.ensemble, self.write_quorum, self.ack_quorum) {
-            (None, None, None) => stored.replication,
-            (ensemble, write_quorum, ack_quorum) => Replication::new(
-                ensemble.unwrap_or(Replication::DEFAULT.ensemble()),
-                write_quorum.unwrap_or(Replication::DEFAULT.write_quorum()),
-                ack_quorum.unwrap_or(Replication::DEFAULT.ack_quorum()),
-            )
-            .map_err(CommandError::Usage)?,
-        };
-        self.warn_if_lowered(stored.replication, replication);
+    /// Returns the replication, if any of its three numbers is given. The others then have the defaults of a new log, so
+    /// that the result does not depend on the log.
+    fn replication(&self) -> Result<Option<Replication>, CommandError> {
+        let replication = Replication::new(
+            self.ensemble.unwrap_or(Replication::DEFAULT.ensemble()),
+            self.write_quorum.unwrap_or(Replication::DEFAULT.write_quorum()),
+            self.ack_quorum.unwrap_or(Replication::DEFAULT.ack_quorum()),
+        );
+        Ok(Some(replication.map_err(CommandError::Usage)?).filter(|_| self.has_replication()))
+    }
+
+    /// Returns the options of a log with these changes.
+    pub(super) fn apply(&self, log: &str, stored: LogOptions) -> Result<LogOptions, CommandError> {
+        let replication = self.replication()?.unwrap_or(stored.replication);
+        self.warn_if_lowered(log, stored.replication, replication);
         Ok(stored
             .with_replication(replication)
             .with_strict_racks(self.strict_racks || (stored.strict_racks && !self.no_strict_racks))
@@ -157,7 +195,7 @@ impl OptionChanges {
     }
 
     /// Warns if a number that was not given has fallen to its default.
-    fn warn_if_lowered(&self, before: Replication, after: Replication) {
+    fn warn_if_lowered(&self, log: &str, before: Replication, after: Replication) {
         let is_lowered = |given: Option<usize>, number: fn(&Replication) -> usize| {
             given.is_none() && number(&after) < number(&before)
         };
@@ -166,10 +204,19 @@ impl OptionChanges {
             || is_lowered(self.ack_quorum, Replication::ack_quorum)
         {
             note(format_args!(
-                "warning: the replication falls from {before} to {after}, because the numbers that are not given \
-                 get their defaults: to keep them, pass --ensemble, --write-quorum and --ack-quorum together"
+                "warning: the replication falls from {before} to {after} for log {log}, because the numbers that are not \
+                 given get their defaults: to keep them, pass --ensemble, --write-quorum and --ack-quorum together"
             ));
         }
+    }
+}
+
+impl fmt::Display for SettingsView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_one_of_many {
+            writeln!(f, "log            {}", self.log)?;
+        }
+        write!(f, "{}{}", self.options, self.properties)
     }
 }
 

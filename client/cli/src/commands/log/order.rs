@@ -25,7 +25,7 @@ impl StatsOrder {
             Self::Name => Ordering::Equal,
             Self::Size => other.bytes.cmp(&one.bytes),
             Self::Rate => rate(other).total_cmp(&rate(one)),
-            Self::Lag => other.lag.cmp(&one.lag),
+            Self::Lag => other.records_behind.cmp(&one.records_behind),
         };
         by_figure.then_with(|| one.log.cmp(&other.log))
     }
@@ -53,8 +53,11 @@ mod tests {
 
     #[test]
     fn pages_follow_the_order_with_unknown_figures_last() {
-        let log =
-            |(name, lag): (&str, _)| LogStats { log: name.to_owned(), lag, ..LogStats::default() };
+        let log = |(name, records_behind): (&str, _)| LogStats {
+            log: name.to_owned(),
+            records_behind,
+            ..LogStats::default()
+        };
         let logs = [("a", None), ("d", Some(0)), ("c", Some(7)), ("b", Some(0))].map(log);
         let page = |from, count| {
             let page = StatsOrder::Lag.page(logs.iter().collect(), from, count);

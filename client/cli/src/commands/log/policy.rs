@@ -3,13 +3,13 @@
 use std::fmt;
 use std::time::Duration;
 
-use inkfast::RetentionStatus;
+use inkfast::{Retention, RetentionStatus};
 use inkfast_catalog::cursors::ANY_ARCHIVE;
 use serde::Serialize;
 
 /// The printed policy. The field names are part of the JSON output.
 #[derive(Serialize)]
-pub(super) struct PolicyView {
+pub(crate) struct PolicyView {
     age_ms: Option<u64>,
     bytes: Option<u64>,
     ignores_cursors: bool,
@@ -24,20 +24,22 @@ pub(super) struct PolicyView {
 
 impl PolicyView {
     /// Returns `None` if the log keeps its records forever.
-    pub(super) fn new(
-        RetentionStatus { retention, held_by, .. }: &RetentionStatus,
-        paused: bool,
-    ) -> Option<Self> {
+    pub(super) fn new(status: &RetentionStatus, paused: bool) -> Option<Self> {
+        Some(Self { held_by: status.held_by.clone(), paused, ..Self::of(status.retention)? })
+    }
+
+    /// Like [`new`](Self::new), for a policy that is not in force.
+    pub(crate) fn of(retention: Retention) -> Option<Self> {
         let age_ms = retention.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
         let (bytes, ignores_cursors) = (retention.bytes, retention.ignores_cursors);
         let archived_by = retention.archived_by.map(|name| name.to_string());
-        (age_ms.or(bytes).is_some() || archived_by.is_some()).then(|| Self {
+        (age_ms.or(bytes).is_some() || archived_by.is_some()).then_some(Self {
             age_ms,
             bytes,
             ignores_cursors,
             archived_by,
-            held_by: held_by.clone(),
-            paused,
+            held_by: None,
+            paused: false,
         })
     }
 

@@ -4,11 +4,11 @@ use std::io::{self, BufWriter, StdoutLock, Write};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::FutureExt;
-use inkfast::{Record, Records};
+use inkfast::{Log, Record, Records};
 use serde::Serialize;
 
 use crate::error::CommandError;
-use crate::output::to_unix_ms;
+use crate::output::{note, to_unix_ms};
 
 /// The capacity of a pipe.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -108,6 +108,23 @@ impl Printer {
             index.into_iter().try_for_each(|index| write!(self.output, "{index}\t"))?;
         }
         self.output.write_all(bytes)
+    }
+
+    /// Prints the last records of a log, and returns the position after them.
+    pub(super) async fn print_last(&mut self, log: &Log, count: u64) -> Result<u64, CommandError> {
+        let positions = log.info().await?.positions;
+        let mut ranges = positions.last(count).into_iter().peekable();
+        while let Some(range) = ranges.next() {
+            let (from, to) = (range.end, ranges.peek().map_or(positions.end, |next| next.start));
+            self.print_all(log.read(range)).await?;
+            if from < to {
+                note(format_args!(
+                    "warning: {}",
+                    inkfast::Error::Lost { log: log.name().to_owned(), from, to }
+                ));
+            }
+        }
+        Ok(positions.end)
     }
 
     /// Prints records until there are no more. Flushes whenever none is ready, so that a fast log is

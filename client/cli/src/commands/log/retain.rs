@@ -13,17 +13,18 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use super::policy::{PolicyView, duration, size};
+use super::selection::{Batch, Selection};
 use crate::error::CommandError;
 use crate::input::confirm;
-use crate::output::{Output, note};
+use crate::output::{Output, counted, note};
 
 /// How long to wait for the size of the log, whose bookies may be down.
 const SIZE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args)]
 pub(crate) struct RetainArgs {
-    /// The name of the log
-    name: String,
+    #[command(flatten)]
+    logs: Selection,
     /// Deletes records older than this, such as 12h, 7d, 2w or 1y
     #[arg(long, value_name = "DURATION", value_parser = |text: &str| Limit::parse(text, parse_duration))]
     age: Option<Limit<Duration>>,
@@ -40,7 +41,7 @@ pub(crate) struct RetainArgs {
     /// Removes the retention policy, so that all records are kept
     #[arg(long, conflicts_with_all = ["age", "bytes"])]
     forever: bool,
-    /// Skips the confirmation prompt, which appears at a terminal if records would be deleted now
+    /// Skips the confirmation prompt
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -64,33 +65,99 @@ struct RetainView {
     first: u64,
     expired_records: u64,
     expired_bytes: u64,
+    /// Whether the policy before has waited for an archiver, and this one deletes records without it.
+    #[serde(skip)]
+    drops_archiver: bool,
 }
 
 impl RetainArgs {
     pub(super) async fn run(&self, client: &Client) -> Result<(), CommandError> {
-        let log = client.log(&self.name);
         let new = self.policy()?;
+        self.unit_warnings().for_each(|warning| note(format_args!("warning: {warning}")));
+        let stored = new.filter(|_| !self.logs.dry_run);
+        let printed = match &self.logs.name {
+            Some(name) => {
+                let view = self.preview(client, name, new).await?;
+                if let Some(new) = stored {
+                    if view.expired_records > 0 && !self.yes && io::stdin().is_terminal() {
+                        confirm(format_args!("with this policy, {view}"), false)?;
+                    }
+                    client.log(name).set_retention(new).await?;
+                }
+                self.output.print(&view).map_err(Into::into)
+            }
+            None => self.run_matching(client, new, stored).await,
+        };
+        self.logs.note_dry_run();
+        printed
+    }
+
+    /// Previews the policy for all logs that match, and then stores it.
+    async fn run_matching(
+        &self,
+        client: &Client,
+        new: Option<Retention>,
+        stored: Option<Retention>,
+    ) -> Result<(), CommandError> {
+        let (names, mut batch) = (self.logs.matches(client).await?, Batch::default());
+        let mut views = batch
+            .run(names.iter().map(|name| (name.clone(), self.preview(client, name, new))))
+            .await;
+        if let Some(new) = stored {
+            let records: u64 = views.iter().map(|view| view.expired_records).sum();
+            let unprotected = views.iter().filter(|view| view.drops_archiver).count();
+            if records > 0 || unprotected > 0 {
+                let (logs, unprotected) =
+                    (counted(views.len(), "log"), counted(unprotected, "log"));
+                confirm(
+                    format_args!(
+                        "for {logs}, this policy deletes {records} records now, and stops waiting for the archiver of \
+                         {unprotected}; --dry-run lists the logs"
+                    ),
+                    self.yes,
+                )?;
+            }
+            let store = async |view: RetainView| {
+                Ok(client.log(&view.log).set_retention(new).await.map(|()| view)?)
+            };
+            views = batch.run(views.into_iter().map(|view| (view.log.clone(), store(view)))).await;
+        }
+        batch.finish(&self.output, views)
+    }
+
+    /// Returns what a new policy, or else the stored one, does to a log. Prints the warnings about it.
+    async fn preview(
+        &self,
+        client: &Client,
+        name: &str,
+        new: Option<Retention>,
+    ) -> Result<RetainView, CommandError> {
+        let log = client.log(name);
         let right = if new.is_some() { Right::Delete } else { Right::Read };
         let old = log.needing(&[right], log.retention()).await?;
         let status = log.retention_status(new.unwrap_or(old)).await?;
-        let view =
-            RetainView::new(&self.name, &status, client.catalog().is_retention_paused().await?);
+        let is_paused = client.catalog().is_retention_paused().await?;
         warn_of_large_segments(&log, &status).await;
         match status.retention.archived_by {
-            Some(archiver) => warn_of_archiver(client, &self.name, archiver).await?,
+            Some(archiver) => warn_of_archiver(client, name, archiver).await?,
             None if new.is_some_and(|new| !self.forever && !new.ignores_cursors) => {
                 note_archive_cursors(&log).await;
             }
             None => {}
         }
-        if let Some(new) = new {
-            self.warnings(old, new).for_each(|warning| note(format_args!("warning: {warning}")));
-            if status.records > 0 && !self.yes && io::stdin().is_terminal() {
-                confirm(format_args!("with this policy, {view}"), false)?;
-            }
-            log.set_retention(new).await?;
+        let replaced = new.filter(|_| !self.forever);
+        for warning in replaced.into_iter().flat_map(|new| removal_warnings(old, new)) {
+            note(format_args!("warning: log {name}: {warning}"));
         }
-        Ok(self.output.print(&view)?)
+        Ok(RetainView {
+            log: name.to_owned(),
+            retention: PolicyView::new(&status, is_paused),
+            first: status.first,
+            expired_records: status.records,
+            expired_bytes: status.bytes,
+            drops_archiver: replaced
+                .is_some_and(|new| old.archived_by.is_some() && new.archived_by.is_none()),
+        })
     }
 
     /// Returns the policy to set; none if the command only prints it.
@@ -108,27 +175,30 @@ impl RetainArgs {
         Ok((self.forever || has_limit || self.archived_by.is_some()).then_some(retention))
     }
 
-    fn warnings(&self, old: Retention, new: Retention) -> impl Iterator<Item = String> {
+    fn unit_warnings(&self) -> impl Iterator<Item = String> {
         let bare_age = self.age.filter(|age| !age.has_unit).map(|age| age.value.as_secs());
         let bare_bytes = self.bytes.filter(|bytes| !bytes.has_unit).map(|bytes| bytes.value);
-        let removed = |option: &str, limit: String| {
-            format!("the limit of {limit} is removed; to keep it, also pass {option} {limit}")
-        };
         let warnings = [
             bare_age.map(|age| format!("--age {age} has no unit, and means {age} seconds")),
             bare_bytes.map(|bytes| format!("--bytes {bytes} has no unit, and means {bytes} bytes")),
-            old.age
-                .filter(|_| new.age.is_none() && !self.forever)
-                .map(|age| removed("--age", duration(age))),
-            old.bytes
-                .filter(|_| new.bytes.is_none() && !self.forever)
-                .map(|it| removed("--bytes", size(it))),
-            old.archived_by.filter(|_| new.archived_by.is_none() && !self.forever).map(|it| {
-                format!("the policy no longer waits for the archiver; to keep that, also pass --archived-by {it}")
-            }),
         ];
         warnings.into_iter().flatten()
     }
+}
+
+/// Returns a warning for each part of a policy that the new one lacks.
+fn removal_warnings(old: Retention, new: Retention) -> impl Iterator<Item = String> {
+    let removed = |option: &str, limit: String| {
+        format!("the limit of {limit} is removed; to keep it, also pass {option} {limit}")
+    };
+    let warnings = [
+        old.age.filter(|_| new.age.is_none()).map(|age| removed("--age", duration(age))),
+        old.bytes.filter(|_| new.bytes.is_none()).map(|it| removed("--bytes", size(it))),
+        old.archived_by.filter(|_| new.archived_by.is_none()).map(|it| {
+            format!("the policy no longer waits for the archiver; to keep that, also pass --archived-by {it}")
+        }),
+    ];
+    warnings.into_iter().flatten()
 }
 
 /// Warns if segments from before the policy keep a log far above its size limit.
@@ -138,8 +208,9 @@ async fn warn_of_large_segments(log: &Log, status: &RetentionStatus) {
     let kept = info.bytes.saturating_sub(status.bytes);
     if kept / 2 > limit.max(1 << 20) {
         note(format_args!(
-            "warning: {kept} bytes remain for now, because segments are not split; to free them sooner, run \
-             `inkfast log roll` and `inkfast log trim --consumed`"
+            "warning: log {}: {kept} bytes remain for now, because segments are not split; to free them sooner, run \
+             `inkfast log roll` and `inkfast log trim --consumed`",
+            log.name()
         ));
     }
 }
@@ -187,21 +258,10 @@ impl<T> Limit<T> {
     }
 }
 
-impl RetainView {
-    fn new(log: &str, status: &RetentionStatus, is_paused: bool) -> Self {
-        Self {
-            log: log.to_owned(),
-            retention: PolicyView::new(status, is_paused),
-            first: status.first,
-            expired_records: status.records,
-            expired_bytes: status.bytes,
-        }
-    }
-}
-
 impl fmt::Display for RetainView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { log, retention, first, expired_records: records, expired_bytes: bytes } = self;
+        let Self { log, retention, first, expired_records: records, expired_bytes: bytes, .. } =
+            self;
         let Some(retention) = retention else {
             return write!(f, "log {log} keeps its records forever");
         };

@@ -1,5 +1,6 @@
 //! `inkfast log stats`.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use inkfast::config::parse_duration;
 use inkfast::{Client, Role};
 use inkfast_catalog::access::{Right, Subject};
-use inkfast_control::survey::{Census, LogStats};
+use inkfast_control::survey::{Census, LogStats, Survey};
 use serde::Serialize;
 use tokio::time::sleep_until;
 
@@ -44,32 +45,49 @@ impl StatsArgs {
         client: &Client,
         config: Option<&Path>,
     ) -> Result<(), CommandError> {
-        let is_admin = client.certificate_name().role == Role::Admin;
-        let store = config::metastore(if is_admin { User::Admin } else { User::Client }, config)?;
-        let first = Census::read(client, &store).await?.complete(client, None).await?;
-        sleep_until(first.taken_at + self.interval).await;
-        let survey =
-            Census::read(client, &store).await?.complete(client, Some(Arc::new(first))).await?;
-
-        // The metastore checks no permission for scans.
-        let (rules, caller) = (client.catalog().access_rules().await?, client.certificate_name());
-        let may_read = |it: &&LogStats| {
-            caller.role != Role::Client
-                || rules.check(&caller.name, Right::Read, &Subject::Log(it.log.clone())).is_ok()
-        };
+        let survey = survey(client, config, Some(self.interval)).await?;
         let find = self.find.unwrap_or_default();
         let found = survey.logs.iter().filter(|it| it.log.contains(&find));
-        let (logs, denied): (Vec<_>, Vec<_>) = found.partition(may_read);
-        if !denied.is_empty() {
-            let denied = counted(denied.len(), "log");
-            note(format_args!(
-                "warning: {denied} omitted: client '{}' has no read permission",
-                caller.name
-            ));
-        }
+        let logs = readable(client, found, |it| &it.log).await?;
         let logs = self.sort.page(logs, 0, self.limit.unwrap_or(usize::MAX));
         Ok(self.output.print(&StatsView(logs))?)
     }
+}
+
+/// Surveys the cluster. With an interval, it does so twice, and has the rates.
+pub(super) async fn survey(
+    client: &Client,
+    config: Option<&Path>,
+    interval: Option<Duration>,
+) -> Result<Survey, CommandError> {
+    let is_admin = client.certificate_name().role == Role::Admin;
+    let store = config::metastore(if is_admin { User::Admin } else { User::Client }, config)?;
+    let first = Census::read(client, &store).await?.complete(client, None).await?;
+    let Some(interval) = interval else { return Ok(first) };
+    sleep_until(first.taken_at + interval).await;
+    Ok(Census::read(client, &store).await?.complete(client, Some(Arc::new(first))).await?)
+}
+
+/// Returns the items whose logs the client may read, and warns of the others. The metastore checks no permission for scans.
+pub(super) async fn readable<'a, T: 'a>(
+    client: &Client,
+    items: impl Iterator<Item = &'a T>,
+    log_of: fn(&T) -> &String,
+) -> Result<Vec<&'a T>, CommandError> {
+    let (rules, caller) = (client.catalog().access_rules().await?, client.certificate_name());
+    let may_read = |it: &&T| {
+        caller.role != Role::Client
+            || rules.check(&caller.name, Right::Read, &Subject::Log(log_of(it).clone())).is_ok()
+    };
+    let (allowed, denied): (Vec<_>, Vec<_>) = items.partition(may_read);
+    if !denied.is_empty() {
+        let denied = counted(BTreeSet::from_iter(denied.into_iter().map(log_of)).len(), "log");
+        note(format_args!(
+            "warning: {denied} omitted: client '{}' has no read permission",
+            caller.name
+        ));
+    }
+    Ok(allowed)
 }
 
 impl fmt::Display for StatsView<'_> {
@@ -85,11 +103,11 @@ impl fmt::Display for StatsView<'_> {
                 _ => "under-replicated,misplaced",
             };
             [
-                count(log.next.map(|next| next.saturating_sub(log.first))),
+                count(log.records),
                 count(log.bytes),
                 rate(log.records_per_second),
                 rate(log.bytes_per_second),
-                log.slowest_cursor.map_or_else(|| "-".to_owned(), |_| count(log.lag)),
+                log.slowest_cursor.map_or_else(|| "-".to_owned(), |_| count(log.records_behind)),
                 replicas.to_owned(),
                 log.log.clone(),
             ]

@@ -7,7 +7,7 @@ use inkfast::config::parse_duration;
 use inkfast::{Client, Error, Log};
 use inkfast_catalog::access::Right;
 use inkfast_catalog::cursors::{ANY_ARCHIVE, is_archive_cursor};
-use inkfast_protocol::log::LogMetadata;
+use inkfast_protocol::log::{LogMetadata, Positions};
 use tokio::time::timeout;
 
 use super::cursors::archived_before;
@@ -57,8 +57,10 @@ impl TrimArgs {
         let cursors = log.needing(&[Right::Delete], log.cursors()).await?;
         let known = client.catalog().log(name).await?.filter(|known| !known.value.deleting);
         let known = known.ok_or_else(|| Error::LogNotFound(name.clone()))?.value;
-        let archived =
-            archived_before(client, name, known.id).await?.map(|it| it.max(known.first()));
+        let archived = match archived_before(client, name, known.id).await? {
+            Some(archived) => Some((archived, log.info_of_metadata().await?.positions)),
+            None => None,
+        };
         if !self.consumed {
             // The trim does not need the bookies, or the permission to read.
             drop(timeout(END_TIMEOUT, self.before.warn_if_total(&log, &known)).await);
@@ -122,14 +124,20 @@ impl TrimArgs {
     }
 
     /// Warns of the records before `first` that an archive or a consumer has not got.
-    fn warn_of_losses(&self, first: u64, archived: Option<u64>, cursors: BTreeMap<String, u64>) {
-        let missing = archived.map_or(0, |archived| first.saturating_sub(archived));
+    fn warn_of_losses(
+        &self,
+        first: u64,
+        archived: Option<(u64, Positions)>,
+        cursors: BTreeMap<String, u64>,
+    ) {
+        let missing = archived
+            .map_or(0, |(archived, all)| Positions { end: first, ..all }.records_from(archived));
         match self.dry_run {
             _ if missing == 0 => {}
             true => note(format_args!(
-                "warning: {missing} of these positions are not archived; --consumed keeps them"
+                "warning: {missing} of these records are not archived; --consumed keeps them"
             )),
-            false => note(format_args!("warning: {missing} trimmed positions were not archived")),
+            false => note(format_args!("warning: {missing} trimmed records were not archived")),
         }
         let is_passed =
             |(cursor, position): &(String, u64)| *position < first && !is_archive_cursor(cursor);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt};
 use inkfast::{Client, Error, Log, LogInfo, Retention};
 use inkfast_control::listing::scan_logs;
+use inkfast_protocol::log::Positions;
 use serde::Serialize;
 use tokio::time::timeout;
 
@@ -28,7 +29,15 @@ pub(crate) struct LogView {
     /// The first position that is left.
     first: u64,
     /// The position of the next record. Null if the bookies of the open segment cannot tell.
-    pub(crate) next: Option<u64>,
+    next: Option<u64>,
+    /// The number of records, without the positions of gaps. Null if `next` is.
+    records: Option<u64>,
+    gaps: Vec<GapView>,
+    /// Whether the log or the metastore was restored, so that the next takeover leaves a gap.
+    gap_at_takeover: bool,
+    /// None if `next` is null.
+    #[serde(skip)]
+    pub(crate) positions: Option<Positions>,
     segments: usize,
     /// Segments whose ledgers were deleted, with all of their records.
     deleted_segments: usize,
@@ -50,6 +59,14 @@ pub(crate) struct LogView {
     /// Why `next` and `bytes` are null.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) error: Option<String>,
+}
+
+/// Positions without records. The field names are part of the JSON output.
+#[derive(Serialize)]
+struct GapView {
+    from: u64,
+    /// The position at which the log continues.
+    to: u64,
 }
 
 /// An unfinished restore. The field names are part of the JSON output.
@@ -219,7 +236,14 @@ impl LogView {
             Err(_) => format!("the bookies have not reported the end within {patience:?}"),
         };
         let known = Self::new(log.name(), &log.info_of_metadata().await?, retention);
-        Ok(Self { next: None, bytes: None, error: Some(error), ..known })
+        Ok(Self {
+            next: None,
+            records: None,
+            positions: None,
+            bytes: None,
+            error: Some(error),
+            ..known
+        })
     }
 
     fn new(name: &str, info: &LogInfo, retention: Option<PolicyView>) -> Self {
@@ -227,6 +251,10 @@ impl LogView {
             log: name.to_owned(),
             first: info.first,
             next: Some(info.end),
+            records: Some(info.records()),
+            gaps: info.gaps().iter().map(|gap| GapView { from: gap.start, to: gap.end }).collect(),
+            gap_at_takeover: info.is_restored,
+            positions: Some(info.positions.clone()),
             segments: info.segments,
             deleted_segments: info.deleted_segments,
             bytes: Some(info.bytes),
@@ -270,6 +298,16 @@ impl fmt::Display for LogView {
             figure(self.next),
             if self.sealed { ", sealed" } else { "" }
         )?;
+        writeln!(f, "records   {}", figure(self.records))?;
+        for GapView { from, to } in &self.gaps {
+            writeln!(f, "gap       from position {from}; the log continues at {to}")?;
+        }
+        if self.gap_at_takeover && self.restore.is_none() {
+            writeln!(
+                f,
+                "restored  the next takeover leaves a gap, and retention waits until then"
+            )?;
+        }
         if let Some(RestoreView { copied, records, locked }) = self.restore {
             let takeover =
                 if locked { "fails until it has finished" } else { "ends it, and leaves a gap" };

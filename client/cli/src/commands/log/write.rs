@@ -32,7 +32,7 @@ pub(crate) struct WriteArgs {
 
 impl WriteArgs {
     pub(super) fn check(&self) -> Result<(), CommandError> {
-        self.options.apply(LogOptions::default())?;
+        self.options.apply(&self.name, LogOptions::default())?;
         check_chunk_bytes(self.chunk_bytes)
     }
 
@@ -43,7 +43,7 @@ impl WriteArgs {
                 Err(Error::LogNotFound(_)) => LogOptions::default(),
                 stored => stored?,
             };
-            log = log.with_options(self.options.apply(stored)?);
+            log = log.with_options(self.options.apply(&self.name, stored)?);
         }
         let what = format_args!("waiting to take over log {}", self.name).to_string();
         let writer = say_if_long(&what, log.take_over()).await?;

@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use inkfast_catalog::restored::{fence_writers, note_backup};
-use inkfast_control::restore::InForce;
-use inkfast_control::restore::{Prepared, Request, prepare};
+use inkfast_control::restore::{InForce, Prepared, Report, Request, prepare};
 use inkfast_disk::Disks;
 use inkfast_metastore_server::{RestoreSummary, first_number, prepare_member, restore};
 use inkfast_wire::Endpoint;
@@ -17,7 +16,7 @@ use crate::config::{self, User};
 use crate::error::CommandError;
 use crate::input::confirm;
 use crate::output::{Progress, counted, note, print_line};
-use view::{print_in_force, print_prepared, print_steps};
+use view::{print_dry_run, print_in_force, print_pause, print_prepared, print_steps};
 
 mod view;
 
@@ -68,7 +67,7 @@ impl RecoverArgs {
         }
         let endpoint = config::endpoint(User::Admin, config)?;
         match self.recover(&endpoint, "recovered").await? {
-            Some((dir, _)) => print_steps(&dir),
+            Some((dir, _, report)) => print_steps(&dir, &report),
             None => Ok(()),
         }
     }
@@ -78,7 +77,7 @@ impl RecoverArgs {
         self,
         endpoint: &Endpoint,
         verb: &str,
-    ) -> Result<Option<(PathBuf, RestoreSummary)>, CommandError> {
+    ) -> Result<Option<(PathBuf, RestoreSummary, Report)>, CommandError> {
         let Self { sources, dir, bookies, dry_run, accept_loss } = self;
         let mut request = Request {
             bookies: addresses("--bookies", bookies)?,
@@ -119,14 +118,14 @@ impl RecoverArgs {
             )));
         }
         let (Some(member), Some(dir), Some(cluster)) = (member, dir, endpoint.cluster()) else {
-            return Ok(None);
+            return print_dry_run(&report).map(|()| None);
         };
         let Prepared { plan, first_number, .. } = found;
         let create = move || member.create(cluster, first_number, |rows| plan.write(rows));
         let summary = blocking(create).await?;
         let (ledgers, logs) = (counted(report.ledgers, "ledger"), counted(report.logs, "log"));
         print_line(format_args!("{verb} {} with {ledgers} and {logs}", dir.display()))?;
-        Ok(Some((dir, summary)))
+        Ok(Some((dir, summary, report)))
     }
 }
 
@@ -148,7 +147,10 @@ impl RestoreArgs {
                        metastore recover` instead, which can also undo this for each log until it is taken over";
         confirm(warning, self.yes || self.dry_run || !io::stdin().is_terminal())?;
         let Some(dir) = self.dir.filter(|_| !self.dry_run) else {
-            return print_in_force(&in_force);
+            print_in_force(&in_force)?;
+            return Ok(print_line(
+                "this was a dry run, and nothing was changed: a restore would leave a gap in every log",
+            )?);
         };
         let _progress = Progress::spinner(format!("restoring {}", file.display()));
         let summary = restore(file, &dir, move |rows| {
@@ -159,7 +161,7 @@ impl RestoreArgs {
         let RestoreSummary { rows, revision, .. } = &summary;
         print_line(format_args!("restored {} {rows} rows, revision {revision}", dir.display()))?;
         print_in_force(&in_force)?;
-        print_next_step(&summary)
+        print_next_step(&summary, &in_force)
     }
 
     /// Recovers from the bookies, and from a backup if there is one.
@@ -185,11 +187,14 @@ impl RestoreArgs {
         let sources = Vec::from_iter(file.map(Path::to_owned));
         let args = RecoverArgs { sources, dir, bookies, dry_run, accept_loss };
         let created = args.recover(&endpoint, if file.is_some() { "restored" } else { "rebuilt" });
-        created.await?.map_or(Ok(()), |(_, summary)| print_next_step(&summary))
+        created
+            .await?
+            .map_or(Ok(()), |(_, summary, report)| print_next_step(&summary, &report.in_force))
     }
 }
 
-fn print_next_step(summary: &RestoreSummary) -> Result<(), CommandError> {
+fn print_next_step(summary: &RestoreSummary, in_force: &InForce) -> Result<(), CommandError> {
+    print_pause(in_force)?;
     Ok(print_line(format_args!(
         "start the first member, {}, in this directory; other members join with empty directories",
         summary.member

@@ -52,6 +52,11 @@ impl Backup {
         }
     }
 
+    /// Decodes the logs and their settings.
+    pub(super) fn settings(&self) -> Result<Settings, CommandError> {
+        Ok(Settings::new(self.summary.cluster, self.next_ledger, &self.snapshot)?)
+    }
+
     /// Orders the sources of one cluster. Since its last restore, the order is that of an election.
     fn rank(&self) -> impl Ord {
         let history = self.snapshot.history();
@@ -100,10 +105,8 @@ pub(crate) async fn settings_in(
             best.insert(next.summary.cluster, next);
         }
     }
-    let decode = |(cluster, it): (Uuid, Backup)| {
-        Ok((it.path, Settings::new(cluster, it.next_ledger, &it.snapshot)?))
-    };
-    let all = best.into_iter().map(decode).collect::<Result<Vec<_>, CommandError>>()?;
+    let decode = |it: Backup| it.settings().map(|settings| (it.path, settings));
+    let all = best.into_values().map(decode).collect::<Result<Vec<_>, _>>()?;
     // A cluster that was started for a restore may have been lost before it had a log.
     let rank = |it: &Settings| (Some(it.cluster) != current, !it.logs.is_empty(), it.time_ms);
     all.into_iter().max_by_key(|(_, settings)| rank(settings)).ok_or_else(|| {

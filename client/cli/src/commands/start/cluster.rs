@@ -1,6 +1,6 @@
 //! `inkfast start cluster`: all servers in one process.
 
-use std::io::stdin;
+use std::io::{BufRead, Read, stdin};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::thread;
@@ -81,11 +81,19 @@ impl ClusterArgs {
     }
 }
 
+/// The limit of a line on standard input.
+const LINE_BYTES_MAX: u64 = 4096;
+
 /// Reads standard input in a thread of its own, which does not delay the exit.
 fn read_lines() -> Receiver<String> {
     let (sender, lines) = channel(1);
     thread::spawn(move || {
-        stdin().lines().map_while(Result::ok).try_for_each(|line| sender.blocking_send(line))
+        let read = || stdin().lock().take(LINE_BYTES_MAX).lines().next()?.ok();
+        // A longer line is no command, and ends the input.
+        let lines = std::iter::from_fn(read);
+        lines
+            .take_while(|line| (line.len() as u64) < LINE_BYTES_MAX)
+            .try_for_each(|line| sender.blocking_send(line))
     });
     lines
 }

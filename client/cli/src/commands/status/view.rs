@@ -91,7 +91,7 @@ impl ClusterView {
             findings.map(|finding| finding.text.clone()).collect()
         };
         let mut archived_logs = health.archived_logs.clone();
-        archived_logs.sort_by_key(|log| Reverse(log.lag.unwrap_or(u64::MAX)));
+        archived_logs.sort_by_key(|log| Reverse(log.unarchived_records.unwrap_or(u64::MAX)));
         Self {
             archived_logs,
             archive_lag_ms: health.archive_lag.as_ref().map(|lag| to_ms(lag.age)),
@@ -128,7 +128,7 @@ impl ClusterView {
     }
 
     fn write_archive(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let behind: Vec<_> = self.archived_logs.iter().filter(|log| log.lag != Some(0)).collect();
+        let behind: Vec<_> = self.archived_logs.iter().filter(|log| log.is_behind()).collect();
         if !self.archived_logs.is_empty() {
             write!(
                 f,
@@ -140,8 +140,12 @@ impl ClusterView {
         if let Some(lag_ms) = self.archive_lag_ms {
             write!(f, ", by {}", age(Duration::from_millis(lag_ms)))?;
         }
-        for ArchivedLog { log, lag, .. } in behind.into_iter().take(BEHIND_MAX) {
-            write!(f, "\n          {log}: {} positions not archived yet", figure(*lag))?;
+        for ArchivedLog { log, unarchived_records, .. } in behind.into_iter().take(BEHIND_MAX) {
+            write!(
+                f,
+                "\n          {log}: {} records not archived yet",
+                figure(*unarchived_records)
+            )?;
         }
         Ok(())
     }

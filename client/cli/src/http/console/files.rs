@@ -19,6 +19,7 @@ const FILES: &[(&str, &str)] = embed![
     "bookie-page.js",
     "chart.js",
     "charts.js",
+    "consumers-page.js",
     "dom.js",
     "events.js",
     "format.js",

@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use clap::ValueEnum;
 use inkfast::{Client, Error, SegmentInfo};
-use inkfast_control::survey::{LogStats, Survey};
+use inkfast_control::survey::{CursorStats, LogStats, Survey};
 use serde::Serialize;
 use tokio::task::spawn_blocking;
 
@@ -29,6 +29,13 @@ struct LogsView<T> {
     /// How many logs match.
     count: usize,
     logs: Vec<T>,
+}
+
+#[derive(Serialize)]
+struct CursorsPage<'a> {
+    /// How many cursors match.
+    count: usize,
+    cursors: Vec<&'a CursorStats>,
 }
 
 #[derive(Serialize)]
@@ -89,6 +96,22 @@ pub(super) async fn stats(monitor: &Monitor, parameters: &Parameters) -> Json {
     .map_err(|error| QueryError::Unavailable(error.to_string()))?
 }
 
+/// Lists the cursors whose names or logs contain `find`, with the largest lag first, from number `from` on.
+pub(super) async fn cursors(monitor: &Monitor, parameters: &Parameters) -> Json {
+    let (find, from) = (parameters.text("find").unwrap_or_default().to_owned(), parameters.from());
+    let survey = survey(monitor)?;
+    spawn_blocking(move || {
+        let found =
+            survey.cursors.iter().filter(|it| it.log.contains(&find) || it.cursor.contains(&find));
+        json(&CursorsPage {
+            count: found.clone().count(),
+            cursors: found.skip(from).take(PAGE).collect(),
+        })
+    })
+    .await
+    .map_err(|error| QueryError::Unavailable(error.to_string()))?
+}
+
 /// Reads the logs whose names contain `find`, from number `from` on.
 pub(super) async fn list(client: &Client, parameters: &Parameters) -> Json {
     let find = parameters.text("find").unwrap_or_default();
@@ -104,7 +127,7 @@ pub(super) async fn log(client: &Client, monitor: &Monitor, parameters: &Paramet
     let log = client.log(name(parameters)?);
     let (view, segments, options) =
         tokio::try_join!(LogView::read(client, &log, END_TIMEOUT), log.segments(), log.options())?;
-    let cursors = CursorsView::read(client, &log, view.next, view.held_by()).await?;
+    let cursors = CursorsView::read(client, &log, view.positions.as_ref(), view.held_by()).await?;
     let survey = monitor.state().survey.clone();
     let earlier_segments = segments.len().saturating_sub(SEGMENTS_MAX);
     let shown = segments[earlier_segments..].iter();

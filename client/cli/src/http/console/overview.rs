@@ -121,7 +121,7 @@ impl Backups {
     fn new(health: &Health) -> Self {
         Self {
             archived_logs: health.archived_logs.len(),
-            behind_logs: health.archived_logs.iter().filter(|log| log.lag != Some(0)).count(),
+            behind_logs: health.archived_logs.iter().filter(|log| log.is_behind()).count(),
             archive_lag_ms: health.archive_lag.as_ref().map(|lag| to_ms(lag.age)),
             backup_age_ms: health.members.backup_age().map(to_ms),
         }

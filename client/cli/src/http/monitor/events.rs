@@ -50,6 +50,11 @@ enum Change {
     Availability {
         available: bool,
     },
+    Rebalance {
+        running: bool,
+    },
+    /// The metastore was recovered or restored.
+    Recovered,
     /// No ledger is under-replicated any more.
     Repaired,
 }
@@ -69,10 +74,14 @@ impl Events {
             takeovers.map(|log| Change::Takeover { log: log.log.clone(), epoch: log.epoch });
         let [was_whole, is_whole] =
             [previous, survey].map(|it| it.health.under_replicated.is_empty());
+        let [was_running, running] = [previous, survey].map(|it| !it.health.rebalances.is_empty());
+        let is_recovered = previous.health.first_ledger != survey.health.first_ledger;
         let changes = takeovers
             .take(TAKEOVERS_MAX)
             .chain(of_members(previous, survey))
             .chain(of_bookies(previous, survey))
+            .chain((running != was_running).then_some(Change::Rebalance { running }))
+            .chain(is_recovered.then_some(Change::Recovered))
             .chain((is_whole && !was_whole).then_some(Change::Repaired));
         changes.for_each(|change| self.0.push_front(Event { time_ms: survey.time_ms, change }));
         self.0.truncate(EVENTS_MAX);

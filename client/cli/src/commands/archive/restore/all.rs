@@ -5,6 +5,7 @@ use std::path::Path;
 
 use inkfast::Error;
 use inkfast_archive::internal::{Outcome, Pattern, Recovery, Selection, Summary, folder_id};
+use inkfast_control::text::REVIEW;
 use serde::Serialize;
 
 use super::{RestoreArgs, show};
@@ -230,11 +231,7 @@ impl fmt::Display for RecoveryView {
             )?;
         }
         if self.retention_paused {
-            write!(
-                f,
-                "\nretention is paused: start the archiver, review the policies with `inkfast log list`, then run \
-                 `inkfast metastore resume-retention`"
-            )?;
+            write!(f, "\nretention is paused: start the archiver, {REVIEW}")?;
         }
         Ok(())
     }

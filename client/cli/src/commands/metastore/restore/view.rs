@@ -4,8 +4,8 @@ use std::fmt::Display;
 use std::path::Path;
 
 use inkfast_catalog::guard::{describe_acl, describe_limits};
-use inkfast_control::restore::Prepared;
-use inkfast_control::restore::{InForce, LOST_AND_FOUND, Report};
+use inkfast_control::restore::{InForce, LOST_AND_FOUND, Prepared, Report};
+use inkfast_control::text::REVIEW;
 
 use crate::error::CommandError;
 use crate::output::{note, print_line};
@@ -80,25 +80,50 @@ pub(super) fn print_in_force(InForce { access, policies }: &InForce) -> Result<(
     list(
         "retention policies",
         policies.iter().map(|it| format!("{} ({})", it.log, describe_limits(it))),
-    )?;
-    if !policies.is_empty() {
-        print_line(
-            "retention is paused: review `inkfast log list`, then run `inkfast metastore resume-retention`",
-        )?;
+    )
+}
+
+/// Says that a restore has paused the policies, if there are any.
+pub(super) fn print_pause(in_force: &InForce) -> Result<(), CommandError> {
+    if !in_force.policies.is_empty() {
+        print_line(format_args!("retention is paused: {REVIEW}"))?;
     }
     Ok(())
 }
 
+/// Prints the conclusion of a dry run that would succeed.
+pub(super) fn print_dry_run(report: &Report) -> Result<(), CommandError> {
+    let is_exact =
+        report.gaps.is_empty() && report.unknown_ledgers.is_empty() && !report.risks_loss();
+    let outcome = match is_exact {
+        true => "a recovery would bring back every confirmed record, without a gap",
+        false => "a recovery would succeed, with the gaps and losses that are listed above",
+    };
+    Ok(print_line(format_args!("this was a dry run, and nothing was changed: {outcome}"))?)
+}
+
 /// Prints what is left to do after a recovery.
-pub(super) fn print_steps(dir: &Path) -> Result<(), CommandError> {
-    Ok(print_line(format_args!(
-        "\nnext steps:\n\
-         1. Start the new member at the address of an old one: `inkfast start metastore --dir {} ...`\n\
-         2. Run `inkfast status --wait 10m`. The bookies need no restart.\n\
-         3. Start the other members with empty directories and --join. Never start an old directory again.\n\
-         4. Let the applications take over their logs, and open their consumers again.",
-        dir.display()
-    ))?)
+pub(super) fn print_steps(dir: &Path, report: &Report) -> Result<(), CommandError> {
+    let bookies = match report.unsure_count {
+        0 => "Run `inkfast status --wait 10m`. The bookies need no restart.",
+        _ => {
+            "Start each bookie that is down: one whose disk is lost with an empty directory and --rejoin-empty ADDR. \
+             Then run `inkfast status --wait 10m`."
+        }
+    };
+    let mut steps = vec![
+        format!("Start the new member at the address of an old one: `inkfast start metastore --dir {} ...`", dir.display()),
+        bookies.to_owned(),
+        "Start the other members with empty directories and --join. Never start an old directory again.".to_owned(),
+        "Let the applications take over their logs, and open their consumers again.".to_owned(),
+    ];
+    steps.extend(
+        (!report.in_force.policies.is_empty()).then(|| format!("Retention is paused: {REVIEW}.")),
+    );
+    print_line("\nnext steps:")?;
+    Ok((1..)
+        .zip(steps)
+        .try_for_each(|(number, step)| print_line(format_args!("{number}. {step}")))?)
 }
 
 /// Prints the number of items and the first ones, unless there are none.

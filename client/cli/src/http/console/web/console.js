@@ -2,6 +2,7 @@
 /** @import {Overview, Page, Tone} from './types' */
 import {describe, read} from './api.js';
 import {bookiePage} from './bookie-page.js';
+import {consumersPage} from './consumers-page.js';
 import {update} from './dom.js';
 import {clock, DOT} from './format.js';
 import {route} from './links.js';
@@ -27,9 +28,11 @@ let timer = 0;
 /** Returns the page for the URL. A change of its parameters keeps the page. */
 function currentPage() {
   const [log, bookie, isList] = [route().get('log'), route().get('bookie'), route().has('logs')];
-  const key = JSON.stringify([log, bookie, isList]);
+  const isOfConsumers = route().has('consumers');
+  const key = JSON.stringify([log, bookie, isList, isOfConsumers]);
   if (current?.key === key) return current.page;
-  const page = log !== null ? logPage(log) : bookie !== null ? bookiePage(bookie) : isList ? logsPage() : overviewPage();
+  const unnamedPage = isList ? logsPage : isOfConsumers ? consumersPage : overviewPage;
+  const page = log !== null ? logPage(log) : bookie !== null ? bookiePage(bookie) : unnamedPage();
   byId('page').replaceChildren(page.element);
   if (current) {
     byId('page').focus({preventScroll: true});
@@ -38,7 +41,8 @@ function currentPage() {
   document.title = `${page.title}${DOT}Inkfast`;
   const isOfLogs = log !== null || isList;
   byId('to-logs').ariaCurrent = isOfLogs ? 'page' : null;
-  byId('to-cluster').ariaCurrent = isOfLogs ? null : 'page';
+  byId('to-consumers').ariaCurrent = isOfConsumers && !isOfLogs ? 'page' : null;
+  byId('to-cluster').ariaCurrent = isOfLogs || isOfConsumers ? null : 'page';
   [current, pageError] = [{key, page}, null];
   return page;
 }

@@ -31,6 +31,8 @@ function describe(event) {
       return ['info', 'Metastore member ', link(memberAddress(event.address), event.address), ` leads in term ${event.term}`];
     case 'takeover': return ['info', 'A new writer took over ', logLink(event.log), ` in epoch ${event.epoch}`];
     case 'availability': return event.available ? ['good', 'The metastore is available again'] : ['bad', 'The metastore is unavailable'];
+    case 'rebalance': return ['info', `A rebalance has ${event.running ? 'begun' : 'ended'}`];
+    case 'recovered': return ['warn', 'The metastore was recovered or restored'];
     case 'repaired': return ['good', 'All ledgers are fully replicated'];
   }
 }

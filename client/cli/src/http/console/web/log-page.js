@@ -30,6 +30,7 @@ export function logPage(name) {
         html('div', {class: 'title'}, html('h1', {}, name), details.log.sealed && tag('plain', 'sealed'), ...replicaTags(details.stats)),
         details.stats?.takeover_obstacle ? note(`This log cannot be taken over: ${details.stats.takeover_obstacle}`) : null,
         restoreNote(details.log),
+        gapNote(details.log),
         details.log.error ? note(`The end and the size are unknown: ${details.log.error}`) : null,
         summary(details),
         html('div', {class: 'columns'}, cursors(details), policy(details)),
@@ -47,6 +48,13 @@ function restoreNote({restore}) {
   return note(`The restore from the archive has copied ${whole(restore.copied)} of ${whole(restore.records)} records. A takeover ${takeover}.`);
 }
 
+/** @param {LogDetails['log']} log */
+function gapNote({gaps, gap_at_takeover: isDue, restore}) {
+  const sentences = gaps.map(({from, to}) => `The log has a gap from position ${whole(from)}, and continues at ${whole(to)}.`);
+  if (isDue && !restore) sentences.push('The log was restored: its next takeover leaves a gap, and retention waits until then.');
+  return sentences.length > 0 ? note(sentences.join(' ')) : null;
+}
+
 /** @param {LogDetails} details */
 function summary({log, stats}) {
   const leader = log.open ? log.announcement || log.writer : 'none';
@@ -54,7 +62,7 @@ function summary({log, stats}) {
   return figures([
     ['Leader', html('span', {title: leader}, leader), `epoch ${log.epoch}${DOT}${writer}`],
     log.next === null ? ['Records', whole(null), `from position ${whole(log.first)}`]
-      : ['Records', whole(log.next - log.first), log.next > log.first && `positions ${whole(log.first)} to ${whole(log.next - 1)}`],
+      : ['Records', whole(log.records), log.next > log.first && `positions ${whole(log.first)} to ${whole(log.next - 1)}`],
     ['Size', bytes(log.bytes), counted(log.segments, 'segment')],
     ['Records written/s', short(stats?.records_per_second), byteRate(stats?.bytes_per_second)],
   ]);
@@ -67,9 +75,9 @@ function cursors({cursors: all, log}) {
   return card('Cursors', 'slowest first', table('Cursors', [
     {head: 'Cursor', kind: 'name', cell: (it) => [it.cursor, it.holds_retention && tag('warn', 'holds retention')]},
     {head: 'Owner', kind: 'wide quiet clipped', cell: (it) => it.owner},
-    {head: 'Consumed', kind: 'wide gauge', cell: (it) => log.next !== null && bar(Math.max(0, it.position - log.first) / (log.next - log.first))},
+    {head: 'Consumed', kind: 'wide gauge', cell: (it) => log.records !== null && bar(1 - (it.records_behind ?? 0) / log.records)},
     {head: 'Position', kind: 'number', cell: (it) => whole(it.position)},
-    {head: 'Lag', kind: 'number', cell: (it) => whole(it.lag)},
+    {head: 'Lag', kind: 'number', cell: (it) => whole(it.records_behind)},
   ], slowestFirst));
 }
 
@@ -83,7 +91,7 @@ function policy({log: {retention}, options, stats}) {
   const rules = [options.strict_racks && 'strict racks', options.survive_rack_loss && rackLoss,
     options.group && `group ${options.group}`];
   const archive = [
-    stats && stats.archived_before !== null ? `before position ${whole(stats.archived_before)}, ${whole(stats.archive_lag)} behind` : 'none',
+    stats && stats.archived_before !== null ? `before position ${whole(stats.archived_before)}, ${whole(stats.unarchived_records)} records behind` : 'none',
     retention?.archived_by && `retention waits for ${retention.archived_by}`];
   return card('Policy', null, facts([
     ['Retention', limits ? `${limits}, ${retention?.ignores_cursors ? 'ignores cursors' : 'waits for cursors'}` : 'forever'],

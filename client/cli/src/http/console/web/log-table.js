@@ -27,14 +27,14 @@ export function logTable(logs, sort) {
   const columns = [
     {...sortable('Log', 'name'), kind: 'name', cell: (log) => [logLink(log.log), ...replicaTags(log)]},
     {head: 'Writer', kind: 'wide quiet clipped', cell: writer},
-    {head: 'Records', kind: 'wide number', cell: (log) => whole(log.next === null ? null : log.next - log.first)},
+    {head: 'Records', kind: 'wide number', cell: (log) => whole(log.records)},
     {...sortable('Size', 'size'), kind: 'number', cell: (log) => bytes(log.bytes)},
     {...sortable('Records/s', 'rate'), kind: 'number', cell: (log) => short(log.records_per_second)},
     {head: 'Bytes/s', kind: 'wide number', cell: (log) => byteRate(log.bytes_per_second)},
-    {...sortable('Lag', 'lag'), kind: 'number', cell: (log) => log.slowest_cursor !== null && whole(log.lag)},
+    {...sortable('Lag', 'lag'), kind: 'number', cell: (log) => log.slowest_cursor !== null && whole(log.records_behind)},
   ];
   if (logs.some((log) => log.archived_before !== null)) {
-    columns.push({head: 'Not archived', kind: 'wide number', cell: (log) => log.archived_before !== null && whole(log.archive_lag)});
+    columns.push({head: 'Not archived', kind: 'wide number', cell: (log) => log.archived_before !== null && whole(log.unarchived_records)});
   }
   return table('Logs', columns.filter(({kind}) => sort !== null || !kind?.includes('wide')), logs);
 }

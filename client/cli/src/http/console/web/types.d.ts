@@ -91,6 +91,8 @@ export type ClusterEvent = {time_ms: number} & (
   | {kind: 'member'; address: string; reachable: boolean}
   | {kind: 'election'; address: string; term: number}
   | {kind: 'takeover'; log: string; epoch: number}
+  | {kind: 'rebalance'; running: boolean}
+  | {kind: 'recovered'}
   | {kind: 'repaired'}
 );
 
@@ -127,13 +129,14 @@ export interface LogStats {
   log: string;
   first: number;
   next: number | null;
+  records: number | null;
   bytes: number | null;
   records_per_second: number | null;
   bytes_per_second: number | null;
   slowest_cursor: number | null;
-  lag: number | null;
+  records_behind: number | null;
   archived_before: number | null;
-  archive_lag: number | null;
+  unarchived_records: number | null;
   writer: string | null;
   open: boolean;
   sealed: boolean;
@@ -147,6 +150,9 @@ export interface Log {
   log: string;
   first: number;
   next: number | null;
+  records: number | null;
+  gaps: {from: number; to: number}[];
+  gap_at_takeover: boolean;
   bytes: number | null;
   error?: string;
   segments: number;
@@ -197,7 +203,7 @@ export interface LogDetails {
   log: Log;
   stats: LogStats | null;
   options: Replication & {last_segment_survives_rack_loss: boolean; segment_bytes: number; segment_age_ms: number};
-  cursors: {cursor: string; position: number; lag: number | null; owner: string | null; holds_retention: boolean}[];
+  cursors: {cursor: string; position: number; records_behind: number | null; owner: string | null; holds_retention: boolean}[];
   takeovers: Takeover[];
   earlier_segments: number;
   segments: Segment[];
@@ -218,6 +224,7 @@ export interface Endpoints {
   history: Record<string, Point[]>;
   bookie: BookieDetails;
   'log-stats': {count: number; logs: LogStats[]};
+  cursors: {count: number; cursors: {log: string; cursor: string; position: number; records_behind: number | null}[]};
   log: LogDetails;
   records: LogRecord[];
 }

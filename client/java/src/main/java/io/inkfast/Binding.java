@@ -77,14 +77,18 @@ final class Binding {
         }
     }
 
+    @SuppressWarnings("deprecation") // JNA has NativeLibrary.close() only since 5.12.
     private static void bind() {
         // The functions remain usable. For an open library, JNA would keep a thread that refers to this class loader.
-        try (NativeLibrary library = open()) {
+        NativeLibrary library = open();
+        try {
             // Another version may lack functions, so check it before they are bound.
             byte[] version = new byte[64];
             long length = library.getFunction("inkfast_version").invokeLong(new Object[] {version, 64L});
             checkVersion(new String(version, 0, (int) Math.min(length, version.length), UTF_8), library.getFile());
             com.sun.jna.Native.register(Native.class, library);
+        } finally {
+            library.dispose();
         }
     }
 

@@ -57,10 +57,11 @@ final class Deliveries {
         return barrier;
     }
 
-    /** Waits until the callbacks before a position have run, unless that could be a deadlock. */
+    /** Waits until the callbacks before a position have run, unless they stall or that could be a deadlock. */
     void await(long position) {
         if (end < position && mayWait() && !awaitProgress(position)) {
-            throw new InkfastException.TimedOut(stalled() + "; the appends have their outcomes");
+            // An exception would look like a failed write, and the caller might send its records again.
+            Events.LOGGER.log(System.Logger.Level.WARNING, stalled() + "; the call returns without the callbacks");
         }
     }
 

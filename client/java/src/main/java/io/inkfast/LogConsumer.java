@@ -54,4 +54,10 @@ public final class LogConsumer extends LogIterator<LogRecord> {
         long position = position();
         return handle.number(id -> Native.inkfast_lag(id, position), "lag");
     }
+
+    /** Like {@link #lag}, but counts records: it leaves out gaps and trimmed positions. */
+    public long recordsBehind() {
+        long position = position();
+        return handle.number(id -> Native.inkfast_records_behind(id, position), "records");
+    }
 }

@@ -139,9 +139,8 @@ public final class LogWriter implements AutoCloseable {
      * Waits for all appends so far, and fails like the first one that fails. Returns the position after them.
      *
      * <p>It also waits until their futures are complete and their callbacks have run, unless a callback calls it, or
-     * is seen to wait for a lock that the caller owns.
-     *
-     * @throws InkfastException.TimedOut if no callback finishes within the deadline {@link Config.Deadline#CLOSE}
+     * is seen to wait for a lock that the caller owns. If no callback finishes within the deadline
+     * {@link Config.Deadline#CLOSE}, it logs a warning and returns.
      */
     public long flush() {
         long end = confirmations.end();
@@ -160,11 +159,7 @@ public final class LogWriter implements AutoCloseable {
         try {
             end = confirmations.confirmBefore(call.getAsLong());
         } catch (InkfastException failure) {
-            try {
-                deliveries.await(limit.getAsLong());
-            } catch (InkfastException.TimedOut stalled) {
-                failure.addSuppressed(stalled);
-            }
+            deliveries.await(limit.getAsLong());
             throw failure;
         }
         deliveries.await(limit.getAsLong());

@@ -80,6 +80,7 @@ final class Native {
     static native long inkfast_take(long reader, byte[] buffer, long size);
     static native long inkfast_commit(long consumer, long position);
     static native long inkfast_lag(long consumer, long position);
+    static native long inkfast_records_behind(long consumer, long position);
     static native long inkfast_seek(long consumer, long position);
 
     static native long inkfast_info(long client, byte[] log, long logLength);

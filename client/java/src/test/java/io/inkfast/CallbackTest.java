@@ -93,7 +93,7 @@ final class CallbackTest extends ClusterFixture {
     }
 
     @Test
-    void aBlockedCallbackFillsTheBudgetAndItsWaitsTimeOut() throws Exception {
+    void aBlockedCallbackFillsTheBudgetButFailsNoFlush() throws Exception {
         Config config = config().withUnconfirmedBytes(8 << 10)
                 .withDeadline(Config.Deadline.CLOSE, Duration.ofMillis(50));
         try (Client small = Client.connect(config)) {
@@ -105,9 +105,10 @@ final class CallbackTest extends ClusterFixture {
                 }
             });
             assertThrows(InkfastException.BudgetFull.class, () -> writer.tryAppend(RECORD));
-            assertThrows(InkfastException.TimedOut.class, writer::flush);
+            long end = writer.flush();
             release.complete(null);
-            assertEquals(get(writer.flushAsync()), writer.append(RECORD).await());
+            assertEquals(end, get(writer.flushAsync()));
+            assertEquals(end, writer.append(RECORD).await());
         }
     }
 

@@ -66,6 +66,7 @@ final class ReaderTest extends ClusterFixture {
             consumer.commit();
             assertEquals(Map.of("billing", 2L), log.cursors());
             assertEquals(8, consumer.lag());
+            assertEquals(8, consumer.recordsBehind());
             consumer.seek(9);
             consumer.seek(5);
             assertEquals("r5", text(consumer.next()));

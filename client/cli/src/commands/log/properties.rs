@@ -1,0 +1,94 @@
+//! The properties of a log, which `inkfast log options` prints and changes.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use inkfast::{Bytes, Error, Log};
+use serde::Serialize;
+
+use crate::output::{escaped, note};
+
+/// How often a change is tried while other clients change the properties too.
+const TRIES_MAX: usize = 10;
+
+#[derive(clap::Args)]
+pub(super) struct PropertyChanges {
+    /// Sets a property, which the application stores with the log. Repeat it for several
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_property)]
+    property: Vec<(String, String)>,
+    /// Deletes a property. Repeat it for several
+    #[arg(long, value_name = "NAME")]
+    delete_property: Vec<String>,
+}
+
+/// The printed properties.
+#[derive(Serialize)]
+pub(crate) struct PropertiesView(BTreeMap<String, ValueView>);
+
+/// The names of the variants are part of the JSON output.
+#[derive(Serialize)]
+#[serde(rename_all = "snake_case")]
+enum ValueView {
+    Text(String),
+    /// The value is not UTF-8.
+    Base64(String),
+}
+
+impl PropertyChanges {
+    /// Changes the properties that are named, unless this is a dry run. Returns all of them.
+    pub(super) async fn apply(&self, log: &Log, is_dry_run: bool) -> Result<PropertiesView, Error> {
+        let mut tries = 0;
+        loop {
+            let mut properties = log.properties().await?;
+            let before = properties.values.clone();
+            for name in &self.delete_property {
+                if properties.values.remove(name).is_none() {
+                    note(format_args!("warning: log {} has no property {name:?}", log.name()));
+                }
+            }
+            properties
+                .values
+                .extend(self.property.iter().cloned().map(|(name, value)| (name, value.into())));
+            if !is_dry_run && properties.values != before {
+                tries += 1;
+                match log.set_properties(&mut properties).await {
+                    Err(Error::PropertiesChanged(_)) if tries < TRIES_MAX => continue,
+                    stored => stored?,
+                }
+            }
+            return Ok(PropertiesView::new(properties.values));
+        }
+    }
+}
+
+impl PropertiesView {
+    pub(crate) fn new(values: BTreeMap<String, Bytes>) -> Self {
+        let view = |value: Bytes| match std::str::from_utf8(&value) {
+            Ok(text) => ValueView::Text(text.to_owned()),
+            Err(_) => ValueView::Base64(BASE64_STANDARD.encode(&value)),
+        };
+        Self(values.into_iter().map(|(name, value)| (name, view(value))).collect())
+    }
+}
+
+/// Each property begins a new line.
+impl fmt::Display for PropertiesView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|(name, value)| match value {
+            ValueView::Text(text) => {
+                write!(f, "\nproperty       {}={}", escaped(name), escaped(text))
+            }
+            ValueView::Base64(text) => {
+                write!(f, "\nproperty       {}={text} (base64)", escaped(name))
+            }
+        })
+    }
+}
+
+fn parse_property(text: &str) -> Result<(String, String), String> {
+    let parts = text.split_once('=').filter(|(name, _)| !name.is_empty());
+    parts
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .ok_or_else(|| "use NAME=VALUE, such as schema=7".to_owned())
+}

@@ -1,0 +1,105 @@
+//! The logs that a command changes: one by its name, or several by patterns.
+
+use std::fmt;
+
+use futures::stream::{self, StreamExt};
+use inkfast::Client;
+use inkfast_archive::internal::Pattern;
+use serde::Serialize;
+
+use crate::commands::archive::warn_of_wildcards;
+use crate::error::CommandError;
+use crate::output::{Output, counted, note};
+
+/// How many logs are read or changed at once.
+const LOGS_MAX: usize = 16;
+
+#[derive(clap::Args)]
+pub(super) struct Selection {
+    /// The name of the log
+    #[arg(required_unless_present = "matching")]
+    pub(super) name: Option<String>,
+    /// Applies to all logs that match a pattern instead: a prefix and * in quotes, such as 'orders-*' or '*'. Repeat it
+    /// for several patterns
+    #[arg(long, value_name = "PATTERN", conflicts_with = "name")]
+    matching: Vec<Pattern>,
+    /// Prints what the result would be, and changes nothing
+    #[arg(long)]
+    pub(super) dry_run: bool,
+}
+
+/// Works on several logs. The failure of one does not stop the others.
+#[derive(Default)]
+pub(super) struct Batch {
+    failed: usize,
+}
+
+#[derive(Serialize)]
+struct Views<T>(Vec<T>);
+
+impl Selection {
+    /// Returns the names of the logs that match. Fails if a pattern matches none.
+    pub(super) async fn matches(&self, client: &Client) -> Result<Vec<String>, CommandError> {
+        warn_of_wildcards(&self.matching);
+        let mut names = client.list_logs().await?;
+        if let Some(pattern) =
+            self.matching.iter().find(|it| !names.iter().any(|name| it.matches(name)))
+        {
+            let why = format!(
+                "no log matches {:?}, so nothing was changed; see `inkfast log list`",
+                pattern.to_string()
+            );
+            return Err(CommandError::Failed(why));
+        }
+        names.retain(|name| self.matching.iter().any(|it| it.matches(name)));
+        Ok(names)
+    }
+
+    /// Says that a dry run has changed nothing.
+    pub(super) fn note_dry_run(&self) {
+        if self.dry_run {
+            note("this was a dry run: nothing was changed");
+        }
+    }
+}
+
+impl Batch {
+    /// Runs a step for each log, and reports those that fail. Returns the results of the others, in their order.
+    pub(super) async fn run<T>(
+        &mut self,
+        steps: impl IntoIterator<Item = (String, impl Future<Output = Result<T, CommandError>>)>,
+    ) -> Vec<T> {
+        let steps = stream::iter(steps).map(async |(name, step)| (name, step.await));
+        let mut results = Vec::new();
+        for (name, result) in steps.buffered(LOGS_MAX).collect::<Vec<_>>().await {
+            self.failed += usize::from(result.is_err());
+            results.extend(
+                result.inspect_err(|error| note(format_args!("error: log {name}: {error}"))),
+            );
+        }
+        results
+    }
+
+    /// Prints the results, and fails if a log has failed.
+    pub(super) fn finish(
+        self,
+        output: &Output,
+        views: Vec<impl Serialize + fmt::Display>,
+    ) -> Result<(), CommandError> {
+        // A closed pipe must not turn a failure into a success.
+        let printed = output.print(&Views(views));
+        match self.failed {
+            0 => Ok(printed?),
+            failed => Err(CommandError::Failed(format!(
+                "{} failed; it is safe to repeat the command",
+                counted(failed, "log")
+            ))),
+        }
+    }
+}
+
+impl<T: fmt::Display> fmt::Display for Views<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&Vec::from_iter(self.0.iter().map(T::to_string)).join("\n\n"))
+    }
+}

@@ -1,0 +1,124 @@
+//! `inkfast metastore backup --inspect`: what a backup contains.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::PathBuf;
+
+use inkfast::{LogOptions, Retention};
+use inkfast_catalog::backup::{Backup as Settings, SavedLog};
+use inkfast_catalog::guard::describe_acl;
+use inkfast_control::restore::InForce;
+use serde::Serialize;
+
+use super::sources::{Backup, best_of};
+use crate::commands::log::options::OptionsView;
+use crate::commands::log::policy::PolicyView;
+use crate::commands::log::properties::PropertiesView;
+use crate::error::CommandError;
+use crate::output::{Output, date, escaped};
+
+/// The contents of a backup. The field names are part of the JSON output.
+#[derive(Serialize)]
+struct BackupView {
+    file: String,
+    cluster: String,
+    revision: u64,
+    /// When the newest segment or bookie was created. The backup is not older than that.
+    last_change_ms: u64,
+    /// The last addresses of each bookie, by its id.
+    bookies: BTreeMap<String, Vec<String>>,
+    /// The permissions of each client that has an ACL.
+    access: BTreeMap<String, String>,
+    logs: Vec<LogView>,
+}
+
+#[derive(Serialize)]
+struct LogView {
+    log: String,
+    first: u64,
+    /// The position after the last record of the closed segments. The metastore does not know later records.
+    known_end: u64,
+    segments: usize,
+    sealed: bool,
+    /// Null if the log has no stored options.
+    options: Option<OptionsView>,
+    retention: Option<PolicyView>,
+    /// The positions of the consumers.
+    cursors: BTreeMap<String, u64>,
+    properties: PropertiesView,
+}
+
+/// Verifies and prints a backup, the newest one in a directory, or the directory of a stopped member.
+pub(super) async fn run(source: PathBuf, output: &Output) -> Result<(), CommandError> {
+    let unreadable =
+        || CommandError::Failed(format!("no backup in {} can be read", source.display()));
+    let backup = best_of(vec![source.clone()], &mut Vec::new()).await?.ok_or_else(unreadable)?;
+    let Settings { time_ms, logs, .. } = backup.settings()?;
+    let Backup { path, summary, snapshot, .. } = backup;
+    let access = InForce::of(&snapshot).access.into_iter();
+    let view = BackupView {
+        file: path.display().to_string(),
+        cluster: summary.cluster.to_string(),
+        revision: summary.revision.get(),
+        last_change_ms: time_ms,
+        bookies: snapshot.addresses().map(|(id, addresses)| (id.to_string(), addresses)).collect(),
+        access: access
+            .map(|(client, acl)| (client.clone(), describe_acl(&client, Some(acl))))
+            .collect(),
+        logs: logs
+            .into_iter()
+            .map(|(name, log)| LogView::new(name, log))
+            .collect::<Result<_, _>>()?,
+    };
+    Ok(output.print(&view)?)
+}
+
+impl LogView {
+    fn new(name: String, log: SavedLog) -> Result<Self, inkfast::Error> {
+        let options = log.options.as_ref().and_then(LogOptions::of_stored);
+        Ok(Self {
+            log: name,
+            first: log.metadata.first(),
+            known_end: log.end(),
+            segments: log.metadata.segments.len(),
+            sealed: log.metadata.sealed,
+            options: options.map(|it| OptionsView::new(&it, log.last.as_ref())),
+            retention: PolicyView::of(Retention::of_message(&log.policy())?),
+            properties: PropertiesView::new(log.properties()),
+            cursors: log.cursors,
+        })
+    }
+}
+
+impl fmt::Display for BackupView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "backup         {}", self.file)?;
+        writeln!(f, "cluster        {}, revision {}", self.cluster, self.revision)?;
+        match self.last_change_ms {
+            0 => write!(f, "taken          before the first bookie was started")?,
+            time_ms => write!(f, "taken          after {} UTC", date(time_ms))?,
+        }
+        for (id, addresses) in &self.bookies {
+            write!(f, "\nbookie         {} {id}", addresses.join(","))?;
+        }
+        for (client, acl) in &self.access {
+            write!(f, "\nACL            {client}: {acl}")?;
+        }
+        self.logs.iter().try_for_each(|log| write!(f, "\n\n{log}"))
+    }
+}
+
+impl fmt::Display for LogView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { log, first, known_end, segments, .. } = self;
+        writeln!(f, "log            {log}{}", if self.sealed { ", sealed" } else { "" })?;
+        writeln!(f, "positions      from {first}, next {known_end} or later")?;
+        write!(f, "segments       {segments}")?;
+        self.options.iter().try_for_each(|options| write!(f, "\n{options}"))?;
+        self.retention.iter().try_for_each(|policy| write!(f, "\nretention      {policy}"))?;
+        for (cursor, position) in &self.cursors {
+            write!(f, "\ncursor         {} at {position}", escaped(cursor))?;
+        }
+        write!(f, "{}", self.properties)
+    }
+}
